@@ -96,6 +96,11 @@ impl LogDirs {
         self.dirs.iter().filter_map(|dir| dir.id)
     }
 
+    /// How large the disks that can be used are together. Each log dir is taken to have its own.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.usable().map(|dir| dir.disk_bytes).fold(0, u64::saturating_add)
+    }
+
     /// Whether a log dir could not be opened or has failed since.
     pub fn any_failed(&self) -> bool {
         self.dirs.iter().any(|dir| dir.why_failed().is_some())

@@ -25,6 +25,7 @@ use crate::base::limits::{
 use crate::controller::{Command, Refusal, Refused, Register, Reply, ReportFull, TakeOffline, Unfence};
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
+use crate::metadata::record::FeatureLevel;
 use crate::rpc::controller as proto;
 use proto::session_up::Message;
 
@@ -131,7 +132,7 @@ fn is_final(broker: &Broker, refused: &Refused, taken_since: &mut Option<Instant
     }
 }
 
-/// Reports offline replicas and full log dirs, then asks to be unfenced if this broker is fenced. But first it looks
+/// Reports offline replicas and its disks, then asks to be unfenced if this broker is fenced. But first it looks
 /// whether its run is over: of such a one, no report is taken any more.
 async fn tell_and_ask(
     broker: &Broker,
@@ -145,6 +146,7 @@ async fn tell_and_ask(
     }
     tell_of_offline(broker, image, epoch).await?;
     tell_of_full(broker, image, epoch).await?;
+    tell_of_disk_size(broker, image, epoch).await?;
     ask_to_be_let_in(broker, image, epoch, was_in).await
 }
 
@@ -168,6 +170,17 @@ async fn tell_of_full(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Res
     }
     let request = Command::ReportFull(ReportFull { node: broker.node(), epoch, log_dirs });
     broker.submit(&request, &itself("ReportFull"), Duration::from_millis(COMMAND_PATIENCE_MS)).await.map(drop)
+}
+
+/// Reports how large the disks are, once every node can read that.
+async fn tell_of_disk_size(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let bytes = broker.0.log_dirs.disk_bytes();
+    let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
+    if image.cluster().feature_level < FeatureLevel::DISK_SIZES || me.is_none_or(|me| me.disk_bytes == Some(bytes)) {
+        return Ok(());
+    }
+    let request = Command::ReportDiskSize { node: broker.node(), epoch, bytes };
+    broker.submit(&request, &itself("ReportDiskSize"), Duration::from_millis(COMMAND_PATIENCE_MS)).await.map(drop)
 }
 
 /// Reports replicas that this broker cannot use: they must not count as in sync, nor be chosen to lead.

@@ -76,6 +76,10 @@ pub(super) const STATIC: &[Key] = &scoped(
             "The listener by which Kafka's brokers reach each other. Here they do not use one, but take its advertised \
             host for each other's, where dohle.peer.advertised leaves that open.",
         ),
+        int("dohle.feature.level.max", INT_MAX).at_least(1).doc(
+            "The highest feature level that this node says it understands. A cluster is neither founded above it nor \
+            upgraded, so that the release of that level can still take this one's place.",
+        ),
         long("dohle.quorum.lost.after.ms", 5 * MINUTE)
             .at_least(1)
             .doc("After how long without a word a controller gives its vote to another node that is there."),

@@ -43,6 +43,9 @@ pub fn encode_command(command: &Command) -> Option<Asked> {
         Command::Drain { node, draining } => Asked::Drain(proto::Drain { node_id: node.0, draining: *draining }),
         Command::Remove { node } => Asked::Remove(proto::Remove { node_id: node.0 }),
         Command::TakeOffline(it) => Asked::TakeOffline(encode_take_offline(it)),
+        Command::ReportDiskSize { node, epoch, bytes } => {
+            Asked::ReportDiskSize(proto::ReportDiskSize { node_id: node.0, broker_epoch: epoch.0, bytes: *bytes })
+        }
         Command::ReportFull(it) => Asked::ReportFull(proto::ReportFull {
             node_id: it.node.0,
             broker_epoch: it.epoch.0,
@@ -92,6 +95,9 @@ pub fn decode_command(command: Option<Asked>) -> Result<Command, Malformed> {
         Asked::Drain(it) => Command::Drain { node: NodeId(it.node_id), draining: it.draining },
         Asked::Remove(it) => Command::Remove { node: NodeId(it.node_id) },
         Asked::TakeOffline(it) => Command::TakeOffline(decode_take_offline(it)?),
+        Asked::ReportDiskSize(it) => {
+            Command::ReportDiskSize { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), bytes: it.bytes }
+        }
         Asked::ReportFull(it) => Command::ReportFull(ReportFull {
             node: NodeId(it.node_id),
             epoch: BrokerEpoch(it.broker_epoch),

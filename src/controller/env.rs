@@ -1,9 +1,10 @@
 //! What a decision needs besides the metadata it is made on.
 
 use crate::base::clock::WallMillis;
+use crate::metadata::record::FeatureLevel;
 use std::collections::BTreeMap;
 
-use crate::base::ids::MetadataIndex;
+use crate::base::ids::{MetadataIndex, NodeId};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
 
@@ -17,6 +18,8 @@ pub struct Env<'a> {
     /// A random seed for this decision only: topic ids are drawn from it.
     pub seed: u128,
     pub defaults: Defaults,
+    /// The members of the quorum. Those that are no brokers are not registered, and known from here only.
+    pub controllers: &'a [ControllerLevel],
     /// Whether this controller hears from the registered run of a node, also while it is fenced.
     pub hears: &'a dyn Fn(&Node) -> bool,
     /// Says what is wrong with a value of a key.
@@ -26,6 +29,9 @@ pub struct Env<'a> {
     /// The default of a key whose value is a list; `None` for other keys.
     pub list_default: &'a dyn Fn(&ConfigScope, &str) -> Option<String>,
 }
+
+/// A controller, and the highest feature level that it understands, if it has been heard.
+pub type ControllerLevel = (NodeId, Option<FeatureLevel>);
 
 /// Everything that is set for a scope, by key.
 pub type ConfigValues<'a> = BTreeMap<&'a str, &'a str>;

@@ -1,9 +1,10 @@
 //! Features for clients: which levels are in force. All changes of a request are made, or none.
 
 use super::draft::Draft;
-use super::{Refusal, Refused};
+use super::{Refusal, Refused, upgrades};
 use crate::metadata::Fact;
-use crate::metadata::features::Feature;
+use crate::metadata::features::{DOHLE_VERSION, Feature};
+use crate::metadata::record::FeatureLevel;
 
 /// Changes of features.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,6 +41,9 @@ pub(super) fn update(draft: &mut Draft<'_>, request: &UpdateFeatures) -> Result<
 
 fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), String> {
     let FeatureUpdate { feature: name, level, is_downgrade } = update;
+    if name == DOHLE_VERSION {
+        return upgrades::finalize(draft, FeatureLevel(u32::try_from(*level).unwrap_or(0)));
+    }
     let cluster = draft.image().cluster();
     let controller = cluster.controller.map_or(-1, |active| active.node.0);
     let feature =

@@ -1,11 +1,11 @@
 //! The first facts of a cluster, and of each new active controller.
 
 use super::draft::Draft;
-use super::{Refusal, Refused};
+use super::{Refusal, Refused, upgrades};
 use crate::base::ids::{ClusterId, ControllerEpoch, DirectoryId, NodeId};
 use crate::metadata::Fact;
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::record::{FeatureLevel, Reign};
+use crate::metadata::record::Reign;
 
 /// Creates the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub(super) fn found(draft: &mut Draft<'_>, request: &CreateCluster) -> Result<()
         return Err(Refusal::DuplicateResource.because(format!("this is cluster {cluster} already")));
     }
     draft.record(Fact::ClusterFounded { cluster: request.cluster });
-    draft.record(Fact::FeatureLevelSet { level: FeatureLevel::MAX });
+    draft.record(Fact::FeatureLevelSet { level: upgrades::at_founding(draft) });
     for (node, directory) in &request.founders {
         draft.record(Fact::NodeIdAllocated { node: *node, directory: *directory });
     }

@@ -43,6 +43,7 @@ mod placement;
 mod producer_ids;
 mod reassignments;
 mod topics;
+mod upgrades;
 
 pub mod liveness;
 
@@ -53,7 +54,7 @@ mod tests;
 
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
 pub use elections::{ElectLeaders, ElectionKind};
-pub use env::{ConfigValues, Defaults, Env};
+pub use env::{ConfigValues, ControllerLevel, Defaults, Env};
 pub use features::{FeatureUpdate, UpdateFeatures};
 pub use founding::CreateCluster;
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember};
@@ -66,6 +67,7 @@ pub use reassignments::{AlterReassignments, Reassignment};
 pub use rebalance::imbalanced;
 pub use refusal::{PartitionOutcome, Refusal, Refused};
 pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicName, TopicShape};
+pub use upgrades::understood;
 
 use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId};
 use crate::base::machine::{Decision, Machine};
@@ -103,6 +105,12 @@ pub enum Command {
     },
     TakeOffline(TakeOffline),
     ReportFull(ReportFull),
+    /// How large the disks of a node's log dirs are together.
+    ReportDiskSize {
+        node: NodeId,
+        epoch: BrokerEpoch,
+        bytes: u64,
+    },
 
     CreateTopics(CreateTopics),
     DeleteTopics(DeleteTopics),
@@ -193,6 +201,9 @@ fn judge(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Refused> {
         Command::Remove { node } => nodes::remove(draft, *node).map(|()| Reply::Done),
         Command::TakeOffline(request) => offline::take_offline(draft, request).map(|()| Reply::Done),
         Command::ReportFull(request) => nodes::report_full(draft, request).map(|()| Reply::Done),
+        Command::ReportDiskSize { node, epoch, bytes } => {
+            nodes::report_disk_size(draft, *node, *epoch, *bytes).map(|()| Reply::Done)
+        }
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
         Command::CreatePartitions(request) => partitions::create(draft, request).map(Reply::GrownTopics),

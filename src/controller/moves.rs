@@ -10,6 +10,8 @@
 //!   lead      without moving any data: who is preferred as leader most often gives way to who is least often
 //! ```
 //!
+//! "Most" and "fewest" are for the size of a broker's disks, once all have told it: twice the room, twice the replicas.
+//!
 //! Absent on purpose: how large partitions are. That is known to their brokers only, and it is what topics have many
 //! partitions for.
 
@@ -65,6 +67,8 @@ struct Board<'a> {
     image: &'a Image,
     /// How many replicas each broker has that may be given more.
     loads: BTreeMap<NodeId, usize>,
+    /// How large their disks are; empty unless that is known of all.
+    sizes: BTreeMap<NodeId, u64>,
     /// How often each of them is preferred as leader.
     leads: BTreeMap<NodeId, usize>,
     /// The replicas of the partitions that may be moved.
@@ -90,7 +94,15 @@ impl<'a> Board<'a> {
                 }
             }
         }
-        Self { image, loads, leads, targets }
+        let size = |node: &NodeId| Some((*node, image.nodes().get(*node)?.disk_bytes.filter(|bytes| *bytes > 0)?));
+        let sizes = loads.keys().map(size).collect::<Option<_>>().unwrap_or_default();
+        Self { image, loads, sizes, leads, targets }
+    }
+
+    /// How full a broker would be with so many more replicas: a number to compare with those of others.
+    fn fullness(&self, node: NodeId, more: usize) -> u128 {
+        let replicas = (self.loads[&node] + more) as u128;
+        (replicas << 96) / u128::from(self.sizes.get(&node).copied().unwrap_or(1))
     }
 
     /// Gives each replica of a broker to another one, as far as there is any.
@@ -108,16 +120,16 @@ impl<'a> Board<'a> {
     /// Moves replicas from the broker that has the most; whether there was one to move.
     fn level(&mut self) -> bool {
         let image = self.image;
-        let mut givers: Vec<(usize, NodeId)> = self.loads.iter().map(|(node, load)| (*load, *node)).collect();
+        let mut givers: Vec<_> = self.loads.keys().map(|node| (self.fullness(*node, 0), *node)).collect();
         givers.sort_unstable_by(|one, other| other.cmp(one));
         let mut moved = false;
         for (_, giver) in givers {
             for (topic, index, _) in image.topics().hosted_by(giver) {
                 let key = (topic.id, index);
                 let Some(target) = self.targets.get(&key).filter(|target| target.contains(&giver)) else { continue };
-                let enough = self.loads[&giver];
+                let enough = self.fullness(giver, 0);
                 let keeps_apart = |taker| self.racks(target, Some((giver, taker))) >= self.racks(target, None);
-                let taker = self.taker(target, |taker| self.loads[&taker] + 1 < enough && keeps_apart(taker));
+                let taker = self.taker(target, |taker| self.fullness(taker, 1) < enough && keeps_apart(taker));
                 if let Some(taker) = taker {
                     self.give(key, giver, taker);
                     moved = true;
@@ -151,9 +163,9 @@ impl<'a> Board<'a> {
     /// The broker that should get another replica of this partition: on a new rack, if there is one, and with the
     /// fewest replicas.
     fn taker(&self, target: &[NodeId], may: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let candidates = self.loads.iter().filter(|(node, _)| !target.contains(node) && may(**node));
+        let candidates = self.loads.keys().copied().filter(|node| !target.contains(node) && may(*node));
         let is_near = |node: NodeId| target.iter().any(|other| self.rack(*other) == self.rack(node));
-        candidates.min_by_key(|(node, load)| (is_near(**node), **load, **node)).map(|(node, _)| *node)
+        candidates.min_by_key(|node| (is_near(*node), self.fullness(*node, 1), *node))
     }
 
     fn give(&mut self, key: Key, from: NodeId, to: NodeId) {

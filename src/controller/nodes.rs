@@ -12,6 +12,7 @@ use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeI
 use crate::metadata::Fact;
 use crate::metadata::nodes::{Boot, Node, NodeState, Registration};
 use crate::metadata::partitions::ReplicaSet;
+use crate::metadata::record::FeatureLevel;
 use std::collections::BTreeSet;
 
 /// A run of a node joins.
@@ -100,7 +101,7 @@ fn check(draft: &Draft<'_>, request: &Register) -> Result<(), Refused> {
     }
     if registration.feature_level_max < image.cluster().feature_level {
         let (level, most) = (image.cluster().feature_level, registration.feature_level_max);
-        let why = format!("the cluster is at feature level {level}, node {node} understands only {most}");
+        let why = format!("the cluster is at feature level {level}, node {node} understands only {most}: upgrade it");
         return Err(Refusal::UnsupportedVersion.because(why));
     }
     let distinct: BTreeSet<_> = directories.iter().collect();
@@ -243,6 +244,21 @@ pub(super) fn report_full(draft: &mut Draft<'_>, request: &ReportFull) -> Result
         let leader = partition.state.leader.and_then(|leader| nodes.get(leader))?;
         leader.is_full().then(|| Plan::same(partition, Election::Move))
     });
+    Ok(())
+}
+
+pub(super) fn report_disk_size(
+    draft: &mut Draft<'_>,
+    node: NodeId,
+    epoch: BrokerEpoch,
+    bytes: u64,
+) -> Result<(), Refused> {
+    if draft.image().cluster().feature_level < FeatureLevel::DISK_SIZES {
+        return Err(Refusal::UnsupportedVersion.because("the feature level in force knows no sizes of disks"));
+    }
+    if draft.node(node, epoch)?.disk_bytes != Some(bytes) {
+        draft.record(Fact::NodeDiskSize { node, bytes });
+    }
     Ok(())
 }
 

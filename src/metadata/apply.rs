@@ -56,6 +56,7 @@ impl Image {
 
     /// After an error the image is half changed and must be dropped.
     pub(super) fn try_apply(&mut self, fact: &Fact) -> Result<(), Impossible> {
+        require(fact.needs() <= Some(self.cluster.feature_level), "the feature level in force has no such fact")?;
         match fact {
             Fact::ClusterFounded { cluster } => {
                 require(self.cluster.id.is_none(), "the cluster exists")?;
@@ -87,6 +88,7 @@ impl Image {
             Fact::NodeShuttingDown { node, epoch } => self.move_node(*node, *epoch, NodeState::ShuttingDown),
             Fact::NodeDraining { node, draining } => self.change_node(*node, |it| it.draining = *draining),
             Fact::NodeFull { node, epoch, log_dirs } => self.fill_node(*node, *epoch, log_dirs),
+            Fact::NodeDiskSize { node, bytes } => self.change_node(*node, |it| it.disk_bytes = Some(*bytes)),
             Fact::NodeRemoved { node } => self.remove_node(*node),
             Fact::TopicCreated { topic, name } => self.create_topic(*topic, name),
             Fact::TopicDeleted { topic } => self.delete_topic(*topic),
@@ -130,8 +132,9 @@ impl Image {
         require(before.is_none_or(|it| it.epoch < epoch), "a later registration of the node exists")?;
         require(before.is_none_or(Node::is_fenced), "the run before it is not fenced")?;
         let draining = before.is_some_and(|it| it.draining);
+        let (full_log_dirs, disk_bytes) = (Vec::new(), before.and_then(|it| it.disk_bytes));
         let (registration, state) = (registration.clone(), NodeState::Fenced);
-        self.put_node(Node { id, epoch, registered_at, registration, state, draining, full_log_dirs: Vec::new() });
+        self.put_node(Node { id, epoch, registered_at, registration, state, draining, full_log_dirs, disk_bytes });
         Ok(())
     }
 

@@ -160,6 +160,9 @@ fn encode_fact(fact: &Fact) -> proto::Fact {
         Fact::NodeFull { node, epoch, log_dirs } => {
             Kind::NodeFull(proto::NodeFull { node_id: node.0, broker_epoch: epoch.0, log_dirs: log_dirs.clone() })
         }
+        Fact::NodeDiskSize { node, bytes } => {
+            Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes })
+        }
         Fact::NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
         Fact::TopicCreated { topic, name } => {
             Kind::TopicCreated(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
@@ -223,6 +226,7 @@ fn decode_fact(fact: proto::Fact) -> Result<Fact, Malformed> {
         Kind::NodeFull(it) => {
             Fact::NodeFull { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_dirs: it.log_dirs }
         }
+        Kind::NodeDiskSize(it) => Fact::NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
         Kind::NodeRemoved(it) => Fact::NodeRemoved { node: NodeId(it.node_id) },
         Kind::TopicCreated(it) => Fact::TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
         Kind::TopicDeleted(it) => Fact::TopicDeleted { topic: topic(&it.topic_id)? },

@@ -64,6 +64,7 @@ impl Delta {
             | Fact::NodeShuttingDown { node, .. }
             | Fact::NodeDraining { node, .. }
             | Fact::NodeFull { node, .. }
+            | Fact::NodeDiskSize { node, .. }
             | Fact::NodeRemoved { node } => {
                 self.nodes.insert(*node);
             }

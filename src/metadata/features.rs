@@ -1,13 +1,17 @@
 //! The features by which Kafka's clients decide how they talk to a cluster, and which level of each is in force.
 //!
 //! All levels are understood at any time: what is in force only tells clients what to use. Not to be confused with the
-//! feature level of this log (`record.rs`), which says what nodes must understand.
+//! feature level of this log (`record.rs`), which says what nodes must understand; to Kafka's tools that is one more
+//! feature, [`DOHLE_VERSION`].
 //!
 //! Invariants: a feature that nobody has lowered is at its highest level, and is not stored.
 
 use std::collections::BTreeMap;
 
 use super::hash::Digest;
+
+/// What the feature level of the metadata log is called among features.
+pub const DOHLE_VERSION: &str = "dohle.version";
 
 /// A feature, with the lowest and the highest level there is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -38,6 +38,8 @@ pub struct Node {
     pub draining: bool,
     /// Full log dirs, of this registration. As long as there are any, the node leads only what no other node can.
     pub full_log_dirs: Vec<String>,
+    /// How large the disks of its log dirs are together, if it has said so. Stays when the node registers again.
+    pub disk_bytes: Option<u64>,
 }
 
 /// What a run of a node says about itself when it joins.
@@ -119,6 +121,7 @@ impl Node {
         let state = (self.state as u32) << 1 | u32::from(self.draining);
         let digest = Digest::of(Noun::Node).pair(self.id.0 as u32, state).word(self.epoch.0 as u64);
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
+        let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
         self.registration.digest(digest)
     }
 }

@@ -11,6 +11,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, NodeId, PartitionIndex, ProducerId, TopicId,
 };
+use crate::config::Resolved;
 use std::fmt;
 
 /// Something that is now so.
@@ -28,6 +29,7 @@ pub enum Fact {
     NodeShuttingDown { node: NodeId, epoch: BrokerEpoch },
     NodeDraining { node: NodeId, draining: bool },
     NodeFull { node: NodeId, epoch: BrokerEpoch, log_dirs: Vec<String> },
+    NodeDiskSize { node: NodeId, bytes: u64 },
     NodeRemoved { node: NodeId },
 
     TopicCreated { topic: TopicId, name: String },
@@ -40,6 +42,13 @@ pub enum Fact {
     ConfigUnset { scope: ConfigScope, key: String },
 
     ProducerIdsAllocated { node: NodeId, epoch: BrokerEpoch, next: ProducerId },
+}
+
+impl Fact {
+    /// The feature level that has to be in force before this may be written; none if every release knows it.
+    pub fn needs(&self) -> Option<FeatureLevel> {
+        matches!(self, Self::NodeDiskSize { .. }).then_some(FeatureLevel::DISK_SIZES)
+    }
 }
 
 /// The whole new state of a partition; its replicas stay.
@@ -80,12 +89,24 @@ pub struct Origin {
 }
 
 /// Which facts and fields a reader must understand. Raised by the operator once every node can.
+///
+/// Whatever an earlier release could not read gets a new level here, is named in [`Fact::needs`] or asks for the level
+/// before it is written, and comes with a data directory in `tests/releases`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
+    /// What every release understands.
+    pub const FIRST: Self = Self(1);
+    /// Brokers tell how large their disks are, and get their shares accordingly.
+    pub const DISK_SIZES: Self = Self(2);
     /// The highest level this program understands.
-    pub const MAX: Self = Self(1);
+    pub const MAX: Self = Self::DISK_SIZES;
+
+    /// The highest level that a node with these settings owns up to.
+    pub fn max_with(settings: &Resolved) -> Self {
+        u32::try_from(settings.number("dohle.feature.level.max")).map_or(Self::MAX, Self).min(Self::MAX)
+    }
 }
 
 impl fmt::Display for FeatureLevel {

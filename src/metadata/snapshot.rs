@@ -61,7 +61,8 @@ fn node(it: &Node) -> impl Iterator<Item = Fact> {
     let leaving = (it.state == NodeState::ShuttingDown).then_some(Fact::NodeShuttingDown { node, epoch });
     let draining = it.draining.then_some(Fact::NodeDraining { node, draining: true });
     let full = it.is_full().then(|| Fact::NodeFull { node, epoch, log_dirs: it.full_log_dirs.clone() });
-    [Some(registered), unfenced, leaving, draining, full].into_iter().flatten()
+    let size = it.disk_bytes.map(|bytes| Fact::NodeDiskSize { node, bytes });
+    [Some(registered), unfenced, leaving, draining, full, size].into_iter().flatten()
 }
 
 fn topic(it: &Topic) -> impl Iterator<Item = Fact> + '_ {

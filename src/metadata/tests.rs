@@ -52,7 +52,7 @@ fn node(number: i32) -> (NodeId, BrokerEpoch) {
 fn history_of_cluster() -> Vec<Fact> {
     let mut facts = vec![
         Fact::ClusterFounded { cluster: ClusterId(Uuid([9; 16])) },
-        Fact::FeatureLevelSet { level: FeatureLevel(1) },
+        Fact::FeatureLevelSet { level: FeatureLevel::MAX },
         Fact::ControllerActivated { node: NodeId(1), epoch: ControllerEpoch(2), reign: Reign(1) },
         Fact::FeatureSet { feature: "transaction.version", level: 1 },
         Fact::FeatureSet { feature: "group.version", level: 0 },
@@ -76,6 +76,7 @@ fn history_of_cluster() -> Vec<Fact> {
         Fact::NodeFenced { node: gone, epoch: gone_epoch },
         Fact::NodeRemoved { node: gone },
         Fact::NodeDraining { node: NodeId(2), draining: true },
+        Fact::NodeDiskSize { node: leaving, bytes: 1 << 40 },
         Fact::NodeFull { node: leaving, epoch: leaving_epoch, log_dirs: vec!["/a".into(), "/b".into()] },
         Fact::ConfigSet { scope: ConfigScope::Node(NodeId(1)), key: "log.cleaner.threads".into(), value: "2".into() },
         Fact::ConfigUnset { scope: ConfigScope::Node(NodeId(1)), key: "log.cleaner.threads".into() },
@@ -216,9 +217,9 @@ fn a_batch_that_was_decided_on_another_state_is_refused() {
 
 #[test]
 fn what_a_newer_program_wrote_is_refused_with_its_position() {
-    let mut message = proto::Batch { feature_level: 2, ..proto::Batch::default() };
+    let mut message = proto::Batch { feature_level: 99, ..proto::Batch::default() };
     let refused = codec::decode(MetadataIndex(8), message.encode_to_vec().into());
-    assert_eq!(refused, Err(MetadataError::TooNew { at: MetadataIndex(8), level: FeatureLevel(2) }));
+    assert_eq!(refused, Err(MetadataError::TooNew { at: MetadataIndex(8), level: FeatureLevel(99) }));
 
     message.feature_level = 1;
     let known = proto::fact::Fact::NodeRemoved(proto::NodeRemoved { node_id: 1 });

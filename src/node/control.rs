@@ -22,6 +22,7 @@ use crate::config::{NodeConfig, Origin, Seeds};
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::controller::{CreateCluster, Defaults};
 use crate::metadata::configs::{CLUSTER_DURABILITY, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION};
+use crate::metadata::record::FeatureLevel;
 use crate::quorum::{
     Bootstrap, Confirmed, Controller, ControllerConfig, ControllerTasks, Discovery, HardState, Machine, Member,
     Metadata, Newcomer, Quorum, QuorumError, RaftLog, Roster, SetOnce, Standing, Tuning, allocate_node_id,
@@ -264,6 +265,7 @@ impl Start<'_> {
         let (metadata, image) = Metadata::new();
         let machine = Machine::new(store, self.world.executor.worker("raft-state"), metadata);
         let quorum = Quorum::start(self.world, self.member(identity), log.clone(), machine, Tuning::default()).await?;
+        let quorum = quorum.held_to(FeatureLevel::max_with(&self.config.settings));
         quorum.locate(&identity.roster.controllers);
         let controller_config = self.controller_config(identity);
         let (controller, tasks) =
@@ -316,6 +318,10 @@ impl Start<'_> {
         let ours = plane.controller.image().cluster().id;
         if ours != Some(roster.cluster) {
             return Err(StartError::OtherCluster { ours: roster.cluster, found: ours.unwrap_or_default() });
+        }
+        let in_force = plane.controller.image().cluster().feature_level;
+        if in_force > FeatureLevel::max_with(&self.config.settings) {
+            return Err(StartError::HeldBelow { in_force });
         }
         let roster = Roster { cluster: roster.cluster, controllers: plane.quorum.voters() };
         let settled = Identity { stage: Stage::Formatted, roster, ..identity.clone() };

@@ -179,7 +179,7 @@ fn identity(
         admin_address: admin_address.to_owned(),
         rack: config.settings.optional_text("broker.rack").map(str::to_owned),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        feature_level_max: FeatureLevel::MAX,
+        feature_level_max: FeatureLevel::max_with(&config.settings),
     };
     Identity {
         node: place.node,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::identity::IdentityError;
 use crate::base::ids::{ClusterId, NodeId};
+use crate::metadata::record::FeatureLevel;
 use crate::quorum::QuorumError;
 
 /// Why a node does not start.
@@ -55,6 +56,8 @@ pub enum StartError {
         .path.display()
     )]
     Copied { path: PathBuf, node: NodeId, address: String },
+    #[error("the cluster is at feature level {in_force}, which cannot be taken back: unset dohle.feature.level.max")]
+    HeldBelow { in_force: FeatureLevel },
     #[error("this directory holds a controller of its cluster: --roles has to name controller")]
     IsController,
 }

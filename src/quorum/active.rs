@@ -30,7 +30,8 @@ use super::voters::Voters;
 use crate::base::World;
 use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
 use crate::base::limits::{
-    CATCH_UP_MS_MAX, COMMAND_BYTES_MAX, COMMANDS_PER_ENTRY_MAX, ENTRY_BYTES_MAX, REIGN_RETRY_MS, VOTERS_REVIEW_MS,
+    CATCH_UP_MS_MAX, COMMAND_BYTES_MAX, COMMANDS_PER_ENTRY_MAX, ENTRY_BYTES_MAX, REIGN_RETRY_MS, VOTER_SILENCE_MS_MAX,
+    VOTERS_REVIEW_MS,
 };
 use crate::config::Resolved;
 use crate::controller::{Command, CreateCluster, Defaults, Env, Refusal, Refused, Reply, decide};
@@ -178,6 +179,8 @@ impl Active {
         let mut opening =
             VecDeque::from([PendingCommand::own(Command::Activate { node: self.controller_config.node }, "Activate")]);
         if self.image.borrow().cluster().id.is_none() {
+            // A founder that stays silent counts as the oldest release that it could be.
+            drop(timeout(Duration::from_millis(VOTER_SILENCE_MS_MAX), self.quorum.all_levels_told()).await);
             opening.push_front(PendingCommand::own(
                 Command::CreateCluster(self.controller_config.founding.clone()),
                 "Found",
@@ -235,6 +238,7 @@ impl Active {
         let image = Image::clone(&self.image.borrow());
         let (facts, origins, parked) = (Vec::new(), Vec::new(), Vec::new());
         let mut drafted = Drafted { state_hash: image.hash(), image, facts, origins, parked, bytes: 0 };
+        let controllers = self.quorum.levels();
         while drafted.bytes < ENTRY_BYTES_MAX
             && let Some(asked) = waiting.pop_front()
         {
@@ -245,6 +249,7 @@ impl Active {
                 now: self.world.clock.now(),
                 seed: u128::from_le_bytes(seed),
                 defaults: self.controller_config.defaults,
+                controllers: &controllers,
                 hears: &|node| self.presence.has(node.id, node.epoch, self.session_timeout),
                 check_config: &settings::check,
                 check_together: &|scope, set| settings::check_together(&self.controller_config.settings, scope, set),

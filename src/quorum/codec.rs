@@ -15,6 +15,7 @@ use openraft::{EntryPayload, LogId, Membership, Vote};
 use super::types::{Facts, Member, RaftId, Types};
 use crate::base::ids::{DirectoryId, NodeId, Uuid};
 use crate::base::limits::RAFT_SNAPSHOT_PART_BYTES;
+use crate::metadata::record::FeatureLevel;
 use crate::rpc::raft as proto;
 
 type Members = Membership<RaftId, Member>;
@@ -131,7 +132,7 @@ pub(super) fn append_in(request: proto::AppendRequest) -> io::Result<AppendEntri
     })
 }
 
-pub(super) fn append_reply_out(reply: &AppendEntriesResponse<Types>) -> proto::AppendReply {
+pub(super) fn append_reply_out(reply: &AppendEntriesResponse<Types>, understood: FeatureLevel) -> proto::AppendReply {
     use proto::append_reply::Result;
     let result = match reply {
         AppendEntriesResponse::Success => Result::Success(proto::Blank {}),
@@ -141,7 +142,7 @@ pub(super) fn append_reply_out(reply: &AppendEntriesResponse<Types>) -> proto::A
         AppendEntriesResponse::Conflict => Result::Conflict(proto::Blank {}),
         AppendEntriesResponse::HigherVote(vote) => Result::HigherVote(vote_out(vote)),
     };
-    proto::AppendReply { result: Some(result) }
+    proto::AppendReply { result: Some(result), feature_level_max: understood.0 }
 }
 
 pub(super) fn append_reply_in(reply: proto::AppendReply) -> io::Result<AppendEntriesResponse<Types>> {

@@ -221,6 +221,7 @@ impl Controller {
         self.check_active()?;
         let leader_term = self.leader_term();
         let state = |Progress { member, is_voter: _, last, heard }| proto::MemberState {
+            feature_level_max: self.quorum.level_of(Member::raft_id(&member)).map(|level| level.0),
             member: Some(proto::Member {
                 node_id: member.node.0,
                 directory_id: member.directory.0.0.to_vec().into(),

@@ -28,6 +28,7 @@ use crate::base::limits::{
     ELECTION_STAGGER_MS, FRESH_MS_MAX, HAND_OVER_MS_MAX, RULE_CONFIRMED_MS_MAX, VOTER_SILENCE_MS_MAX,
 };
 use crate::base::mutants::Mutant;
+use crate::metadata::record::FeatureLevel;
 use crate::rpc::raft as proto;
 
 /// This node's part in the quorum. Clones are the same part.
@@ -38,6 +39,8 @@ pub struct Quorum {
     pub(super) myself: Arc<Member>,
     pub(super) raft: Raft,
     pub(super) ways: Ways,
+    /// The highest feature level that this node says it understands.
+    pub(super) level_max: FeatureLevel,
     freshness: Arc<Mutex<Freshness>>,
 }
 
@@ -110,7 +113,12 @@ impl Quorum {
         let raft = Raft::new(me, Arc::new(config), ways.clone(), log, machine);
         let raft = Runtime::scope(world.entropy.number(), raft).await;
         let raft = raft.map_err(|error| QuorumError::Start(error.to_string()))?;
-        Ok(Self { me, myself: Arc::new(myself), raft, ways, freshness: Arc::default() })
+        Ok(Self { me, myself: Arc::new(myself), raft, ways, level_max: FeatureLevel::MAX, freshness: Arc::default() })
+    }
+
+    /// Has this node tell others that it understands no more than this.
+    pub fn held_to(self, level_max: FeatureLevel) -> Self {
+        Self { level_max, ..self }
     }
 
     /// Makes these members the quorum. Only one of them does it, once; doing it again on the same log changes nothing.
@@ -315,7 +323,7 @@ impl Quorum {
             let applied = self.raft.metrics().borrow_watched().last_applied.map_or(0, |last| last.index());
             self.freshness().on_word(committed, applied, Instant::now());
         }
-        Ok(codec::append_reply_out(&reply))
+        Ok(codec::append_reply_out(&reply, self.level_max))
     }
 
     /// Answers a candidate.

@@ -16,6 +16,8 @@ use super::membership::Standing;
 use super::types::{Member, RaftId};
 use crate::base::ids::MetadataIndex;
 use crate::base::limits::{HEIR_SILENCE_MS_MAX, LEARNER_LAG_MAX};
+use crate::controller::ControllerLevel;
+use crate::metadata::record::FeatureLevel;
 use crate::net::Peer;
 
 /// Another voter, and the connection to it.
@@ -110,6 +112,24 @@ impl Quorum {
             silence: member.heard.unwrap_or(led_for),
         };
         progress.into_iter().map(standing).collect()
+    }
+
+    /// The highest feature level that a member understands, if it has told this node.
+    pub(super) fn level_of(&self, member: RaftId) -> Option<FeatureLevel> {
+        if member == self.me { Some(self.level_max) } else { self.ways.levels.borrow().get(&member).copied() }
+    }
+
+    /// The same of all members.
+    pub(super) fn levels(&self) -> Vec<ControllerLevel> {
+        let seen = self.raft.server_metrics();
+        let seen = seen.borrow_watched();
+        seen.membership_config.membership().nodes().map(|(id, _)| (id.node(), self.level_of(*id))).collect()
+    }
+
+    /// Waits until every member has told its level.
+    pub(super) async fn all_levels_told(&self) {
+        let mut told = self.ways.levels.subscribe();
+        while self.levels().iter().any(|(_, level)| level.is_none()) && told.changed().await.is_ok() {}
     }
 
     /// Whether a change of the voters has begun and not ended.

@@ -38,6 +38,7 @@ use crate::base::limits::{
     RAFT_INSTALLED_BYTES_PER_SECOND_MIN, RAFT_SNAPSHOT_STALL_MS_MAX,
 };
 use crate::base::network::Network;
+use crate::metadata::record::FeatureLevel;
 use crate::net::{Lane, Peer};
 use crate::rpc::raft as proto;
 use proto::install_part::Part;
@@ -54,6 +55,8 @@ pub(super) struct Ways {
     bulk: Arc<Mutex<Peers>>,
     /// Members that are not found where the membership says.
     moved: watch::Sender<BTreeMap<RaftId, String>>,
+    /// The highest feature level that members understand, as each has said in its last answer.
+    pub(super) levels: watch::Sender<BTreeMap<RaftId, FeatureLevel>>,
 }
 
 /// A connection for each member at each address it had.
@@ -67,6 +70,7 @@ impl Ways {
             peers: Arc::default(),
             bulk: Arc::default(),
             moved: watch::Sender::default(),
+            levels: watch::Sender::default(),
         }
     }
 
@@ -178,6 +182,8 @@ impl RaftNetworkV2<Types> for Way {
             false => patience(RAFT_APPEND_MS_MAX, bytes, RAFT_BYTES_PER_SECOND_MIN),
         };
         let reply = call(&peer, patience, |mut client| async move { client.append(request).await }).await?;
+        let level = FeatureLevel(reply.feature_level_max).max(FeatureLevel::FIRST);
+        self.ways.levels.send_if_modified(|levels| levels.insert(self.to, level) != Some(level));
         understood(codec::append_reply_in(reply))
     }
 

@@ -32,13 +32,15 @@ struct Node {
     kafka: String,
     peer: String,
     admin: String,
+    /// Settings besides those that all nodes have.
+    settings: Vec<String>,
     /// Nothing after a kill.
     server: Option<Server>,
 }
 
 impl Node {
     fn new() -> Self {
-        Self { kafka: free_address(), peer: free_address(), admin: free_address(), server: None }
+        Self { kafka: free_address(), peer: free_address(), admin: free_address(), settings: Vec::new(), server: None }
     }
 }
 
@@ -62,13 +64,22 @@ impl Cluster {
     }
 
     fn launched_in(size: usize, settings: &[&str], prepare: impl Fn(usize, &Path)) -> Self {
-        let node = |_| Node::new();
-        let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        let mut cluster =
-            Self { only_seed: None, nodes: (0..size).map(node).collect(), settings, folder: TempDir::new().unwrap() };
+        let mut cluster = Self::planned(size, settings);
         (1..=size).for_each(|id| prepare(id, &cluster.data_directory(id)));
         (1..=size).for_each(|id| cluster.launch(id));
         cluster
+    }
+
+    /// Nodes of which none runs yet.
+    pub fn planned(size: usize, settings: &[&str]) -> Self {
+        let nodes = (0..size).map(|_| Node::new()).collect();
+        let settings = settings.iter().map(ToString::to_string).collect();
+        Self { only_seed: None, nodes, settings, folder: TempDir::new().unwrap() }
+    }
+
+    /// Gives one node settings of its own, from its next start on.
+    pub fn configure(&mut self, id: usize, settings: &[&str]) {
+        self.node(id).settings = settings.iter().map(ToString::to_string).collect();
     }
 
     /// Has one more node join, and waits until it serves clients; returns its number.
@@ -188,7 +199,7 @@ impl Cluster {
         if self.nodes.len() > 1 {
             command.args(["--seeds", &seeds.join(",")]);
         }
-        for setting in &self.settings {
+        for setting in self.settings.iter().chain(&node.settings) {
             command.args(["--set", &setting.replace("{data}", directory.to_str().unwrap())]);
         }
         self.node(id).server = Some(Server::start(&format!("node {id}"), &mut command));

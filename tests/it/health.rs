@@ -23,10 +23,15 @@ pub fn json(cluster: &Cluster, node: usize, words: &str) -> Value {
     serde_json::from_str(&said).unwrap()
 }
 
+/// What the node with this admin port answers in JSON; null if the command fails.
+pub fn json_at(admin: &str, words: &str) -> Value {
+    let output = Command::new(DOHLE).args(words.split(' ')).args(["-o", "json", "--admin", admin]).output().unwrap();
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
 /// The quorum, as the node with this admin port tells of it.
 pub fn quorum(admin: &str) -> Value {
-    let output = Command::new(DOHLE).args(["quorum", "status", "-o", "json", "--admin", admin]).output().unwrap();
-    serde_json::from_slice(&output.stdout).unwrap()
+    json_at(admin, "quorum status")
 }
 
 /// What keeps a node from being ready, by its own probe; nothing while that does not answer.

@@ -22,6 +22,8 @@ pub(super) struct Dir {
     pub id: Option<DirectoryId>,
     /// The last run left its mark here when it had closed everything.
     pub was_clean: bool,
+    /// How large its disk is; 0 if that is not known.
+    pub disk_bytes: u64,
     /// The checkpoints do not say what is in `marks`.
     is_behind: AtomicBool,
     writing: Mutex<()>,
@@ -69,7 +71,8 @@ impl Dir {
         dir.hold_spare();
         let was_clean = dir.take_clean_stop()?.is_some();
         let marks = marks_of(&dir)?;
-        Ok(Self { id: Some(id), was_clean, ..Self::of(dir, marks) })
+        let disk_bytes = world.disk.space(path).map_or(0, |space| space.total);
+        Ok(Self { id: Some(id), was_clean, disk_bytes, ..Self::of(dir, marks) })
     }
 
     /// A log dir that could not be opened.
@@ -84,6 +87,7 @@ impl Dir {
             files,
             id: None,
             was_clean: false,
+            disk_bytes: 0,
             is_behind: AtomicBool::new(false),
             writing: Mutex::new(()),
             marks: Mutex::new(marks),

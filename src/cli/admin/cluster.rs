@@ -1,12 +1,12 @@
-//! `dohle cluster status`, `dohle cluster restart`.
+//! `dohle cluster status|restart|upgrade`.
 
 use std::time::Duration;
 
 use clap::Subcommand;
 
 use super::nodes::node_table;
-use super::target::{Failure, Target};
-use super::{quorum, restart, shown, whole};
+use super::target::{Failure, Node, Target};
+use super::{quorum, restart, shown, upgrade, whole};
 use crate::base::World;
 use crate::cli::Console;
 use crate::cli::table::Table;
@@ -47,6 +47,9 @@ Elsewhere the supervisor of the machines does it, for each node in turn, with an
     ssh node-$n sudo systemctl restart dohle
   done")]
     Restart(restart::RestartArguments),
+    /// From one release to the next: restart every node with the new one, then finalize
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
 }
 
 pub(super) async fn run(
@@ -58,6 +61,10 @@ pub(super) async fn run(
     let address = || target.address(host::environment());
     let status = match command {
         ClusterCommand::Restart(arguments) => return restart::run(&arguments, target, world, console).await,
+        ClusterCommand::Upgrade(command) => {
+            let node = Node::connect(address(), world).await?;
+            return upgrade::run(command, &node, target.output).await.map(|text| console.answer(&text));
+        }
         ClusterCommand::Status { wait: false, .. } => whole::status(&address(), world).await?,
         ClusterCommand::Status { wait: true, timeout, brokers } => {
             let all_there = |status: &ClusterStatus| whole::brokers_missing(status, brokers);

@@ -19,6 +19,7 @@ mod quorum;
 mod restart;
 mod topics;
 mod transactions;
+mod upgrade;
 mod whole;
 
 #[cfg(test)]

@@ -33,15 +33,18 @@ fn reassignments() -> Command {
     Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true })
 }
 
-fn commands() -> Vec<Command> {
-    let (node, epoch) = (NodeId(3), BrokerEpoch(17));
-    let new_topic = NewTopic {
+fn new_topic() -> NewTopic {
+    NewTopic {
         name: "a".to_owned(),
         partitions: -1,
         replication_factor: -1,
         assignments: vec![(PartitionIndex(0), vec![NodeId(1), NodeId(2)])],
         configs: vec![("cleanup.policy".to_owned(), "compact".to_owned())],
-    };
+    }
+}
+
+fn commands() -> Vec<Command> {
+    let (node, epoch) = (NodeId(3), BrokerEpoch(17));
     let operations = [
         ConfigOperation::Set("1".to_owned()),
         ConfigOperation::Delete,
@@ -67,10 +70,11 @@ fn commands() -> Vec<Command> {
         Command::Unfence(Unfence { node, epoch, applied: MetadataIndex(18) }),
         Command::ShutDown { node, epoch },
         Command::Drain { node, draining: true },
+        Command::ReportDiskSize { node, epoch, bytes: 1 << 40 },
         Command::ReportFull(ReportFull { node, epoch, log_dirs: vec!["/a".to_owned(), "/b".to_owned()] }),
         Command::Remove { node },
         Command::TakeOffline(TakeOffline { node, epoch, replicas: offline }),
-        Command::CreateTopics(CreateTopics { topics: vec![new_topic, NewTopic::default()], validate_only: true }),
+        Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()], validate_only: true }),
         Command::DeleteTopics(DeleteTopics {
             topics: vec![TopicName::Name("a".to_owned()), TopicName::Id(TOPIC)],
             validate_only: true,

@@ -110,6 +110,11 @@ impl Stage {
                 self.world.heard = nodes(words.plain.first().unwrap_or(&""));
                 Some(Vec::new())
             }
+            "controllers" => {
+                let said = |(node, level): (&&str, &&str)| (nodes(node)[0], level.parse().ok().map(FeatureLevel));
+                self.world.controllers = words.named.iter().map(said).collect();
+                Some(Vec::new())
+            }
             "pace" => {
                 self.world.pace_ms = words.plain[0].parse().expect("a pace is a number of milliseconds");
                 Some(Vec::new())
@@ -162,6 +167,11 @@ impl Stage {
                 epoch: known(words.node()),
                 log_dirs: words.plain[1..].iter().map(|dir| (*dir).to_owned()).collect(),
             }),
+            "disks" => Command::ReportDiskSize {
+                node: words.node(),
+                epoch: known(words.node()),
+                bytes: words.number("bytes")?,
+            },
             "remove" => Command::Remove { node: words.node() },
             "offline" => self.take_offline(words),
             "create" => self.create(words),
@@ -206,7 +216,7 @@ impl Stage {
             _ => Boot::Clean,
         };
         it.rack = words.named.get("rack").map(|rack| (*rack).to_owned());
-        it.feature_level_max = FeatureLevel(words.number("level").unwrap_or(1));
+        it.feature_level_max = words.number("level").map_or(FeatureLevel::MAX, FeatureLevel);
         let before = self.world.image.nodes().last_registration(node).map(|node| node.epoch);
         let previous_epoch = words.number("previous").map(BrokerEpoch).or(before);
         let cluster = words.named.get("cluster").map_or(CLUSTER, |cluster| ClusterId(text_id(cluster)));
@@ -417,6 +427,7 @@ impl Teller<'_> {
             Fact::NodeUnfenced { node, .. } => format!("NodeUnfenced {node}"),
             Fact::NodeShuttingDown { node, .. } => format!("NodeShuttingDown {node}"),
             Fact::NodeDraining { node, draining } => format!("NodeDraining {node} {draining}"),
+            Fact::NodeDiskSize { node, bytes } => format!("NodeDiskSize {node} {bytes}"),
             Fact::NodeFull { node, log_dirs, .. } => format!("NodeFull {node} {}", log_dirs.join(" ")),
             Fact::NodeRemoved { node } => format!("NodeRemoved {node}"),
             Fact::TopicCreated { name, .. } => format!("TopicCreated {name}"),

@@ -7,7 +7,9 @@ use crate::base::ids::{
 };
 use crate::base::machine::Decision;
 use crate::config::Roles;
-use crate::controller::{Command, CreateCluster, Defaults, Env, Fence, Refused, Register, Reply, Unfence, decide};
+use crate::controller::{
+    Command, ControllerLevel, CreateCluster, Defaults, Env, Fence, Refused, Register, Reply, Unfence, decide,
+};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Registration;
 use crate::metadata::record::{FeatureLevel, Header};
@@ -22,6 +24,7 @@ pub struct World {
     pub promises: Promises,
     /// Nodes that are heard although they may be fenced.
     pub heard: Vec<NodeId>,
+    pub controllers: Vec<ControllerLevel>,
     pub now: WallMillis,
     /// The time between two commands: so long that no node has registered only lately, unless a test wants that.
     pub pace_ms: i64,
@@ -35,6 +38,7 @@ impl World {
             index: MetadataIndex(1),
             promises: Promises::default(),
             heard: Vec::new(),
+            controllers: Vec::new(),
             now: WallMillis(1_000_000),
             pace_ms: 60_000,
             commands: 0,
@@ -90,6 +94,7 @@ impl World {
             now: self.now,
             seed: self.commands.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835),
             defaults: Defaults { partitions: 1, replication_factor: 1 },
+            controllers: &self.controllers,
             hears: &|node| self.heard.contains(&node.id),
             check_config: &check_config,
             check_together: &|_, _| Ok(()),

@@ -7,7 +7,7 @@
 //! recover; `reassignments.rs` moves partitions about; `tools.rs` runs the programs that come with Kafka, and kcat,
 //! `logs.rs` has them judge what is deleted and compacted; `connect.rs` runs Kafka Connect, and `migration.rs` has it
 //! move a topic here; `languages.rs` runs stories in other languages; `tour.rs` pastes what the README shows.
-//! `checker.rs` judges what was acked against what is found.
+//! `upgrades.rs` goes from one release to the next. `checker.rs` judges what was acked against what is found.
 
 mod checker;
 mod connect;
@@ -27,6 +27,7 @@ mod recovery;
 mod tools;
 mod tour;
 mod transactions;
+mod upgrades;
 
 use std::time::Duration;
 

@@ -3,10 +3,12 @@
 use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
 use crate::base::limits::VOTER_SILENCE_MS_MAX;
 use crate::broker::Offline;
+use crate::controller::understood;
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
+use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
 use crate::rpc::admin as proto;
 use crate::rpc::controller::{Member, MemberState, QuorumState};
@@ -34,6 +36,17 @@ pub(super) fn cluster(
         offline_replicas: offline.into_iter().map(offline_replica).collect(),
         quorum: Some(quorum),
     }
+}
+
+pub(super) fn upgrade(image: &Image, quorum: &QuorumState) -> proto::Upgrade {
+    let said = |it: &MemberState| Some((NodeId(it.member.as_ref()?.node_id), it.feature_level_max.map(FeatureLevel)));
+    let controllers: Vec<_> = quorum.voters.iter().chain(&quorum.learners).filter_map(said).collect();
+    let nodes = understood(image, &controllers).into_iter().map(|(node, level)| proto::NodeRelease {
+        node_id: node.0,
+        version: image.nodes().get(node).map(|node| node.registration.version.clone()),
+        feature_level_max: level.0,
+    });
+    proto::Upgrade { feature_level: image.cluster().feature_level.0, nodes: nodes.collect() }
 }
 
 fn offline_replica(replica: Offline) -> proto::OfflineReplica {
@@ -69,6 +82,7 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
         replicas,
         leads,
         full_log_dirs: node.full_log_dirs.clone(),
+        disk_bytes: node.disk_bytes,
     }
 }
 

@@ -143,6 +143,7 @@ fn a_node_is_shown_with_what_it_registered() {
         replicas: 3,
         leads: 1,
         full_log_dirs: vec![],
+        disk_bytes: None,
     };
     assert_eq!(node, expected);
 }
@@ -188,6 +189,7 @@ fn partitions_are_listed_by_what_is_wrong_with_them() {
 /// A quorum whose voters were heard so long ago, each from the disk of this number and at this address.
 fn described(voters: &[(i32, Option<u64>, i32, &str)]) -> QuorumState {
     let voter = |(node, heard_ms_ago, disk, address): &(i32, Option<u64>, i32, &str)| MemberState {
+        feature_level_max: None,
         member: Some(Member {
             node_id: *node,
             directory_id: directory(*disk).0.0.to_vec().into(),

@@ -6,7 +6,9 @@
 //! Answers: UNSUPPORTED_VERSION to a version we do not know, in version 0 and with our range (KIP-511); INVALID_REQUEST
 //! to a client whose software name or version is malformed.
 
-use crate::metadata::features::FEATURES;
+use crate::metadata::cluster::Cluster;
+use crate::metadata::features::{DOHLE_VERSION, FEATURES, Feature};
+use crate::metadata::record::FeatureLevel;
 use crate::server::kafka::access::Needs;
 use crate::server::kafka::dispatch::SERVED;
 use crate::server::kafka::request_context::RequestContext;
@@ -23,10 +25,10 @@ pub fn answer(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersi
         return ApiVersionsResponse { error_code: ErrorCode::InvalidRequest, ..Default::default() };
     }
     let view = context.view();
-    let in_force = |feature| (feature, view.cluster().features.level(feature));
-    let supported = FEATURES.iter().filter(|feature| version >= 4 || feature.lowest > 0);
+    let features = features(view.cluster(), FeatureLevel::max_with(context.listener_context().broker.settings()));
+    let supported = features.iter().map(|(feature, _)| feature).filter(|feature| version >= 4 || feature.lowest > 0);
     // As in Kafka, a feature at level 0 is one that is not there.
-    let finalized = FEATURES.iter().map(in_force).filter(|(_, level)| *level > 0);
+    let finalized = features.iter().copied().filter(|(_, level)| *level > 0);
     ApiVersionsResponse {
         api_keys: SERVED.iter().copied().map(range).collect(),
         supported_features: supported
@@ -48,6 +50,14 @@ pub fn answer(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersi
             .collect(),
         ..Default::default()
     }
+}
+
+/// Kafka's features and our own, each with the level in force.
+fn features(cluster: &Cluster, understood: FeatureLevel) -> Vec<(Feature, i16)> {
+    let short = |level: FeatureLevel| i16::try_from(level.0).unwrap_or(i16::MAX);
+    let ours = Feature { name: DOHLE_VERSION, lowest: short(FeatureLevel::FIRST), highest: short(understood) };
+    let kafkas = FEATURES.iter().map(|feature| (*feature, cluster.features.level(feature)));
+    kafkas.chain([(ours, short(cluster.feature_level))]).collect()
 }
 
 /// The header and response for a request in a version that we do not know.

@@ -131,6 +131,7 @@ mod tests {
     #[test]
     fn a_voter_that_lags_has_not_caught_up() {
         let voter = |node_id: i32, last, heard_ms_ago| MemberState {
+            feature_level_max: None,
             member: Some(Member {
                 node_id,
                 directory_id: vec![node_id as u8; 16].into(),
