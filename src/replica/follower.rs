@@ -300,7 +300,8 @@ impl Follower {
             // The leader sees a difference where we have nothing to give up: the same Open would get the same answer.
             return self.reopen(OPEN_REST_MS_MAX, effects);
         }
-        if to < self.high_watermark && !self.was_given_up(leadership.unclean_epoch, epochs) {
+        let was_given_up = self.was_given_up(leadership.unclean_epoch, epochs);
+        if to < self.high_watermark && !was_given_up {
             self.phase = Phase::Faulted;
             let (leader, leader_epoch) = (leadership.leader, leadership.leader_epoch);
             let high_watermark = self.high_watermark;
@@ -310,8 +311,10 @@ impl Follower {
         // What was given up is not committed any more: nobody is to write that down while the log is being cut.
         self.high_watermark = self.high_watermark.min(to).max(self.log.log_start);
         // What compaction has removed for the sake of a record that would be cut now, the leader still has: a log that
-        // was cut there would lack it for good.
-        let (phase, effect) = match to < self.log.log_start.max(epochs.compacted_to()) {
+        // was cut there would lack it for good. Compaction looks only at what is committed, which no clean election
+        // cuts; and after one of those this replica may still be counted on to have everything.
+        let lacks_records = was_given_up && to < epochs.compacted_to();
+        let (phase, effect) = match to < self.log.log_start || lacks_records {
             true => {
                 let log_start = to.min(self.log.log_start);
                 (Phase::Restarting(log_start), FollowerEffect::RestartAt { log_start })
