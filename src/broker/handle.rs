@@ -464,6 +464,8 @@ impl Broker {
     }
 
     pub(super) fn close_logs(&self) -> Option<BrokerEpoch> {
+        // Logs that this run has not come to open are as the run before has left them, which may have crashed.
+        let all_opened = self.0.log_dirs.is_settled();
         let partitions = self.0.partitions.all();
         let all_closed = partitions.iter().all(|partition| match partition.close() {
             Ok(()) => true,
@@ -476,7 +478,7 @@ impl Broker {
         self.write_checkpoints();
         // Offline replicas were not closed: while there are any, the next start must recover the logs.
         let is_whole = !self.0.log_dirs.any_failed() && self.offline().is_empty();
-        let epoch = self.epoch().filter(|_| all_closed && is_whole)?;
+        let epoch = self.epoch().filter(|_| all_opened && all_closed && is_whole)?;
         self.0.log_dirs.mark_clean_stop(epoch);
         Some(epoch)
     }

@@ -132,7 +132,11 @@ impl LogDirs {
 
     /// Everything that this node had when it started has been looked for. What is not found from now on is new.
     pub fn settle(&self) {
-        self.is_settled.store(true, Ordering::Relaxed);
+        self.is_settled.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_settled.load(Ordering::Acquire)
     }
 
     /// Whether a partition lies in one of the dirs; one that failed may have it. Waits for the disk.
@@ -277,8 +281,7 @@ impl LogDirs {
     /// and a partition must not have two.
     fn look_among_failed(&self, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         let mut failed = self.dirs.iter().filter_map(|dir| Some((dir, dir.why_failed()?)));
-        let is_settled = self.is_settled.load(Ordering::Relaxed);
-        let Some((dir, why)) = failed.find(|(dir, _)| !is_settled || dir.marks_of(name, index).is_some()) else {
+        let Some((dir, why)) = failed.find(|(dir, _)| !self.is_settled() || dir.marks_of(name, index).is_some()) else {
             return Ok(());
         };
         dir.note(name, index);

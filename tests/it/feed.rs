@@ -297,6 +297,23 @@ async fn a_broker_that_was_removed_ends_although_a_replica_is_offline() {
     assert_eq!(story.running.broker.offline().len(), 1);
 }
 
+#[tokio::test]
+async fn a_stop_before_the_logs_were_opened_is_no_clean_one() {
+    let registers = |_| -> BoxFuture<'static, _> {
+        let result = Some(encode_reply(&Reply::Registered { epoch: BrokerEpoch(7) }));
+        Box::pin(ready(Ok(proto::SubmitReply { index: 7, result })))
+    };
+    let silent = Script { frames: vec![progress(false)], breaks_off: false };
+    let story = Story::begin_on(TempDir::new().unwrap(), 1, [silent], Arc::new(registers)).await;
+    let registered = async {
+        while story.running.broker.epoch().is_none() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(SOON, registered).await.expect("it is registered");
+    assert_eq!(story.running.stop().await, None);
+}
+
 /// A command whose answer is lost is sent again. By then its topic is gone, and another one may have the name.
 #[tokio::test]
 async fn a_deletion_whose_answer_is_lost_spares_the_next_topic_of_that_name() {
