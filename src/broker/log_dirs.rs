@@ -216,12 +216,17 @@ impl LogDirs {
         name: &str,
         index: PartitionIndex,
     ) -> Result<(&Dir, bool), PartitionError> {
+        let mut home: Option<&Dir> = None;
         for dir in self.usable() {
             match self.owner(dir, topic, name, index)? {
-                Some(found) if found == topic => return Ok((dir, true)),
-                Some(_) => self.discard(dir, name, index)?,
+                Some(found) if found != topic => self.discard(dir, name, index)?,
+                Some(_) if let Some(other) = home => return Err(found_twice([other, dir], name, index)),
+                Some(_) => home = Some(dir),
                 None => {}
             }
+        }
+        if let Some(dir) = home {
+            return Ok((dir, true));
         }
         self.look_among_failed(name, index)?;
         let fewest = self.usable().min_by_key(|dir| (full_log_dirs.is_full(dir.files.path()), dir.partition_count()));
@@ -421,4 +426,13 @@ impl LogDirs {
             }
         }
     }
+}
+
+/// A partition has left a dir while that could not be written, and has come back to another. Nothing in the two logs
+/// says for sure which of them counts.
+fn found_twice(dirs: [&Dir; 2], name: &str, index: PartitionIndex) -> PartitionError {
+    let [one, other] = dirs.map(|dir| dir.files.folder(name, index).display().to_string());
+    PartitionError::Storage(format!(
+        "it is in {one} and in {other}: remove the folder on the disk that had failed, then restart"
+    ))
 }

@@ -196,6 +196,21 @@ fn what_may_be_in_a_dir_that_cannot_be_read_is_made_nowhere_else() {
 }
 
 #[test]
+fn the_log_that_a_failed_dir_has_kept_does_not_replace_a_newer_one() {
+    let disks = Disks::new();
+    let folders = disks.start().unwrap();
+    folders.settle();
+    disks.open(&folders, 0).unwrap();
+    folders.fail(&disks.path("a"), "it has failed");
+    folders.remove_partition(TOPIC, NAME, PartitionIndex(0)).unwrap();
+    disks.open(&folders, 0).unwrap();
+    assert_eq!(disks.homes(0), ["a", "b"]);
+    assert!(is_refused_for(&disks.path("a"), disks.open(&disks.start().unwrap(), 0)));
+    std::fs::remove_dir_all(disks.path("a").join(format!("{NAME}-0"))).unwrap();
+    assert_eq!(disks.open(&disks.start().unwrap(), 0).unwrap().log_dir(), disks.path("b"));
+}
+
+#[test]
 fn a_dir_that_fails_is_used_no_more() {
     let disks = Disks::new();
     let folders = disks.start().unwrap();
