@@ -228,6 +228,9 @@ pub const PRODUCERS_PER_PARTITION_MAX: usize = 10_000;
 /// How long after a batch its producer may still repeat it: `delivery.timeout.ms` of Kafka's clients.
 pub const PRODUCER_RETRIES_MS: u64 = 120_000;
 
+/// Of how many partitions a connection remembers a refused batch, so that the next one does not overtake it.
+pub const SEQUENCE_GAPS_MAX: usize = 4_096;
+
 /// How long one attempt at a command to a controller may take before another controller is asked.
 pub const COMMAND_ATTEMPT_MS_MAX: u64 = 2_000;
 

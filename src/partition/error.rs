@@ -93,7 +93,7 @@ pub enum NotLeaderReason {
     NotPassedOn,
     #[error("the append was passed on to a broker that does not lead the partition either")]
     PassedOnInVain,
-    #[error("the append had to wait for a leader, and may have overtaken what the same producer sent before it")]
+    #[error("the batch would overtake one of the same producer that was refused or had to wait, and comes again")]
     Overtaking,
 }
 

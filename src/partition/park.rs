@@ -18,12 +18,14 @@ use super::appends::Append;
 use super::effects::PartitionEffect;
 use super::hand_over::HandOver;
 use super::post_unlock::PostUnlock;
+use super::producers::info_of;
 use super::state::{Partition, Role, State};
 use super::{NotLeaderReason, PartitionError, Produced};
 use crate::base::ids::{LeaderEpoch, NodeId};
 use crate::base::limits::PARKED_BYTES_MAX;
 use crate::record::Batch;
 use crate::replica::leader::Acks;
+use crate::replica::producers::Verdict;
 
 /// An append that waits for its partition to be led again. Dropping it takes it back.
 pub struct Parked {
@@ -59,6 +61,11 @@ impl Partition {
         let leader = leader?;
         state.parked.bytes = 0;
         Some((leader, std::mem::take(&mut state.parked.waiting).into()))
+    }
+
+    /// Refuses a batch, for now, unless all that its producer has sent before it is known to be in the log.
+    pub fn check_in_turn(&self, batch: &Batch) -> Result<(), PartitionError> {
+        self.lock().check_in_turn(self, batch)
     }
 
     /// Appends what was held for another leader, if this replica still leads.
@@ -158,19 +165,22 @@ impl State {
         acks: Acks,
         after: &mut PostUnlock,
     ) -> Result<Produced, PartitionError> {
-        if batches.iter().any(|batch| self.may_overtake(batch)) {
-            return Err(PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Overtaking });
-        }
+        batches.first().map_or(Ok(()), |batch| self.check_in_turn(partition, batch))?;
         self.produce(partition, batches, acks, after)
     }
 
-    /// Whether a batch that was held may come before earlier ones of its producer. Those may have found no room to wait
-    /// in, or have been appended by the leader that has stopped, and not have come here: their producer will send them
-    /// again. If nothing is known of a producer, any sequence would be taken for its first, and those before it refused
-    /// for good. A producer that has only been forgotten sends its batch again, too, and finds the leader.
-    fn may_overtake(&self, batch: &Batch) -> bool {
-        let header = batch.header();
-        header.has_producer() && header.base_sequence > 0 && !self.producers.knows(header.producer_id)
+    /// Refuses a batch that may come before earlier ones of its producer. Those may have found no room to wait in, or
+    /// have been appended by the leader that has stopped, and not have come here: their producer will send them again.
+    /// If nothing is known of a producer, any sequence would be taken for its first, and those before it refused for
+    /// good. A producer that has only been forgotten sends its batch again, too, and finds the leader.
+    pub(super) fn check_in_turn(&self, partition: &Partition, batch: &Batch) -> Result<(), PartitionError> {
+        let (header, committed) = (batch.header(), self.role.leading(self.leader_hint)?.high_watermark());
+        let verdict = self.producers.check(&[info_of(batch)], committed, partition.context.now());
+        let is_unknown = header.has_producer() && header.base_sequence > 0 && !self.producers.knows(header.producer_id);
+        if is_unknown || matches!(verdict, Verdict::OutOfOrderSequence { .. }) {
+            return Err(PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Overtaking });
+        }
+        Ok(())
     }
 
     /// Emits a `PartitionEffect::PassOn` if appends wait, this broker is stopping and another replica leads.

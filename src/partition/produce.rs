@@ -83,7 +83,19 @@ impl State {
             });
             return appended.collect();
         }
-        batches.iter_mut().map(|batch| self.produce(partition, slice::from_mut(batch), acks, after)).collect()
+        let mut coming_again = Vec::new();
+        let produce = |batch: &mut Batch| {
+            // Why one was refused may be over a moment later, and the next of its producer must not overtake it.
+            let producer = batch.header().has_producer().then(|| batch.header().producer_id);
+            if let Some((_, refusal)) = coming_again.iter().find(|(of, _)| Some(*of) == producer) {
+                self.check_in_turn(partition, batch).map_err(|_| PartitionError::clone(refusal))?;
+            }
+            let produced = self.produce(partition, slice::from_mut(batch), acks, after);
+            let refusal = produced.as_ref().err().filter(|error| error.code().is_retriable());
+            coming_again.extend(producer.zip(refusal.cloned()));
+            produced
+        };
+        batches.iter_mut().map(produce).collect()
     }
 
     /// Appends all batches, if they may follow each other and fit into a segment; or none. Says which.

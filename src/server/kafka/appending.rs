@@ -4,7 +4,8 @@
 //! at once, so that the fixed costs of a write, and of all that follows from it, are paid once.
 //!
 //! Invariants: a partition's appends are made in the order in which they are given here, also those whose batches a
-//! worker has to open first; each has the outcome that it would have had alone.
+//! worker has to open first; each has the outcome that it would have had alone, unless it would overtake one that
+//! was refused (`sequence_gaps.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,11 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::base::limits::{APPENDS_TOGETHER_MAX, PARKED_MS_MAX};
 use crate::partition::{NotLeaderReason, Parked, Partition, PartitionError, Produced};
 use crate::record::check::{Checked, Unopened};
-use crate::record::{Batch, RecordError};
+use crate::record::{Batch, BatchHeader, RecordError};
 use crate::replica::leader::Acks;
+use crate::server::kafka::access::Named;
 use crate::server::kafka::batch_openers::BatchOpeners;
+use crate::server::kafka::sequence_gaps::SequenceGaps;
 use crate::wire::ErrorCode;
 
 /// Batches to be appended to partitions.
@@ -29,6 +32,7 @@ pub struct Appends {
 
 struct Append {
     partition: Arc<Partition>,
+    header: BatchHeader,
     /// Or why it is refused.
     batch: Result<Batch, Failure>,
     acks: Acks,
@@ -38,6 +42,16 @@ struct Append {
 pub enum Failure {
     Partition(PartitionError),
     Code(ErrorCode),
+}
+
+impl Failure {
+    /// Whether clients send the batch again.
+    pub fn is_retriable(&self) -> bool {
+        match self {
+            Self::Partition(error) => error.code().is_retriable(),
+            Self::Code(code) => code.is_retriable(),
+        }
+    }
 }
 
 impl From<PartitionError> for Failure {
@@ -63,6 +77,7 @@ impl Appends {
     }
 
     pub fn push(&mut self, partition: Arc<Partition>, batch: Checked, acks: Acks) {
+        let header = *batch.header();
         let batch = match batch {
             Checked::Batch(batch) => Ok(batch),
             Checked::Unopened(unopened) => {
@@ -70,7 +85,7 @@ impl Appends {
                 Err(RecordError::Compressed.into()) // until it is opened
             }
         };
-        self.appends.push(Append { partition, batch, acks });
+        self.appends.push(Append { partition, header, batch, acks });
     }
 
     /// Whether batches must be opened before the appends can be made.
@@ -124,41 +139,65 @@ impl Deadlines {
 }
 
 /// Makes appends, those to one partition together. Their outcomes come in the order of the appends.
-pub fn append_all(Appends { appends, .. }: Appends) -> impl Iterator<Item = Result<Appended, Failure>> {
+pub fn append_all(
+    Appends { appends, .. }: Appends,
+    gaps: &mut SequenceGaps,
+) -> impl Iterator<Item = Result<Appended, Failure>> + use<> {
     let mut outcomes: Vec<_> = appends.iter().map(|_| None).collect();
     let mut appends: Vec<_> = appends.into_iter().enumerate().collect();
     appends.sort_by_key(|(_, append)| (append.partition.topic, append.partition.index)); // keeps the order of each
     let mut appends = appends.into_iter().peekable();
-    while let Some((place, Append { partition, batch, acks })) = appends.next() {
-        let batch = match batch {
+    while let Some((place, Append { partition, header, batch, acks })) = appends.next() {
+        // With acks=0 there is no answer that could be held back.
+        let parks = acks != Acks::None && (partition.awaits_leader() || partition.is_passed_on());
+        // What is parked is checked when its time has come.
+        let mut in_turn = |batch: &Batch| if parks { Ok(()) } else { gaps.check(&partition, batch) };
+        let batch = match batch.and_then(|batch| Ok(in_turn(&batch).map(|()| batch)?)) {
             Ok(batch) => batch,
-            Err(error) => {
-                outcomes[place] = Some(Err(error));
+            Err(failure) => {
+                outcomes[place] = Some(noted(Err(failure), &partition, &header, gaps));
                 continue;
             }
         };
-        let (mut places, mut batches) = (vec![place], vec![batch]);
-        let goes_along =
-            |next: &Append| Arc::ptr_eq(&next.partition, &partition) && next.acks == acks && next.batch.is_ok();
+        let (mut places, mut batches) = (vec![(place, header)], vec![batch]);
+        let mut goes_along = |next: &Append| {
+            let is_alike = Arc::ptr_eq(&next.partition, &partition) && next.acks == acks;
+            is_alike && next.batch.as_ref().is_ok_and(|batch| in_turn(batch).is_ok())
+        };
         while places.len() < APPENDS_TOGETHER_MAX
-            && let Some((place, Append { batch: Ok(batch), .. })) = appends.next_if(|(_, next)| goes_along(next))
+            && let Some((place, Append { header, batch: Ok(batch), .. })) =
+                appends.next_if(|(_, next)| goes_along(next))
         {
-            places.push(place);
+            places.push((place, header));
             batches.push(batch);
         }
-        for (place, outcome) in places.into_iter().zip(append(&partition, batches, acks)) {
-            outcomes[place] = Some(outcome.map_err(Failure::from));
+        let appended = if parks { park(&partition, batches, acks) } else { append(&partition, batches, acks) };
+        for ((place, header), outcome) in places.into_iter().zip(appended) {
+            outcomes[place] = Some(noted(outcome.map_err(Failure::from), &partition, &header, gaps));
         }
     }
     outcomes.into_iter().map(|outcome| outcome.expect("every append has an outcome"))
 }
 
-fn append(partition: &Arc<Partition>, batches: Vec<Batch>, acks: Acks) -> Vec<Result<Appended, PartitionError>> {
-    // With acks=0 there is no answer that could be held back.
-    if acks != Acks::None && (partition.awaits_leader() || partition.is_passed_on()) {
-        let park = |batch| Ok(Appended::Waits(Wait::Lead(partition.park(vec![batch], acks)?)));
-        return batches.into_iter().map(park).collect();
+/// Notes a gap if this outcome leaves one.
+fn noted(
+    outcome: Result<Appended, Failure>,
+    partition: &Partition,
+    header: &BatchHeader,
+    gaps: &mut SequenceGaps,
+) -> Result<Appended, Failure> {
+    if outcome.as_ref().map_or_else(Failure::is_retriable, |it| matches!(it, Appended::Waits(Wait::Lead(_)))) {
+        gaps.note(Named::Id(partition.topic.0), partition.index, header);
     }
+    outcome
+}
+
+fn park(partition: &Arc<Partition>, batches: Vec<Batch>, acks: Acks) -> Vec<Result<Appended, PartitionError>> {
+    let park = |batch| Ok(Appended::Waits(Wait::Lead(partition.park(vec![batch], acks)?)));
+    batches.into_iter().map(park).collect()
+}
+
+fn append(partition: &Arc<Partition>, batches: Vec<Batch>, acks: Acks) -> Vec<Result<Appended, PartitionError>> {
     let produced = partition.produce_each(batches, acks).into_iter();
     produced.map(|produced| produced.map(Appended::of)).collect()
 }

@@ -45,6 +45,7 @@ mod repeated;
 mod request_context;
 mod request_errors;
 mod resources;
+mod sequence_gaps;
 mod transactions;
 mod values;
 mod verifying;

@@ -11,6 +11,7 @@ use super::declined::Declined;
 use super::disconnect::DisconnectReason;
 use super::forwarding::Forwarding;
 use super::listener_context::ListenerContext;
+use super::sequence_gaps::SequenceGaps;
 use super::values::Values;
 use crate::base::ids::NodeId;
 use crate::base::limits::KAFKA_COMMAND_PATIENCE_MS_MAX;
@@ -23,6 +24,7 @@ use crate::wire::{Frame, Message, RequestHeader, Text, Writer};
 pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
+    pub sequence_gaps: RefCell<SequenceGaps>,
     /// The local address that the client has connected to. Nothing if another broker asks for it.
     dialled: Option<SocketAddr>,
     access: Rc<Access>,
@@ -55,7 +57,8 @@ impl Client {
     /// One whose request another broker has forwarded.
     pub fn forwarded(listener_context: Arc<ListenerContext>, address: SocketAddr) -> Self {
         let access = Rc::new(Access::new(Arc::clone(&listener_context.authorizer), address));
-        Self { listener_context, address, dialled: None, access, writer: RefCell::default() }
+        let (sequence_gaps, writer) = Default::default();
+        Self { listener_context, address, sequence_gaps, dialled: None, access, writer }
     }
 
     pub fn is_forwarded(&self) -> bool {

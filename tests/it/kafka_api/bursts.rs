@@ -13,6 +13,7 @@ use dohle::wire::{ErrorCode, Request};
 use super::damage::create;
 use super::wire::{Wire, batch, framed, now, produce_request};
 use crate::cluster::Cluster;
+use crate::health::json_at;
 
 const TOPIC: &str = "bursts";
 
@@ -141,4 +142,43 @@ fn what_comes_before_something_senseless_happens_all_the_same() {
         assert_eq!(wire.receive(), None, "there is no other way to tell");
         assert_eq!(end(&other.ask_newest(&asked())) - before, 2);
     }
+}
+
+/// Has producer 7 send a batch to the topic, by its name.
+fn send(wire: &mut Wire, sequence: i32) -> ErrorCode {
+    let mut request = produce_request(Uuid::ZERO, 0, numbered(7, sequence, b"small"));
+    request.topic_data[0].name = TOPIC.into();
+    wire.ask(12, &request).responses[0].partition_responses[0].error_code
+}
+
+#[test]
+fn second_batch_of_a_producer_does_not_overtake_a_first_that_was_refused() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = Wire::to(&cluster.bootstrap());
+    assert_eq!(send(&mut wire, 0), ErrorCode::UnknownTopicOrPartition);
+    create(&mut wire, TOPIC, 1);
+    assert_eq!(send(&mut wire, 1), ErrorCode::NotLeaderOrFollower);
+    assert_eq!([0, 1].map(|sequence| send(&mut wire, sequence)), [ErrorCode::None; 2]);
+    assert_eq!(send(&mut wire, 5), ErrorCode::OutOfOrderSequenceNumber, "no refusal has made this gap");
+}
+
+#[test]
+fn batch_behind_a_refused_one_is_not_called_out_of_order() {
+    let mut cluster = Cluster::start(3, &["min.insync.replicas=3"]);
+    super::create(&mut Wire::to(cluster.kafka(1)), vec![super::topic(TOPIC, 1, 3)], false);
+    let partition = |admin: &str| json_at(admin, "topic describe bursts")["partitions"][0].take();
+    let leader = partition(cluster.admin(1))["leader"].as_u64().unwrap() as usize;
+    let (admin, follower) = (cluster.admin(leader).to_owned(), leader % 3 + 1);
+    let in_sync = || partition(&admin)["isr"].as_array().map(Vec::len);
+    cluster.until("the leader knows the topic", || in_sync() == Some(3));
+    let mut wire = Wire::to(cluster.kafka(leader));
+    assert_eq!(send(&mut wire, 0), ErrorCode::None);
+    cluster.kill(follower);
+    cluster.until("a follower is missed", || in_sync() == Some(2));
+    assert_eq!(send(&mut wire, 1), ErrorCode::NotEnoughReplicas);
+    cluster.restart(follower);
+    cluster.until("it is back", || in_sync() == Some(3));
+    assert_eq!(send(&mut wire, 2), ErrorCode::NotLeaderOrFollower);
+    // The gap may be closed on another connection, too.
+    assert_eq!([send(&mut Wire::to(cluster.kafka(leader)), 1), send(&mut wire, 2)], [ErrorCode::None; 2]);
 }

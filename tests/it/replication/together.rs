@@ -70,6 +70,21 @@ fn outcome(produced: Result<Produced, PartitionError>) -> Outcome {
     produced.map(|produced| (produced.base, produced.committed.is_some()))
 }
 
+/// Appends one by one. But a batch behind one of its producer that found no room is not called out of order.
+fn alone(led: &Led, batches: &[Batch], acks: Acks) -> Vec<Outcome> {
+    let mut without_room = Vec::new();
+    let append = |batch: &Batch| {
+        let producer = batch.header().producer_id;
+        match outcome(led.partition.produce(vec![batch.clone()], acks)) {
+            Err(PartitionError::OutOfOrderSequence { .. }) if without_room.contains(&producer) => {}
+            Err(PartitionError::NoSpace) => without_room.push(producer),
+            outcome => return outcome,
+        }
+        Err(PartitionError::NoSpace)
+    };
+    batches.iter().map(append).collect()
+}
+
 /// Producers that are mostly right, some of them.
 struct Producers {
     random: Random,
@@ -123,8 +138,7 @@ fn each_has_the_outcome_that_it_would_have_had_alone() {
                 led.partition.on_room();
             }
             let acks = if producers.random.one_in(2) { Acks::All } else { Acks::Leader };
-            let alone = |batch: &Batch| outcome(one_by_one.partition.produce(vec![batch.clone()], acks));
-            let expected: Vec<Outcome> = batches.iter().map(alone).collect();
+            let expected = alone(&one_by_one, &batches, acks);
             let came: Vec<Outcome> = together.partition.produce_each(batches, acks).into_iter().map(outcome).collect();
             assert_eq!(came, expected, "seed {seed}");
             waiting += came.iter().filter(|outcome| matches!(outcome, Ok((_, true)))).count();

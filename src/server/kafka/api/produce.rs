@@ -19,12 +19,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::topics::Topic;
 use crate::partition::{Partition, PartitionError, Produced};
-use crate::record::RecordError;
 use crate::record::check::{self, Checked};
+use crate::record::{BatchHeader, RecordError};
 use crate::replica::leader::Acks;
 use crate::server::kafka::access::{Named, Needs, Operation, Resource, View};
 use crate::server::kafka::answers::{Answer, Answers};
@@ -80,7 +82,8 @@ impl Together {
 
     /// Appends and answers, in the order of the requests.
     pub fn append(self, answers: &mut Answers) -> Result<(), DisconnectReason> {
-        let mut outcomes = append_all(self.appends);
+        let Some(first) = self.requests.first() else { return Ok(()) };
+        let mut outcomes = append_all(self.appends, &mut first.context.client.sequence_gaps.borrow_mut());
         self.requests.into_iter().try_for_each(|request| {
             answers.push(request.finish(&self.view, &mut outcomes)?);
             Ok(())
@@ -130,7 +133,7 @@ impl Producing {
                 let place = Place { topic_at, partition_at, topic };
                 partition_responses.push(PartitionProduceResponse { index: data.index, ..Default::default() });
                 let found = found.as_ref().map_err(|error| Failure::Partition(error.clone()));
-                match found.and_then(|topic| checked(&context, topic, data, acks, now)) {
+                match found.and_then(|topic| checked(&context, topic, &data, acks, now)) {
                     Ok((_, batch, _)) if is_refused(&context, &batch, id) => {
                         refused.push((place, Failure::Code(ErrorCode::TransactionalIdAuthorizationFailed)));
                     }
@@ -141,7 +144,10 @@ impl Producing {
                         appends.push(partition, batch, acks);
                         places.push(place);
                     }
-                    Err(failure) => refused.push((place, failure)),
+                    Err(failure) => {
+                        note_gap(&context, named, &data, &failure);
+                        refused.push((place, failure));
+                    }
                 }
             }
             responses.push(TopicProduceResponse { name, topic_id, partition_responses, ..Default::default() });
@@ -183,7 +189,7 @@ impl Producing {
 fn checked(
     context: &RequestContext,
     topic: &Topic,
-    data: PartitionProduceData,
+    data: &PartitionProduceData,
     acks: Result<Acks, ErrorCode>,
     now: WallMillis,
 ) -> Result<(Arc<Partition>, Checked, Acks), Failure> {
@@ -193,9 +199,21 @@ fn checked(
     }
     let partition = partitions::partition(context, topic, data.index)?;
     let rules = partition.settings().rules(now);
-    let batch =
-        check::from_client(data.records.unwrap_or_default().bytes().clone(), &rules).map_err(PartitionError::Record)?;
+    let batch = check::from_client(records(data), &rules).map_err(PartitionError::Record)?;
     Ok((partition, batch, acks))
+}
+
+fn records(data: &PartitionProduceData) -> Bytes {
+    data.records.as_ref().map(|records| records.bytes().clone()).unwrap_or_default()
+}
+
+/// A batch has not even come to its partition: the next one must not overtake it.
+fn note_gap(context: &RequestContext, topic: Named<'_>, data: &PartitionProduceData, failure: &Failure) {
+    if failure.is_retriable()
+        && let Ok(header) = BatchHeader::parse(&records(data))
+    {
+        context.client.sequence_gaps.borrow_mut().note(topic, PartitionIndex(data.index), &header);
+    }
 }
 
 /// Whether a batch is part of a transaction that its request does not name, or that the client has no access to.
