@@ -73,7 +73,7 @@ pub(super) struct Judge<'a> {
     image: &'a Image,
     now: WallMillis,
     topic: TopicId,
-    min_insync_replicas: usize,
+    pub min_insync_replicas: usize,
     unclean: bool,
     /// Whether the topic's durability is `fsync`.
     flushes: bool,

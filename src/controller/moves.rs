@@ -16,9 +16,11 @@
 //! partitions for.
 
 use super::Reassignment;
+use super::reassignments::can_cancel;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
+use crate::metadata::partitions::{Partition, PartitionState};
 use crate::metadata::topics::Topic;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,6 +62,15 @@ fn takers(image: &Image) -> impl Iterator<Item = &Node> {
     image.nodes().iter().filter(|node| node.is_broker() && node.is_willing())
 }
 
+/// Whether a move waits for a replica that is not there, which may be for ever.
+fn is_stuck(image: &Image, partition: &Partition, emptied: &BTreeSet<NodeId>) -> bool {
+    let PartitionState { adding, removing, offline, .. } = partition.state;
+    let is_away = |node| !image.nodes().is_active(node) || partition.only(node).is_subset_of(offline);
+    // One that is to stay is given up only when somebody says so: the same move would be planned again.
+    let mut staying = partition.members(partition.all().without(removing));
+    partition.members(adding).any(is_away) || staying.any(|node| emptied.contains(&node) && is_away(node))
+}
+
 type Key = (TopicId, PartitionIndex);
 
 /// Who has what, while the plan is made.
@@ -81,15 +92,14 @@ impl<'a> Board<'a> {
         let (mut loads, mut leads): (BTreeMap<_, _>, BTreeMap<_, _>) = (takers().collect(), takers().collect());
         let mut targets = BTreeMap::new();
         for topic in image.topics().iter() {
+            let min_insync_replicas = image.configs().min_insync_replicas(topic.id);
             for (index, partition) in topic.partitions() {
                 let replicas = partition.reassigned().replicas;
                 replicas.iter().for_each(|node| add(&mut loads, *node, 1));
                 add(&mut leads, replicas[0], 1);
-                // One that waits for a broker which is not there would wait for ever.
-                let is_stuck = partition.members(partition.state.adding).any(|node| !image.nodes().is_active(node));
                 if !partition.is_reassigned() {
                     targets.insert((topic.id, index), replicas.to_vec());
-                } else if is_stuck {
+                } else if is_stuck(image, partition, emptied) && can_cancel(partition, min_insync_replicas) {
                     targets.insert((topic.id, index), partition.settled().collect());
                 }
             }
@@ -110,7 +120,8 @@ impl<'a> Board<'a> {
         let image = self.image;
         for (topic, index, _) in image.topics().hosted_by(node) {
             let key = (topic.id, index);
-            let taker = self.targets.get(&key).and_then(|target| self.taker(target, |_| true));
+            let target = self.targets.get(&key).filter(|target| target.contains(&node));
+            let taker = target.and_then(|target| self.taker(target, |_| true));
             if let Some(taker) = taker {
                 self.give(key, node, taker);
             }

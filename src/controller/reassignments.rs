@@ -12,8 +12,9 @@
 //! Who leaves deletes its log, and may be asked to come back before it has read that it was to leave. So the leader
 //! epoch is another one without it: what it says of its old log belongs to an earlier one, and counts for nothing.
 //!
-//! It is complete when every replica that was to come is in the ISR. If there are to be fewer than before, all that are
-//! to stay must be in it: those that leave may be the only ones to have everything.
+//! It is complete when every replica that was to come is in the ISR, and that does not fall below min ISR without those
+//! that leave. If there are to be fewer than before, all that are to stay must be in it: those that leave may be the
+//! only ones to have everything.
 
 use super::draft::{Changes, Draft};
 use super::elections::{Election, Judge, Plan};
@@ -91,8 +92,14 @@ fn begin(partition: &Partition, settled: &[NodeId], target: &[NodeId]) -> Result
 fn check_safety(before: &Partition, begun: &Partition, min_insync_replicas: usize) -> Result<(), Refused> {
     let needed = before.state.isr.len().min(begun.effective_min_isr(min_insync_replicas));
     let in_sync = begun.state.isr.len();
-    let is_awaited = |node: NodeId| before.place(node).is_some() && begun.place(node).is_none();
-    if in_sync >= needed && !before.state.last_known_leader.is_some_and(is_awaited) {
+    // Without a leader, those that are waited for may be the only ones to have everything.
+    let mut awaited = before.elr().filter(|_| before.state.isr.is_empty()).chain(before.state.last_known_leader);
+    if let Some(node) = awaited.find(|node| before.place(*node).is_some() && begun.place(*node).is_none()) {
+        return Err(Refusal::InvalidReplicaAssignment.because(format!(
+            "The replica on node {node} would leave, and may be the only one with every record: wait until it is back"
+        )));
+    }
+    if in_sync >= needed {
         return Ok(());
     }
     Err(Refusal::InvalidReplicaAssignment.because(format!(
@@ -105,7 +112,7 @@ fn check_safety(before: &Partition, begun: &Partition, min_insync_replicas: usiz
 /// There is always a new partition epoch, see [`Judge::settle_anew`].
 pub(super) fn settle(judge: &Judge<'_>, before: &Partition, begun: &Partition, plan: Plan) -> Partition {
     let settled = |plan: &Plan| Partition { state: judge.settle_anew(begun, plan), ..begun.clone() };
-    let mut now = if is_complete(begun, &plan) {
+    let mut now = if is_complete(begun, &plan, judge.min_insync_replicas) {
         let removing = begun.state.removing;
         settled(&Plan { isr: plan.isr.without(removing), lost: plan.lost.with(removing), ..plan }).reassigned()
     } else {
@@ -117,9 +124,16 @@ pub(super) fn settle(judge: &Judge<'_>, before: &Partition, begun: &Partition, p
     now
 }
 
-fn is_complete(partition: &Partition, plan: &Plan) -> bool {
+fn is_complete(partition: &Partition, plan: &Plan, min_insync_replicas: usize) -> bool {
     let PartitionState { adding, removing, .. } = partition.state;
-    let shrinks = removing.len() > adding.len();
-    let needed = if shrinks { partition.all().without(removing) } else { adding };
-    partition.is_reassigned() && needed.is_subset_of(plan.isr) && !plan.isr.without(removing).is_empty()
+    let staying = partition.all().without(removing);
+    let needed = if removing.len() > adding.len() { staying } else { adding };
+    let enough = min_insync_replicas.min(staying.len()).min(plan.isr.len()).max(1);
+    partition.is_reassigned() && needed.is_subset_of(plan.isr) && plan.isr.and(staying).len() >= enough
+}
+
+/// Whether the reassignment under way could be called off now.
+pub(super) fn can_cancel(partition: &Partition, min_insync_replicas: usize) -> bool {
+    let settled: Vec<NodeId> = partition.settled().collect();
+    begin(partition, &settled, &settled).and_then(|it| check_safety(partition, &it, min_insync_replicas)).is_ok()
 }
