@@ -130,6 +130,14 @@ impl Bootstrap {
         }
     }
 
+    /// The cluster that this node belongs to, or is a founder of.
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        match &*self.standing.borrow() {
+            Standing::Member(roster) | Standing::Founding { plan: roster, .. } => Some(roster.cluster),
+            Standing::Empty => None,
+        }
+    }
+
     /// Answers a newcomer, maybe ourselves.
     pub fn on_probe(&self) -> proto::ProbeReply {
         let uninitialized = |founding: Option<ClusterId>| {
@@ -275,7 +283,7 @@ impl Bootstrap {
 
     /// The controllers of this node's cluster that answer at its seeds, each where it says that it is.
     pub async fn controllers_among_seeds(&self, world: &World) -> Vec<Member> {
-        let Standing::Member(Roster { cluster, .. }) = *self.standing.borrow() else { return Vec::new() };
+        let Some(cluster) = self.cluster() else { return Vec::new() };
         let replies = Seeds::new(world, &self.me.seeds).probe().await;
         let itself = |reply| {
             let State::Initialized(there) = reply else { return None };

@@ -375,12 +375,18 @@ impl Quorum {
 
     /// Has another voter lead, if this one does and there is another: it is leaving. Takes no longer than an election.
     pub async fn hand_over(&self) {
-        let leader_term = self.leader_term();
-        if let (true, Some(heir)) = (leader_term.is_ours, heir(self.me, &self.progress())) {
-            // It fails only if Raft has ended already.
-            let _ = self.raft.trigger().transfer_leader(heir).await;
-            let _ = timeout(Duration::from_millis(HAND_OVER_MS_MAX), self.reign_changed(leader_term)).await;
-        }
+        self.hand_over_to(|_| true).await;
+    }
+
+    /// Like `hand_over`, to one of some voters; whether there was one.
+    pub(super) async fn hand_over_to(&self, may_lead: impl Fn(RaftId) -> bool) -> bool {
+        let (leader_term, mut members) = (self.leader_term(), self.progress());
+        members.retain(|it| may_lead(it.member.raft_id()));
+        let Some(heir) = heir(self.me, &members).filter(|_| leader_term.is_ours) else { return false };
+        // It fails only if Raft has ended already.
+        let _ = self.raft.trigger().transfer_leader(heir).await;
+        let _ = timeout(Duration::from_millis(HAND_OVER_MS_MAX), self.reign_changed(leader_term)).await;
+        true
     }
 
     /// Ends this node's part. What was acknowledged is durable already.

@@ -22,12 +22,12 @@ pub async fn follow_controllers(world: World, bootstrap: Bootstrap, quorum: Quor
     loop {
         if quorum.takes_part() {
             bootstrap.note_controllers(quorum.voters());
-        } else if let Some(roster) = bootstrap.roster() {
+        } else if let Some(cluster) = bootstrap.cluster() {
             let among_seeds = bootstrap.controllers_among_seeds(&world).await;
             quorum.locate(&among_seeds);
             let known = among_seeds.into_iter().chain(quorum.voters());
             let addresses = known.map(|controller| controller.address).collect();
-            ask_for_place(&world, roster.cluster, addresses, quorum.myself(), true).await;
+            ask_for_place(&world, cluster, addresses, quorum.myself(), true).await;
         }
         sleep(Duration::from_millis(SEEDS_ASKED_AGAIN_MS)).await;
     }

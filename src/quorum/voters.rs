@@ -128,18 +128,27 @@ impl Voters {
         }
         let (voters, gone) = self.wanted(|wanted| (wanted.voters(members), wanted.gone(members)));
         if voters != before {
-            if !voters.contains(&self.quorum.me()) {
-                self.quorum.hand_over().await;
-                return Ok(()); // whoever leads next goes on
-            }
-            info!(event = "quorum.changing", ?before, after = ?voters, "other controllers are to vote");
-            return self.quorum.change_voters(voters).await;
+            return self.step_towards(&before, voters).await;
         }
         if !gone.is_empty() {
             info!(event = "quorum.learners_removed", ?gone, "controllers that were not heard for long are forgotten");
             return self.quorum.remove_learners(gone).await;
         }
         Ok(())
+    }
+
+    /// A leader that is not to vote has one lead that is. If none of those votes yet, they are given votes beside it.
+    async fn step_towards(&self, before: &BTreeSet<RaftId>, mut voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
+        let me = self.quorum.me();
+        if !voters.contains(&me) && self.quorum.hand_over_to(|heir| voters.contains(&heir)).await {
+            return Ok(()); // whoever leads next goes on
+        }
+        voters.insert(me);
+        if voters == *before {
+            return Ok(());
+        }
+        info!(event = "quorum.changing", ?before, after = ?voters, "other controllers are to vote");
+        self.quorum.change_voters(voters).await
     }
 
     /// Takes the next node that has applied and is no member yet.

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, quorum};
 use crate::kafka_api::{Wire, create, topic};
-use crate::process::DOHLE;
+use crate::process::{DOHLE, Server};
 
 /// The nodes that vote, as the quorum's status has them.
 fn voters(quorum: &Value) -> Vec<i64> {
@@ -48,6 +48,17 @@ fn one_node_becomes_three_and_goes_on_without_the_first() {
     (1..=3).for_each(|id| cluster.launch(id));
     (1..=3).for_each(|id| cluster.until_ready(id));
     until_voters(&mut cluster, 1, &[1, 2, 3]);
+}
+
+#[test]
+fn the_only_voter_is_replaced() {
+    let mut cluster = Cluster::start(1, &[]);
+    assert_eq!(cluster.join(), 2);
+    let mut command = Command::new(DOHLE);
+    let _asking = Server::start("operator", command.args(["quorum", "replace", "1", "2", "--admin", cluster.admin(2)]));
+    until_voters(&mut cluster, 2, &[2]);
+    cluster.stop(1);
+    decide(&cluster, 2, "without-the-first");
 }
 
 #[test]
