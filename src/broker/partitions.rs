@@ -116,10 +116,10 @@ impl Partitions {
 
     /// Second step: has the partitions whose settings have changed take them up, together with their roles.
     pub fn configure(&self, image: &Image, delta: &Delta) {
+        self.context.copy_throttle.on_metadata(image, self.context.me);
         if delta.configs.is_empty() {
             return;
         }
-        self.context.copy_throttle.limit(image.configs().copy_rate(self.context.me).unwrap_or(u64::MAX));
         let concerns_all = delta.configs.contains(&ConfigScope::Cluster);
         let concerned =
             |partition: &Partition| concerns_all || delta.configs.contains(&ConfigScope::Topic(partition.topic));

@@ -150,7 +150,7 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
             .doc("How many bytes per second a broker sends to replicas that are being added."),
         long("follower.replication.throttled.rate", LONG_MAX)
             .at_least(0)
-            .doc("Kafka's limit for who receives; here leader.replication.throttled.rate decides."),
+            .doc("How many bytes per second a broker is sent for its replicas that are being added."),
         long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
             .at_least(0)
             .doc("How many bytes per second are copied when a partition moves between folders of one broker."),

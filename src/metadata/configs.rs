@@ -26,8 +26,9 @@ pub const QUORUM_VOTERS: &str = "dohle.quorum.voters";
 /// Whether a node does: if there is a place, always or never.
 pub const QUORUM_MEMBER: &str = "dohle.quorum.member";
 
-/// The rate at which reassigned partitions are copied.
-const COPY_RATE: &str = "leader.replication.throttled.rate";
+/// The rates at which a node may send copies of reassigned partitions, and receive them.
+pub const LEADER_THROTTLED_RATE: &str = "leader.replication.throttled.rate";
+pub const FOLLOWER_THROTTLED_RATE: &str = "follower.replication.throttled.rate";
 
 /// What a configuration applies to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -76,10 +77,11 @@ impl Configs {
         self.of_topic::<String>(topic, DURABILITY, CLUSTER_DURABILITY).is_some_and(|value| value == FSYNC)
     }
 
-    /// How many bytes per second a node may send to replicas that a reassignment brings, if that is limited.
-    pub fn copy_rate(&self, node: NodeId) -> Option<u64> {
-        let own = self.value(&ConfigScope::Node(node), COPY_RATE);
-        own.or_else(|| self.value(&ConfigScope::Cluster, COPY_RATE))?.trim().parse().ok()
+    /// One of the two throttled rates of a node in bytes per second, if it is limited.
+    pub fn copy_rate(&self, node: NodeId, key: &str) -> Option<u64> {
+        let own = self.value(&ConfigScope::Node(node), key);
+        let rate = own.or_else(|| self.value(&ConfigScope::Cluster, key))?.trim().parse().ok();
+        rate.filter(|rate| *rate < i64::MAX as u64)
     }
 
     /// The topic's own value, else the cluster's.

@@ -196,7 +196,7 @@ impl Outgoing {
         }
         let throttle = &self.leading.context.copy_throttle;
         let is_copy = throttle.is_on() && partition.is_being_added(stream);
-        if let Some(at) = throttle.next_at().filter(|_| is_copy) {
+        if is_copy && let Some(at) = throttle.next_at(self.connection.follower.id) {
             // The rate may be raised meanwhile, or the replica be waited for.
             let soon = Instant::now() + Duration::from_millis(REPLICATION_POSTPONED_MS);
             self.postponed_until.get_or_insert(at.min(soon));
@@ -242,7 +242,7 @@ impl Outgoing {
 
     fn data(&mut self, handle: Handle, head: Head, slice: Slice) -> proto::LeaderFrame {
         if head.is_copy {
-            self.leading.context.copy_throttle.sent(slice.size);
+            self.leading.context.copy_throttle.sent(self.connection.follower.id, slice.size);
         }
         self.marks.remove(&handle);
         self.connection.credit.fetch_sub(i64::try_from(slice.size).unwrap_or(i64::MAX), Ordering::Relaxed);

@@ -19,7 +19,7 @@ use super::load::Load;
 use super::tools::{is_missing, tool};
 use super::{consumer, create_topic};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json};
+use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{Wire, create, topic};
 use crate::process::{DOHLE, http_text};
 
@@ -122,37 +122,52 @@ fn ongoing(wire: &mut Wire) -> usize {
     answer.topics.iter().map(|topic| topic.partitions.len()).sum()
 }
 
-/// At 4 MB/s, 8 MB take 2 s; what is written meanwhile does not wait.
 #[test]
-fn a_move_is_as_slow_as_it_is_told_to_be() {
+fn a_move_is_as_slow_as_its_leader_is_told_to_be() {
+    moves_slowly(&[1], "leader.replication.throttled.rate", "1");
+}
+
+#[test]
+fn moves_from_two_leaders_are_together_as_slow_as_their_follower_is_told_to_be() {
+    moves_slowly(&[1, 2], "follower.replication.throttled.rate", "3");
+}
+
+/// At 4 MB/s, 8 MB take 2 s on their way to node 3.
+fn moves_slowly(leaders: &[i32], key: &'static str, node: &'static str) {
     const RATE: usize = 4_000_000;
-    let mut cluster = Cluster::start(2, &["default.replication.factor=1"]);
-    let mut wire = Wire::to(cluster.bootstrap().split(',').next().unwrap());
-    let mut topic = topic("slow", 1, 1);
-    topic.assignments = vec![CreatableReplicaAssignment { broker_ids: vec![1], ..Default::default() }];
-    (topic.num_partitions, topic.replication_factor) = (-1, -1);
-    create(&mut wire, vec![topic], false);
-    let topic_id = wire.topic_id("slow");
-    let value: Vec<u8> = (0..500_000_u32).map(|place| (place.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
-    (0..2 * RATE / value.len()).for_each(|_| wire.produce(topic_id, 0, &value));
-    let limit = AlterableConfig {
-        name: "leader.replication.throttled.rate".into(),
-        value: Some(RATE.to_string().into()),
+    let mut cluster = Cluster::start(3, &[]);
+    let mut wire = Wire::to(cluster.kafka(1));
+    let mut topic = topic("slow", -1, -1);
+    let led = |(partition_index, leader): (i32, &i32)| CreatableReplicaAssignment {
+        partition_index,
+        broker_ids: vec![*leader],
         ..Default::default()
     };
+    topic.assignments = (0..).zip(leaders).map(led).collect();
+    create(&mut wire, vec![topic], false);
+    let topic_id = wire.topic_id("slow");
+    let value = vec![7; 500_000];
+    for (index, leader) in (0..).zip(leaders) {
+        let admin = cluster.admin(*leader as usize).to_owned();
+        cluster.until("the leader knows the topic", || !json_at(&admin, "topic describe slow").is_null());
+        let mut wire = Wire::to(cluster.kafka(*leader as usize));
+        (0..2 * RATE / value.len() / leaders.len()).for_each(|_| wire.produce(topic_id, index, &value));
+    }
+    let limit = AlterableConfig { name: key.into(), value: Some(RATE.to_string().into()), ..Default::default() };
     let resources = vec![AlterConfigsResource {
         resource_type: BROKER,
-        resource_name: "1".into(),
+        resource_name: node.into(),
         configs: vec![limit],
         ..Default::default()
     }];
     let altered = wire.ask_newest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
     assert!(!altered.responses[0].error_code.is_error(), "{altered:?}");
     let begun = Instant::now();
-    reassign(&mut wire, "slow", vec![vec![2]]);
+    reassign(&mut wire, "slow", vec![vec![3]; leaders.len()]);
     cluster.until("the partition has moved", || ongoing(&mut wire) == 0);
     let seconds = begun.elapsed().as_secs_f64();
-    assert!((1.6..4.0).contains(&seconds), "8 MB took {seconds} s");
+    // Each leader sends its first megabyte at once.
+    assert!((1.85 - 0.25 * leaders.len() as f64..4.0).contains(&seconds), "8 MB took {seconds} s");
 }
 
 #[test]
