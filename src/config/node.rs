@@ -214,6 +214,8 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
 pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     Scope::ClusterWide,
     [
+        boolean("dohle.auto.rebalance.enable", false)
+            .doc("Whether a broker that joins gets its share of partitions by itself, as by `dohle rebalance apply`."),
         int("dohle.quorum.voters", 3).allow(Allowed::Within(1, FOUNDERS_MAX as i64)).doc(
             "How many controllers vote. Nodes with the controller role take free places by themselves, two at a time, \
             because an even number survives no more failures.",

@@ -26,7 +26,7 @@ use crate::metadata::record::FeatureLevel;
 use crate::quorum::{
     Bootstrap, Confirmed, Controller, ControllerConfig, ControllerTasks, Discovery, HardState, Machine, Member,
     Metadata, Newcomer, Quorum, QuorumError, RaftLog, Roster, SetOnce, Standing, Tuning, allocate_node_id,
-    ask_for_place, follow_controllers,
+    ask_for_place, follow_controllers, housekeeping,
 };
 use crate::telemetry::{Condition, Health};
 
@@ -43,6 +43,7 @@ pub(super) struct ControlPlane {
     quorum: Quorum,
     controller: Controller,
     _watching: [Task; 2],
+    _housekeeping: Vec<Task>,
     _tasks: ControllerTasks,
 }
 
@@ -278,7 +279,8 @@ impl Start<'_> {
         let moves = Box::pin(follow_controllers(self.world.clone(), services.bootstrap.clone(), quorum.clone()));
         let watching =
             [executor.spawn_essential("node.health", health), executor.spawn_essential("node.controllers", moves)];
-        let plane = ControlPlane { quorum, controller, _tasks: tasks, _watching: watching };
+        let _housekeeping = housekeeping(self.world, &controller, &self.config.settings);
+        let plane = ControlPlane { quorum, controller, _housekeeping, _tasks: tasks, _watching: watching };
         self.begin(identity, services, &plane).await?;
         Ok(plane)
     }

@@ -14,11 +14,9 @@ use super::feed::Subscriber;
 use super::handle::{LeaderTerm, Quorum};
 use super::image::Published;
 use super::inquiries::{Inquiries, Silent};
-use super::internal_topics::InternalTopics;
 use super::log::RaftLog;
 use super::members::Progress;
 use super::presence::Presence;
-use super::rebalancer::{self, Rebalancer};
 use super::sessions::{Event, Session, Sessions, StreamId};
 use super::types::{Member, RaftId};
 use super::voters::Voters;
@@ -26,7 +24,6 @@ use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterId, MetadataIndex};
 use crate::base::limits::{COMMANDS_QUEUE_MAX, SESSION_EVENTS_QUEUE_MAX};
-use crate::config::Resolved;
 use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::metadata::Image;
@@ -55,18 +52,6 @@ pub struct ControllerTasks {
     _haste: Task,
     _sessions: Task,
     _active: Task,
-    _housekeeping: Vec<Task>,
-}
-
-/// What the active controller does without being asked.
-fn housekeeping(world: &World, controller: &Controller, settings: &Resolved) -> Vec<Task> {
-    let internal_topics = InternalTopics { controller: controller.clone(), settings: settings.clone() };
-    let mut tasks = vec![world.executor.spawn_essential("controller.internal_topics", Box::pin(internal_topics.run()))];
-    if let Some(interval) = rebalancer::interval(settings) {
-        let rebalancer = Rebalancer { world: world.clone(), controller: controller.clone() };
-        tasks.push(world.executor.spawn_essential("controller.rebalancer", Box::pin(rebalancer.run(interval))));
-    }
-    tasks
 }
 
 impl Controller {
@@ -97,7 +82,6 @@ impl Controller {
             streams: Arc::default(),
         };
         let presence = Presence::default();
-        let housekeeping = housekeeping(world, &controller, &controller_config.settings);
         let active = Active {
             world: world.clone(),
             quorum: quorum.clone(),
@@ -124,7 +108,6 @@ impl Controller {
             _haste: quorum.hasten(world),
             _sessions: world.executor.spawn_essential("controller.sessions", Box::pin(sessions.run())),
             _active: world.executor.spawn_essential("controller.active", Box::pin(active.run())),
-            _housekeeping: housekeeping,
         };
         (controller, tasks)
     }

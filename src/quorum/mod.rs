@@ -31,6 +31,7 @@ mod membership;
 mod probe;
 
 mod active;
+mod auto_rebalance;
 mod failovers;
 mod feed;
 mod image;
@@ -44,6 +45,7 @@ mod voters;
 
 mod bootstrap;
 mod controller;
+mod housekeeping;
 mod joining;
 mod relocation;
 mod roster;
@@ -56,6 +58,7 @@ pub use controller::{Controller, ControllerTasks};
 pub use failovers::Failovers;
 pub use handle::{LeaderTerm, ProposeError, Quorum, QuorumError, Tuning};
 pub use hard_state::{HARD_STATE_FILE, HardState};
+pub use housekeeping::housekeeping;
 pub use image::{Metadata, Published};
 pub use joining::{allocate_node_id, ask_for_place};
 pub use log::RaftLog;

@@ -11,7 +11,7 @@ use crate::base::World;
 use crate::cli::Console;
 use crate::cli::table::Table;
 use crate::host;
-use crate::rpc::admin::ClusterStatus;
+use crate::rpc::admin::{ClusterStatus, NodeState};
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum ClusterCommand {
@@ -106,5 +106,13 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     for node in status.nodes.iter().filter(|node| !node.full_log_dirs.is_empty()) {
         facts.row(["full disk".into(), format!("node {}: {}", node.node_id, node.full_log_dirs.join(", "))]);
     }
-    format!("{}\n{}", facts.text(), node_table(&status.nodes))
+    format!("{}\n{}{}", facts.text(), node_table(&status.nodes), offer(status).unwrap_or_default())
+}
+
+/// Tells how a broker that has joined gets its share.
+fn offer(status: &ClusterStatus) -> Option<String> {
+    let mut willing = status.nodes.iter().filter(|node| node.state() == NodeState::Active && !node.draining);
+    let idle = willing.clone().find(|node| node.replicas == 0)?.node_id;
+    let offer = || format!("\nnode {idle} has no partitions yet: `dohle rebalance plan` shows its share\n");
+    willing.any(|node| node.replicas > 1).then(offer)
 }

@@ -3,7 +3,7 @@
 //! A few partitions move at a time, and each look makes a new plan from what is. So these commands can be stopped at
 //! any moment; what they have begun is finished by the cluster, and whoever runs them again goes on from there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -18,26 +18,37 @@ use crate::base::ids::NodeId;
 use crate::cli::table::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::client::{ClientError, Cluster};
+use crate::rpc::admin::nodes_client::NodesClient;
 use crate::rpc::admin::partitions_client::PartitionsClient;
-use crate::rpc::admin::{Condition, ListPartitionsRequest, Partition, PlanRequest, ReassignRequest, Reassignment};
+use crate::rpc::admin::{
+    Condition, ListNodesRequest, ListPartitionsRequest, Node as Broker, Partition, PlanRequest, ReassignRequest,
+    Reassignment,
+};
 use crate::wire::messages::describe_log_dirs::{DescribeLogDirsPartition, DescribeLogDirsRequest};
 
 /// Between two looks at what still moves.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
+/// How many bytes a broker without a throttle is taken to copy in a second: about what a link of 1 Gbit/s carries.
+const ASSUMED_RATE: u64 = 100_000_000;
+
+/// How many characters a progress bar has.
+const BAR_WIDTH: usize = 20;
+
 #[derive(Subcommand)]
 pub(in crate::cli) enum RebalanceCommand {
-    /// Which partitions would move for every broker to have its share, and how much data that is
+    /// Which partitions would move for every broker to have its share, how much data that is, and how long it takes
     #[command(after_help = "Nothing is changed. A broker that has joined gets no old partitions until `apply`.
 
 Examples:
   dohle rebalance plan
-  dohle rebalance plan -o json | jq '[.[].bytes] | add'")]
+  dohle rebalance plan -o json | jq '.bytes, .seconds'")]
     Plan,
     /// Moves them, a few at a time, while clients go on
     #[command(after_help = "It can be stopped with Ctrl-C: what has begun to move is finished, the rest stays. Run \
 it again to go on.
-leader.replication.throttled.rate limits what each broker sends for this.
+leader.replication.throttled.rate limits what each broker sends for this, follower.replication.throttled.rate what it \
+receives.
 
 Examples:
   dohle rebalance apply
@@ -58,6 +69,15 @@ impl Default for Pace {
     fn default() -> Self {
         Self { at_once: 50 }
     }
+}
+
+/// What `apply` would do.
+#[derive(Serialize)]
+struct Plan {
+    moves: Vec<Move>,
+    bytes: u64,
+    /// An estimate: how long the broker takes that has most to send or to receive.
+    seconds: u64,
 }
 
 /// A partition that would move.
@@ -110,7 +130,8 @@ pub(super) async fn run(
             let plan = planned(node, &[]).await?;
             let sizes = sizes(node, world).await?;
             let moves: Vec<Move> = plan.into_iter().map(|it| Move::of(it, &sizes)).collect();
-            Ok(shown(&moves, output, |moves| plan_text(moves)))
+            let nodes = node.answer(NodesClient::new(node.channel()).list(ListNodesRequest {})).await?.nodes;
+            Ok(shown(&Plan::of(moves, &nodes), output, plan_text))
         }
         RebalanceCommand::Apply(pace) => {
             let moved = carry_out(node, &[], pace, &mut Progress::new(console, output)).await?;
@@ -130,20 +151,33 @@ pub(super) async fn carry_out(
     pace: Pace,
     progress: &mut Progress<'_>,
 ) -> Result<Moved, Failure> {
-    let mut begun = 0;
+    let mut begun = BTreeSet::new();
     loop {
-        let moving = moving(node).await?.len();
-        let plan = planned(node, emptied).await?;
-        if moving == 0 && plan.is_empty() {
-            return Ok(Moved { partitions: begun });
+        let (moving, plan) = (moving(node).await?, planned(node, emptied).await?);
+        if moving.is_empty() && plan.is_empty() {
+            return Ok(Moved { partitions: begun.len() });
         }
-        progress.tell(&format!("{} partitions are to move, {moving} are under way", moving + plan.len()));
-        let room = (pace.at_once as usize).saturating_sub(moving);
-        let next: Vec<Reassignment> = plan.into_iter().take(room).collect();
-        begun += next.len();
+        let moving: BTreeSet<_> = moving.into_iter().map(|it| (it.topic, it.partition)).collect();
+        progress.tell(&bar(begun.difference(&moving).count(), moving.len(), plan.len()));
+        let next = next_moves(plan, &moving, pace);
+        begun.extend(next.iter().map(|it| (it.topic.clone(), it.partition)));
         begin(node, next).await?;
         sleep(LOOK_PAUSE).await;
     }
+}
+
+/// As many new moves as there is room for. Those that are stuck and planned anew need none: they have taken it.
+fn next_moves(plan: Vec<Reassignment>, moving: &BTreeSet<(String, i32)>, pace: Pace) -> Vec<Reassignment> {
+    let (mut next, new): (Vec<_>, Vec<_>) =
+        plan.into_iter().partition(|it| moving.contains(&(it.topic.clone(), it.partition)));
+    next.extend(new.into_iter().take((pace.at_once as usize).saturating_sub(moving.len())));
+    next
+}
+
+fn bar(done: usize, moving: usize, waiting: usize) -> String {
+    let all = done + moving + waiting;
+    let filled = "#".repeat(BAR_WIDTH * done / all.max(1));
+    format!("[{filled:.<BAR_WIDTH$}] {done} of {all} partitions have moved, {moving} are under way")
 }
 
 async fn planned(node: &Node, emptied: &[i32]) -> Result<Vec<Reassignment>, Failure> {
@@ -202,13 +236,32 @@ async fn sizes_on(cluster: &Cluster, broker: NodeId) -> Result<Sizes, ClientErro
 impl Move {
     fn of(it: Reassignment, sizes: &Sizes) -> Self {
         let Reassignment { topic, partition, before, replicas } = it;
-        let new = replicas.iter().filter(|node| !before.contains(node)).count() as u64;
         let size = sizes.get(&(topic.clone(), partition)).copied().unwrap_or(0);
-        Self { topic, partition, before, replicas, bytes: size * new }
+        let empty = Self { topic, partition, before, replicas, bytes: 0 };
+        Self { bytes: size * empty.newcomers().count() as u64, ..empty }
+    }
+
+    fn newcomers(&self) -> impl Iterator<Item = i32> {
+        self.replicas.iter().copied().filter(|node| !self.before.contains(node))
     }
 }
 
-fn plan_text(moves: &[Move]) -> String {
+impl Plan {
+    fn of(moves: Vec<Move>, brokers: &[Broker]) -> Self {
+        let seconds_of = |broker: &Broker| {
+            // Who is preferred leads, as a rule.
+            let sent = moves.iter().filter(|it| it.before.first() == Some(&broker.node_id)).map(|it| it.bytes);
+            let received = moves.iter().filter(|it| it.newcomers().any(|node| node == broker.node_id));
+            let received = received.map(|it| it.bytes / it.newcomers().count() as u64);
+            let at = |bytes: u64, rate: Option<u64>| bytes.div_ceil(rate.unwrap_or(ASSUMED_RATE).max(1));
+            at(sent.sum(), broker.leader_throttled_rate).max(at(received.sum(), broker.follower_throttled_rate))
+        };
+        let seconds = brokers.iter().map(seconds_of).max().unwrap_or(0);
+        Self { bytes: moves.iter().map(|it| it.bytes).sum(), seconds, moves }
+    }
+}
+
+fn plan_text(Plan { moves, bytes, seconds }: &Plan) -> String {
     if moves.is_empty() {
         return "every broker has its share already\n".to_owned();
     }
@@ -216,11 +269,45 @@ fn plan_text(moves: &[Move]) -> String {
     for Move { topic, partition, before, replicas, bytes } in moves {
         table.row([format!("{topic}-{partition}"), listed(before), listed(replicas), megabytes(*bytes)]);
     }
-    let total = moves.iter().map(|it| it.bytes).sum();
-    let count = moves.len();
-    format!("{}\n{count} partitions, {} to copy: `dohle rebalance apply` moves them\n", table.text(), megabytes(total))
+    let (count, copied, assumed) = (moves.len(), megabytes(*bytes), ASSUMED_RATE / 1_000_000);
+    let time = if *seconds < 120 { format!("{} s", seconds.max(&1)) } else { format!("{} min", seconds.div_ceil(60)) };
+    format!(
+        "{}\n{count} partitions, {copied} to copy, in about {time} (at the throttled rates, or else {assumed} MB/s)\n\
+         `dohle rebalance apply` moves them\n",
+        table.text()
+    )
 }
 
 fn megabytes(bytes: u64) -> String {
     format!("{:.1} MB", bytes as f64 / 1e6)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn to_node_3(partition: i32, from: i32) -> Reassignment {
+        Reassignment { topic: "orders".to_owned(), partition, before: vec![from], replicas: vec![3] }
+    }
+
+    #[test]
+    fn a_stuck_move_is_replaced_although_it_takes_all_the_room() {
+        let moving = [("orders".to_owned(), 1)].into();
+        assert_eq!(next_moves(vec![to_node_3(0, 1), to_node_3(1, 2)], &moving, Pace { at_once: 1 }), [to_node_3(1, 2)]);
+    }
+
+    #[test]
+    fn a_plan_takes_as_long_as_its_slowest_broker() {
+        let sizes = [0, 1].map(|partition| (("orders".to_owned(), partition), 1_000_000_000)).into();
+        let seconds = |leader_throttled_rate, follower_throttled_rate| {
+            let broker =
+                |node_id| Broker { node_id, leader_throttled_rate, follower_throttled_rate, ..Default::default() };
+            let moves = [to_node_3(0, 1), to_node_3(1, 2)].map(|it| Move::of(it, &sizes));
+            Plan::of(moves.into(), &[1, 2, 3].map(broker)).seconds
+        };
+        assert_eq!(
+            [seconds(None, None), seconds(Some(10_000_000), None), seconds(None, Some(10_000_000))],
+            [20, 100, 200]
+        );
+    }
 }

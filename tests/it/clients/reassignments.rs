@@ -184,10 +184,10 @@ fn a_broker_gets_its_share_and_gives_it_back() {
     assert_eq!(held(&cluster), [6, 6, 12, 0]);
 
     let plan = json(&cluster, 1, "rebalance plan");
-    assert!(plan.as_array().is_some_and(|moves| moves.len() >= 6), "{plan}");
+    assert!(plan["moves"].as_array().is_some_and(|moves| moves.len() >= 6), "{plan}");
     json(&cluster, 1, "rebalance apply --at-once 4");
     assert_eq!(held(&cluster), [6; NODES]);
-    assert_eq!(json(&cluster, 1, "rebalance plan"), json!([]));
+    assert_eq!(json(&cluster, 1, "rebalance plan")["moves"], json!([]));
 
     assert_eq!(dohle(&cluster, 1, "node can-stop 2"), (Some(0), "node 2 can stop\n".to_owned()));
     json(&cluster, 1, "node drain 4");
@@ -205,6 +205,21 @@ fn a_broker_gets_its_share_and_gives_it_back() {
     });
     json(&cluster, 1, "node decommission 4");
     assert_eq!(held(&cluster).len(), 3);
+}
+
+#[test]
+fn a_broker_that_joins_is_offered_its_share_or_gets_it_by_itself() {
+    let mut cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), "shared", (120, 1), &[]);
+    cluster.join();
+    let (_, status) = dohle(&cluster, 2, "cluster status");
+    assert!(status.contains("node 2 has no partitions yet"), "{status}");
+    cluster.stop(1);
+    cluster.configure(1, &["dohle.auto.rebalance.enable=true"]);
+    cluster.restart(1);
+    let admin = cluster.admin(1).to_owned();
+    let is_shared = || json_at(&admin, "node list").as_array().unwrap().iter().all(|node| node["replicas"] == 60);
+    cluster.until("both have half", is_shared);
 }
 
 /// Groups that were there when the cluster was one node outlive that node.

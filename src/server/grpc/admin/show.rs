@@ -5,7 +5,7 @@ use crate::base::limits::VOTER_SILENCE_MS_MAX;
 use crate::broker::Offline;
 use crate::controller::understood;
 use crate::metadata::Image;
-use crate::metadata::configs::ConfigScope;
+use crate::metadata::configs::{ConfigScope, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
 use crate::metadata::record::FeatureLevel;
@@ -83,6 +83,8 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
         leads,
         full_log_dirs: node.full_log_dirs.clone(),
         disk_bytes: node.disk_bytes,
+        leader_throttled_rate: image.configs().copy_rate(node.id, LEADER_THROTTLED_RATE),
+        follower_throttled_rate: image.configs().copy_rate(node.id, FOLLOWER_THROTTLED_RATE),
     }
 }
 

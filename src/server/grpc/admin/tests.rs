@@ -143,7 +143,7 @@ fn a_node_is_shown_with_what_it_registered() {
         replicas: 3,
         leads: 1,
         full_log_dirs: vec![],
-        disk_bytes: None,
+        ..Default::default()
     };
     assert_eq!(node, expected);
 }
