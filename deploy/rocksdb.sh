@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds RocksDB's library ahead of Cargo, in minutes instead of a quarter of an hour. Sourced by setup.sh.
+# Builds RocksDB's library instead of Cargo, in minutes instead of a quarter of an hour. Sourced by setup.sh.
 #
 # RocksDB is 342 C++ files that parse the same headers again and again. Compiled as a few large ones, they take a sixth
 # of the time. Its crate uses a finished library where `ROCKSDB_LIB_DIR` names one: `target/native/cargo.toml`, which
@@ -46,11 +46,20 @@ write_rocksdb_parts() {
                 }
             }'
     cp "$crate/build_version.cc" "$folder/"
+    # GNU's linker comes to this library after Cargo's, and does not go back there for what it needs of LZ4.
+    printf '#include "%s"\n' lz4.c >"$folder/lz4.cc"
+    printf '#include "%s"\n' lz4hc.c >"$folder/lz4hc.cc"
+}
+
+# For how many compilers there is memory.
+compilers_fitting() {
+    echo $(($(awk '/^MemAvailable/ { print $2 }' /proc/meminfo) / 1024 / rocksdb_part_mib))
 }
 
 # As many compilers at once as there are processors, and memory for them.
 rocksdb_jobs() {
-    local fitting=$(($(awk '/^MemAvailable/ { print $2 }' /proc/meminfo) / 1024 / rocksdb_part_mib))
+    local fitting
+    fitting=$(compilers_fitting)
     local jobs=$((fitting < $(nproc) ? fitting : $(nproc)))
     echo $((jobs < 1 ? 1 : jobs))
 }
@@ -60,11 +69,12 @@ compile_rocksdb() {
     local jobs
     jobs=$(rocksdb_jobs)
     write_rocksdb_parts "$crate" "$folder"
-    echo "RocksDB (C++) is compiled once, $rocksdb_parts parts, $jobs at a time, each about a minute:"
+    echo "RocksDB (C++) is compiled once, $rocksdb_parts parts, $jobs at a time:"
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
     # shellcheck disable=SC2016 # the inner shell expands them
     (cd "$folder" && printf '%s\n' *.cc |
-        flags=$flags xargs -P "$jobs" -I{} sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "  {} is done"') ||
+        flags=$flags nice -n 5 xargs -P "$jobs" -I{} \
+            sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
         return 1
     (cd "$folder" && ar crs librocksdb.part *.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
 }
@@ -77,14 +87,17 @@ build_rocksdb() {
     crate=$(sources_of librocksdb-sys) lz4=$(sources_of lz4-sys)
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
     folder=$target/rocksdb/$(basename "$crate")-$(echo "$flags" | cksum | cut -d' ' -f1)
+    mkdir -p target/native "$folder"
     if [ ! -e "$folder/librocksdb.a" ]; then
-        mkdir -p "$folder"
-        if ! compile_rocksdb "$crate" "$lz4" "$folder" "$flags"; then
-            echo "RocksDB could not be compiled in parts: Cargo will build it, which takes a quarter of an hour." >&2
-            rm -rf "$folder" target/native/cargo.toml
-            return 0
-        fi
+        rm -f target/native/cargo.toml
+        # Only the linker needs the library, and Cargo by itself leaves a processor idle for a good part of its time.
+        [ "$(compilers_fitting)" -lt $(($(nproc) + 2)) ] || ROCKSDB_LIB_DIR=$folder cargo build --lib &
+        compile_rocksdb "$crate" "$lz4" "$folder" "$flags" || rm -rf "$folder"
+        wait
     fi
-    mkdir -p target/native
-    printf '[env]\nROCKSDB_LIB_DIR = "%s"\nROCKSDB_STATIC = "1"\n' "$folder" >target/native/cargo.toml
+    if [ -e "$folder/librocksdb.a" ]; then
+        printf '[env]\nROCKSDB_LIB_DIR = "%s"\n' "$folder" >target/native/cargo.toml
+    else
+        echo "RocksDB could not be compiled in parts: Cargo will build it, which takes a quarter of an hour." >&2
+    fi
 }
