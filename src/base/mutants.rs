@@ -84,10 +84,20 @@ pub enum Mutant {
     PendingOffsetsForgotten,
     /// Compaction takes a record that was given up for the last one of its key.
     AbortedRecordsCompacted,
+    /// A replica that a move brings is in the ISR before it has copied anything.
+    NewReplicaInSync,
+    /// Whether a move leaves enough replicas in sync is judged with those that it removes.
+    LeavingReplicaCounted,
+    /// A replica that is to leave is deleted when the move begins: if that is called off, its records are gone.
+    LeavingReplicaDeleted,
+    /// Controllers are told only of the new voters while the old ones count too, so that two change at a time.
+    JointVotersSkipped,
+    /// Controllers take learners for voters.
+    LearnerVotes,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 43] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -126,6 +136,11 @@ impl Mutant {
         Self::PendingOffsetsIgnored,
         Self::PendingOffsetsForgotten,
         Self::AbortedRecordsCompacted,
+        Self::NewReplicaInSync,
+        Self::LeavingReplicaCounted,
+        Self::LeavingReplicaDeleted,
+        Self::JointVotersSkipped,
+        Self::LearnerVotes,
     ];
 
     /// Whether this bug is the one that was planted.

@@ -13,6 +13,7 @@ use tracing::{error, info};
 
 use super::log_dirs::LogDirs;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
+use crate::base::mutants::Mutant;
 use crate::config::Resolved;
 use crate::log::LogError;
 use crate::metadata::configs::ConfigScope;
@@ -314,6 +315,9 @@ fn tell_of_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {
 fn target_role(image: &Image, topic: &Topic, index: PartitionIndex, me: NodeId) -> Option<TargetRole> {
     let assigned = topic.partition(index).filter(|assigned| assigned.place(me).is_some())?;
     let state = &assigned.state;
+    if Mutant::LeavingReplicaDeleted.lives() && assigned.only(me).is_subset_of(state.removing) {
+        return None;
+    }
     Some(match state.leader {
         Some(leader) if leader == me => TargetRole::Lead(Assignment {
             leader_epoch: state.leader_epoch,

@@ -21,6 +21,7 @@ use super::elections::{Election, Judge, Plan};
 use super::placement;
 use super::{PartitionOutcome, Refusal, Refused};
 use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::mutants::Mutant;
 use crate::metadata::partitions::{Partition, PartitionState};
 
 /// Other replicas for some partitions.
@@ -85,6 +86,9 @@ fn begin(partition: &Partition, settled: &[NodeId], target: &[NodeId]) -> Result
     let adding = set(&mut target.iter().copied().filter(|node| !settled.contains(node)));
     let removing = set(&mut leaving());
     (begun.state.adding, begun.state.removing) = (adding, removing);
+    if Mutant::NewReplicaInSync.lives() && begun.state.leader.is_some() {
+        begun.state.isr = begun.state.isr.with(adding.without(begun.state.elr).without(begun.state.offline));
+    }
     Ok(begun)
 }
 
@@ -129,7 +133,8 @@ fn is_complete(partition: &Partition, plan: &Plan, min_insync_replicas: usize) -
     let staying = partition.all().without(removing);
     let needed = if removing.len() > adding.len() { staying } else { adding };
     let enough = min_insync_replicas.min(staying.len()).min(plan.isr.len()).max(1);
-    partition.is_reassigned() && needed.is_subset_of(plan.isr) && plan.isr.and(staying).len() >= enough
+    let in_sync = if Mutant::LeavingReplicaCounted.lives() { plan.isr } else { plan.isr.and(staying) };
+    partition.is_reassigned() && needed.is_subset_of(plan.isr) && in_sync.len() >= enough
 }
 
 /// Whether the reassignment under way could be called off now.

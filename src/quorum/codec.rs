@@ -15,6 +15,7 @@ use openraft::{EntryPayload, LogId, Membership, Vote};
 use super::types::{Facts, Member, RaftId, Types};
 use crate::base::ids::{DirectoryId, NodeId, Uuid};
 use crate::base::limits::RAFT_SNAPSHOT_PART_BYTES;
+use crate::base::mutants::Mutant;
 use crate::metadata::record::FeatureLevel;
 use crate::rpc::raft as proto;
 
@@ -107,8 +108,14 @@ fn membership_in(membership: proto::Membership) -> io::Result<Members> {
             Member { node: NodeId(member.node_id), directory: DirectoryId(Uuid(directory)), address: member.address };
         Ok((RaftId(member.raft_id), found))
     };
-    let sets = membership.voter_sets.into_iter().map(voters).collect();
+    let mut sets: Vec<BTreeSet<RaftId>> = membership.voter_sets.into_iter().map(voters).collect();
     let members = membership.members.into_iter().map(member).collect::<io::Result<BTreeMap<_, _>>>()?;
+    if Mutant::JointVotersSkipped.lives() && sets.len() > 1 {
+        sets.remove(0);
+    }
+    if Mutant::LearnerVotes.lives() {
+        sets.iter_mut().for_each(|voters| voters.extend(members.keys()));
+    }
     Members::new(sets, members).map_err(io::Error::other)
 }
 

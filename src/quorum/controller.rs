@@ -15,7 +15,7 @@ use super::handle::{LeaderTerm, Quorum};
 use super::image::Published;
 use super::inquiries::{Inquiries, Silent};
 use super::log::RaftLog;
-use super::members::Progress;
+use super::members::{Progress, VoterSets};
 use super::presence::Presence;
 use super::sessions::{Event, Session, Sessions, StreamId};
 use super::types::{Member, RaftId};
@@ -192,6 +192,11 @@ impl Controller {
     /// The controllers that vote, where they are found now.
     pub fn voters(&self) -> Vec<Member> {
         self.quorum.voters()
+    }
+
+    /// Whose votes count for this controller.
+    pub fn voter_sets(&self) -> Option<VoterSets> {
+        self.quorum.voter_sets()
     }
 
     /// Whether this controller has a vote, and does not only hear what the others decide.

@@ -39,6 +39,15 @@ pub(super) struct Progress {
     pub heard: Option<Duration>,
 }
 
+/// Whose votes count, as one controller has it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct VoterSets {
+    /// The entry of the log that says so: its term, who led in that, and its index.
+    pub entry: (u64, RaftId, MetadataIndex),
+    /// A majority of each is needed: there are two while the voters change.
+    pub sets: Vec<BTreeSet<RaftId>>,
+}
+
 impl Quorum {
     /// The other voters.
     pub(super) fn fellows(&self) -> Vec<Fellow> {
@@ -56,6 +65,15 @@ impl Quorum {
     /// All voters, where they are found now.
     pub fn voters(&self) -> Vec<Member> {
         self.progress().into_iter().filter(|member| member.is_voter).map(|voter| voter.member).collect()
+    }
+
+    /// Whose votes count; nothing before this node has heard of any.
+    pub(super) fn voter_sets(&self) -> Option<VoterSets> {
+        let seen = self.raft.server_metrics();
+        let stored = &seen.borrow_watched().membership_config;
+        let at = stored.log_id().as_ref()?;
+        let entry = (at.committed_leader_id().term, at.committed_leader_id().node_id, MetadataIndex(at.index()));
+        Some(VoterSets { entry, sets: stored.membership().get_joint_config().clone() })
     }
 
     /// Whether this node votes.
@@ -134,8 +152,7 @@ impl Quorum {
 
     /// Whether a change of the voters has begun and not ended.
     pub(super) fn is_changing(&self) -> bool {
-        let seen = self.raft.server_metrics();
-        seen.borrow_watched().membership_config.membership().get_joint_config().len() > 1
+        self.voter_sets().is_some_and(|voters| voters.sets.len() > 1)
     }
 
     /// Lets a node in: it gets the log, and does not vote yet.

@@ -63,6 +63,7 @@ pub use image::{Metadata, Published};
 pub use joining::{allocate_node_id, ask_for_place};
 pub use log::RaftLog;
 pub use machine::{Encode, Machine, State};
+pub use members::VoterSets;
 pub use relocation::follow_controllers;
 pub use roster::Roster;
 pub use set_once::SetOnce;

@@ -2,6 +2,7 @@
 
 use dohle::base::ids::NodeId;
 
+use super::PARTITIONS;
 use super::faults::{Act, Acts};
 use super::node::NAMES;
 use super::watch::{Watch, place_of};
@@ -98,6 +99,23 @@ pub fn lost_leader(dice: &Dice, watch: &Watch) -> Acts {
         (drain, Act::Drain(drained)),
         (drain + dice.between(300, 1_000), Act::Undrain(drained)),
         (dice.between(7_000, 10_000), Act::Join(link)),
+    ]
+}
+
+/// One of a partition's two replicas is to be replaced while the one that stays, or the one that comes, is down. The
+/// move is called off before that one is back, or too late.
+pub fn swapped_replica(dice: &Dice, coming: usize, leaving: usize) -> Acts {
+    let partition = dice.below(PARTITIONS as u64) as usize;
+    let down = *dice.pick(&[coming, third(coming, leaving)]);
+    let dies = dice.between(200, 600);
+    let swap = dies + dice.between(100, 600);
+    vec![
+        (0, Act::MoveAway(partition, coming)),
+        (dies, Act::Kill(down)),
+        (swap, Act::MoveAway(partition, leaving)),
+        (swap + dice.between(50, 2_000), Act::CancelMove(partition)),
+        (swap + dice.between(300, 1_500), Act::Start(down)),
+        (swap + 2_500, Act::Spread(partition)),
     ]
 }
 

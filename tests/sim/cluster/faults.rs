@@ -68,6 +68,8 @@ pub enum Act {
     MoveAway(usize, usize),
     /// This partition is to have a replica everywhere.
     Spread(usize),
+    /// The move of this partition is called off.
+    CancelMove(usize),
 }
 
 /// What is to be done when: so many milliseconds from now.
@@ -108,10 +110,11 @@ enum Kind {
     LateAcks,
     UncleanElection,
     LostLeader,
+    SwappedReplica,
 }
 
 /// How often each is chosen, of the sum of all; a seed may double that, or leave it out.
-const ODDS: [(u64, Kind); 27] = [
+const ODDS: [(u64, Kind); 28] = [
     (6, Kind::ProcessCrash),
     (6, Kind::MachineCrash),
     (3, Kind::Wipe),
@@ -139,6 +142,7 @@ const ODDS: [(u64, Kind); 27] = [
     (4, Kind::LateAcks),
     (4, Kind::UncleanElection),
     (2, Kind::LostLeader),
+    (4, Kind::SwappedReplica),
 ];
 
 /// What can be wrong with a link; each is mended by itself.
@@ -305,6 +309,7 @@ impl Faults {
             Kind::LateProposal => drills::late_proposal(&self.dice, watch),
             Kind::LateAcks => drills::late_acks(&self.dice, watch),
             Kind::UncleanElection => drills::unclean_election(&self.dice, watch),
+            Kind::SwappedReplica => drills::swapped_replica(&self.dice, at, other),
             Kind::LostLeader => drills::lost_leader(&self.dice, watch),
         }
     }
@@ -358,6 +363,9 @@ impl Faults {
             Act::Drain(at) => order(cluster, watch, Order::Drain { node: node_at(at), draining: true }),
             Act::Undrain(at) => order(cluster, watch, Order::Drain { node: node_at(at), draining: false }),
             Act::MoveAway(partition, at) => reassign(cluster, watch, partition, Some(at)),
+            Act::CancelMove(partition) => {
+                order(cluster, watch, Order::Reassign { partition: PartitionIndex(partition as i32), replicas: None })
+            }
             Act::Spread(partition) => reassign(cluster, watch, partition, None),
         }
     }
@@ -463,6 +471,7 @@ impl Faults {
             Act::Drain(_) => "drains",
             Act::TakeVote(_) => "votes taken",
             Act::MoveAway(..) => "reassignments",
+            Act::CancelMove(_) => "cancelled moves",
             Act::Fill(..) => "full disks",
             _ => return,
         };
@@ -522,7 +531,7 @@ pub fn give_vote(cluster: &Cluster, watch: &Watch, at: usize) {
 /// Has a partition have a replica everywhere, or everywhere but at one place; each is preferred somewhere.
 pub fn reassign(cluster: &Cluster, watch: &Watch, partition: usize, without: Option<usize>) {
     let places = (0..NAMES.len()).map(|place| (place + partition) % NAMES.len());
-    let replicas = places.filter(|place| Some(*place) != without).map(node_at).collect();
+    let replicas = Some(places.filter(|place| Some(*place) != without).map(node_at).collect());
     order(cluster, watch, Order::Reassign { partition: PartitionIndex(partition as i32), replicas });
 }
 

@@ -64,8 +64,8 @@ pub enum Order {
     Drain { node: NodeId, draining: bool },
     /// That a node has no vote in the quorum, or has one if there is a place.
     Vote { node: NodeId, votes: bool },
-    /// That a partition of the topic has these replicas.
-    Reassign { partition: PartitionIndex, replicas: Vec<NodeId> },
+    /// That a partition of the topic has these replicas; without any, that its move is called off.
+    Reassign { partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
 }
 
 impl Order {
@@ -84,7 +84,7 @@ impl Order {
                 vec![Command::AlterConfigs(AlterConfigs { resources, validate_only: false })]
             }
             Self::Reassign { partition, replicas } => {
-                let wish = Reassignment { topic: TOPIC.to_owned(), partition, replicas: Some(replicas) };
+                let wish = Reassignment { topic: TOPIC.to_owned(), partition, replicas };
                 let partitions = vec![wish];
                 vec![Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: false })]
             }

@@ -3,6 +3,8 @@
 //! - nodes that have applied as much metadata have the same; epochs of partitions only grow; who is fenced is in no ISR
 //!   (I8, I20);
 //! - nobody is fenced again and again;
+//! - controllers that go by the same entry of the log count the same votes;
+//! - no move takes a partition below min ISR;
 //! - one leader per leader epoch (I7);
 //! - while a process runs, its high watermarks do not go back, and its logs are not cut below them (I5, I9);
 //! - a leader commits nothing by what was said in an earlier epoch (R6);
@@ -20,6 +22,7 @@ use dohle::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use dohle::metadata::partitions::{Partition as Assigned, Recovery};
 use dohle::metadata::topics::Topic;
 use dohle::metadata::{Image, StateHash};
+use dohle::quorum::VoterSets;
 
 use super::node::{Inside, NAMES, Place};
 use super::transactions::OUTPUT;
@@ -39,6 +42,8 @@ pub struct Watch {
     trace: Trace,
     metadata: BTreeMap<MetadataIndex, StateHash>,
     newest: Arc<Image>,
+    /// As they were first seen, for each entry that has changed them.
+    voters: Vec<VoterSets>,
     leaders: BTreeMap<(PartitionIndex, LeaderEpoch), usize>,
     replicas: BTreeMap<(usize, PartitionIndex), Replica>,
     /// Where the log of a leader ended before its epoch began; or earlier.
@@ -148,6 +153,7 @@ impl Watch {
             self.on_metadata(*at, &node.broker.image());
             if let Ok(controller) = node.controller.get() {
                 self.on_metadata(*at, &controller.image());
+                controller.voter_sets().into_iter().for_each(|voters| self.on_voters(*at, voters));
             }
         }
         for (at, node) in &inside {
@@ -159,6 +165,15 @@ impl Watch {
         self.check_committing(&inside);
         self.check_isr(&inside);
         std::mem::take(&mut self.violations)
+    }
+
+    fn on_voters(&mut self, at: usize, voters: VoterSets) {
+        match self.voters.iter().find(|known| known.entry == voters.entry) {
+            None => self.voters.push(voters),
+            Some(known) if *known == voters => {}
+            Some(known) => self
+                .violated(format!("{} counts the votes of {:?}, another of {:?}", NAMES[at], voters.sets, known.sets)),
+        }
     }
 
     fn on_metadata(&mut self, at: usize, image: &Arc<Image>) {
@@ -375,6 +390,12 @@ fn wrong_with(now: &Assigned, before: Option<&Assigned>, image: &Image) -> Vec<S
         }
         if new.leader != old.leader && new.leader.is_some() && new.leader_epoch == old.leader_epoch {
             wrong.push(format!("another leader in the same epoch: {old:?}, {new:?}"));
+        }
+        let only_left = before.isr().all(|node| isr.contains(&node) || now.place(node).is_none());
+        let has_left = before.isr().any(|node| now.place(node).is_none());
+        let is_one_change = new.partition_epoch == old.partition_epoch.next();
+        if is_one_change && has_left && only_left && isr.len() < MIN_INSYNC {
+            wrong.push(format!("a replica that was in sync has left it to {isr:?} alone"));
         }
         if new != old && new.partition_epoch == old.partition_epoch {
             wrong.push(format!("it changed within one partition epoch: {old:?}, {new:?}"));
