@@ -511,3 +511,7 @@ pub const HEALTH_MISSED_WATCH_MS: u64 = 50;
 /// waits for an active controller.
 pub const ADMIN_CONNECT_MS_MAX: u64 = 5_000;
 pub const ADMIN_ANSWER_MS_MAX: u64 = 15_000;
+
+/// How many committed offsets a scrape tells, and of groups with how long an id: clients decide on both.
+pub const METRIC_OFFSETS_MAX: usize = 100_000;
+pub const METRIC_LABEL_BYTES_MAX: usize = 255;

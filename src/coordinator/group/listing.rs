@@ -2,6 +2,7 @@
 
 use super::groups::Groups;
 use super::kind::{Group, Kind};
+use super::records::OffsetCommitKey;
 use crate::coordinator::Reply;
 use crate::wire::consumer_protocol::PROTOCOL_TYPE;
 use crate::wire::messages::describe_groups::DescribedGroup;
@@ -20,6 +21,16 @@ impl Groups {
             is_in(&wanted.states_filter, &group.group_state) && is_in(&wanted.types_filter, &group.group_type)
         };
         self.by_id.iter().map(|(id, group)| listed(id, group)).filter(is_wanted).collect()
+    }
+
+    /// The offsets of all groups.
+    pub fn committed_offsets(&self) -> Vec<(OffsetCommitKey, i64)> {
+        let all = self.by_id.iter().flat_map(|(id, group)| {
+            group.offsets.iter().map(|(topic, partition, value)| {
+                (OffsetCommitKey { group: id.clone(), topic: topic.clone(), partition }, value.offset)
+            })
+        });
+        all.collect()
     }
 
     /// A classic group with its members. One that is not there is dead.

@@ -67,6 +67,11 @@ impl Transactions {
         listed.collect()
     }
 
+    /// The name of the state of each transactional id.
+    pub fn states(&self) -> Vec<&'static str> {
+        self.by_id.values().map(|entry| entry.transaction.state.name()).collect()
+    }
+
     /// One transaction, with its partitions.
     pub fn describe(&self, id: &Text) -> Reply<describe_transactions::TransactionState> {
         let response = match self.known(id) {

@@ -12,6 +12,7 @@
 //! As in Kafka, each broker reports the partitions that it leads, so that sums over all brokers are right.
 
 mod cluster;
+mod coordinators;
 mod process;
 mod requests;
 mod topics;
@@ -42,11 +43,11 @@ pub fn routes(admin: AdminServices, disk: Arc<dyn Disk>) -> Router {
 }
 
 async fn answer(State(sources): State<Sources>) -> Response {
-    ([(CONTENT_TYPE, TEXT_FORMAT)], gather(&sources)).into_response()
+    ([(CONTENT_TYPE, TEXT_FORMAT)], gather(&sources).await).into_response()
 }
 
 /// Every metric of this node. Until it has found its cluster, only a few exist.
-fn gather(sources: &Sources) -> String {
+async fn gather(sources: &Sources) -> String {
     let mut to = Exposition::default();
     process::tell(&*sources.disk, &mut to);
     if let Some((services, changes)) = sources.admin.figures() {
@@ -54,6 +55,7 @@ fn gather(sources: &Sources) -> String {
         cluster::tell(services, &image, &changes, &mut to);
         if let Some(broker) = &services.broker {
             topics::tell(broker, &image, &mut to);
+            coordinators::tell(broker, &mut to).await;
         }
         if let Some(port) = &services.kafka {
             requests::tell(port, &mut to);

@@ -13,6 +13,7 @@ use super::transactions::{fill, found};
 use super::{consumer, create_topic};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
+use crate::process::http_text;
 
 const HELD: &str = "dohle.feature.level.max=1";
 
@@ -89,10 +90,23 @@ fn data_directories_of_all_releases_stay_readable() {
         assert_eq!((numbers("read_committed"), numbers("read_uncommitted")), (200, 300));
         assert_eq!(json(&cluster, 1, "transaction describe till")["state"], "CompleteCommit");
         let group = json(&cluster, 1, "group describe readers");
-        assert_eq!(group["partitions"][0]["offset"], 42, "{group}");
+        assert_eq!(group["partitions"][0]["committed"], 42, "{group}");
         json(&cluster, 1, "cluster upgrade finalize");
         fill(&client, "orders", 300..400);
         assert_eq!(numbers("read_committed"), 300);
+    }
+}
+
+#[test]
+fn metrics_tell_of_groups_and_transactions() {
+    let cluster = of_release(1);
+    let (_, text) = http_text(cluster.admin(1), "/metrics").unwrap();
+    for line in [
+        r#"kafka_consumergroup_current_offset{consumergroup="readers",topic="orders",partition="0"} 42"#,
+        r#"kafka_server_group_coordinator_metrics_group_count{protocol="classic",state="Empty"} 1"#,
+        r#"dohle_transactions{state="CompleteCommit"} 1"#,
+    ] {
+        assert!(text.contains(line), "{line} is not in {text}");
     }
 }
 

@@ -27,7 +27,8 @@ impl ChangeCounts {
     }
 
     fn partition_changed(&mut self, me: NodeId, is_active: bool, before: &Partition, now: &Partition) {
-        let (then, today) = (before.state.isr, now.state.isr);
+        // A move gives replicas other places in the list.
+        let (then, today) = (before.rearranged(&now.replicas).state.isr, now.state.isr);
         if now.state.leader == Some(me) {
             self.isr_shrinks += then.without(today).len() as u64;
             self.isr_expands += today.without(then).len() as u64;

@@ -5,7 +5,7 @@
 use super::show::node_state;
 use crate::base::ids::{NodeId, TopicId};
 use crate::metadata::delta::TopicDelta;
-use crate::metadata::nodes::NodeState;
+use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
@@ -31,6 +31,9 @@ fn controller(old: &Image, new: &Image) -> Option<What> {
 fn node(old: &Image, new: &Image, id: NodeId) -> Option<What> {
     let (before, now) = (old.nodes().get(id), new.nodes().get(id));
     let last = now.or(before)?; // in neither image: only its id was allocated
+    if before.zip(now).is_some_and(|(before, now)| Node { disk_bytes: now.disk_bytes, ..before.clone() } == *now) {
+        return None; // nothing that an event tells of
+    }
     let state = |state: Option<NodeState>| state.map_or(proto::NodeState::Unspecified, node_state).into();
     Some(What::NodeChanged(proto::NodeChanged {
         node_id: id.0,

@@ -90,6 +90,9 @@ fn replicas(image: &Image, me: NodeId, to: &mut Exposition) {
         "Partitions led here with just as many replicas in sync as records need.",
         |it| it.is_at_min_isr(),
     );
+    tell("kafka_server_replicamanager_reassigningpartitions", "Partitions led here that move.", |it| {
+        it.partition.is_reassigned()
+    });
     by_partition(&led, to);
 }
 
