@@ -1,21 +1,27 @@
 //! Programs that read, process and write in transactions, each with another client and all at the same time on one
 //! cluster: Kafka Streams, the copier of Kafka's own tests, librdkafka, franz-go and kafkajs. Whichever node is killed,
 //! each input has its effect exactly once.
+//!
+//! `DOHLE_KILLS=100 cargo test --test it steady_input -- --nocapture` goes on for so many kills, and tells the times.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use tempfile::TempDir;
 
+use super::failover::{NODES, PARTITIONS, Reader, TOPIC, kills, spread, until_all_are_in_sync};
 use super::languages::is_left_out;
+use super::load::Load;
 use super::tools::{fetched, is_missing, of_clients};
 use super::transactions::{fill, found};
 use super::{consumer, create_topic, until_all_grow};
 use crate::cluster::Cluster;
+use crate::health::json_at;
 use crate::process::Server;
 
-const INPUT: &str = "numbers";
+const INPUT: &str = TOPIC;
 
 /// How many numbers are processed, and how many of them at least between a node's return and the end of the next.
 const INPUTS: usize = 15_000;
@@ -73,6 +79,56 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
         let is_wrong = |(output, times): &(&String, &usize)| program.expected.get(*output) != Some(times);
         assert_eq!(outputs.iter().filter(is_wrong).collect::<Vec<_>>(), [], "{}", program.output);
     }
+}
+
+#[test]
+fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_killed() {
+    if is_missing(&["java", "mvn", "python3"]) {
+        return;
+    }
+    let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
+    let client = cluster.client();
+    for topic in [INPUT, "kafka", "confluent-kafka"] {
+        create_topic(&client, topic, (PARTITIONS, 3), &[]);
+    }
+    let of_librdkafka = copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]);
+    let programs = [copier_of_kafka(&cluster), of_librdkafka];
+    // librdkafka reads only what is committed, unless it is told otherwise.
+    let readers = programs.each_ref().map(|program| Reader::start(consumer(&client, program.output)));
+    let (load, observer) = (Load::of_librdkafka(&client), consumer(&client, INPUT));
+    let mut times = [Vec::new(), Vec::new()];
+    for id in (1..=NODES).cycle().take(kills()) {
+        until_copied(&mut cluster, &readers, load.sent() + 100);
+        cluster.kill(id);
+        let waited = until_copied(&mut cluster, &readers, load.sent() + 1);
+        times.iter_mut().zip(waited).for_each(|(times, ms)| times.push(ms));
+        cluster.restart(id);
+        until_all_are_in_sync(&mut cluster, &observer);
+    }
+    let (sent, _) = load.finish();
+    until_copied(&mut cluster, &readers, sent);
+    let admin = cluster.admin(1).to_owned();
+    cluster.until("no transaction is open", || {
+        let listed = json_at(&admin, "transaction list");
+        listed.as_array().is_some_and(|all| all.len() == 2 && all.iter().all(|it| it["state"] == "CompleteCommit"))
+    });
+    for (program, times) in programs.iter().zip(times) {
+        println!("{}: as much as was sent before a kill is read after: {}", program.output, spread(times));
+        let outputs = found(&client, program.output, "read_committed");
+        assert_eq!([outputs.len(), outputs.values().sum()], [sent as usize; 2], "{}", program.output);
+    }
+}
+
+/// Waits until both readers have found so many records; says how many milliseconds each has taken.
+fn until_copied(cluster: &mut Cluster, readers: &[Reader; 2], count: u64) -> [u128; 2] {
+    let (begun, mut waited) = (Instant::now(), [None; 2]);
+    cluster.until("the input is copied", || {
+        for (reader, waited) in readers.iter().zip(&mut waited) {
+            *waited = waited.or((reader.count() as u64 >= count).then(|| begun.elapsed().as_millis()));
+        }
+        waited.iter().all(Option::is_some)
+    });
+    waited.map(Option::unwrap)
 }
 
 /// Counts numbers by their last two digits, and writes every count.

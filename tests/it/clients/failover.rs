@@ -74,7 +74,7 @@ fn nothing_acked_by_the_java_client_is_lost_while_every_node_is_stopped() {
     survives(Cluster::stop, load_of_java);
 }
 
-fn load_of_java(cluster: &Cluster) -> Load {
+pub(super) fn load_of_java(cluster: &Cluster) -> Load {
     let mut program = Command::new(fetched("kafka-tools.sh"));
     Load::of_program(program.arg(of_clients("java/Load.java")), &cluster.bootstrap())
 }
@@ -112,6 +112,11 @@ fn survives(end: fn(&mut Cluster, usize), producer: impl FnOnce(&Cluster) -> Loa
     judge(load, reader, &client);
     (1..=NODES).for_each(|id| cluster.kill(id));
     all_replicas_hold_the_same_batches(&cluster);
+}
+
+/// How many nodes are ended, one after the other.
+pub(super) fn kills() -> usize {
+    std::env::var("DOHLE_KILLS").map_or(NODES, |kills| kills.parse().unwrap())
 }
 
 /// How times are spread.
@@ -157,7 +162,7 @@ impl Dice {
 
     /// Every node in turn, again and again in another order, until as many are dead as were asked for.
     fn victims(&mut self) -> Vec<usize> {
-        let kills = std::env::var("DOHLE_KILLS").map_or(NODES, |kills| kills.parse().unwrap());
+        let kills = kills();
         let mut turn: Vec<usize> = (1..=NODES).collect();
         let mut victims = Vec::new();
         while victims.len() < kills {
@@ -241,6 +246,10 @@ impl Reader {
             }
         });
         Self { found, stop, thread }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.found.0.lock().unwrap().len()
     }
 
     /// What was found once there are so many records.

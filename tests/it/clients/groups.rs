@@ -20,7 +20,7 @@ use rdkafka::message::Message;
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
 
 use super::checker::Record;
-use super::failover::{NODES, PARTITIONS, TOPIC, is_passing, led_by, spread, until_all_are_in_sync};
+use super::failover::{NODES, PARTITIONS, TOPIC, is_passing, kills, led_by, spread, until_all_are_in_sync};
 use super::load::{Load, Program, Stop};
 use super::tools::{fetched, is_missing, of_clients};
 use super::{consumer, count, create_topic, numbered};
@@ -69,8 +69,7 @@ fn read_on(cluster: &mut Cluster, end: fn(&mut Cluster, usize), assignor: &str) 
     let mut gaps = vec![Vec::new(); groups.len()];
     let load = Load::of_librdkafka(&client);
     cluster.until("every member has its share", || groups.iter().all(Group::is_complete));
-    let ends = std::env::var("DOHLE_KILLS").map_or(NODES, |ends| ends.parse().unwrap());
-    for id in (1..=NODES).cycle().take(ends) {
+    for id in (1..=NODES).cycle().take(kills()) {
         load.acks.wait_for(load.acks.count() + QUIET);
         let (ended, processed) = (Instant::now(), groups.iter().map(Group::progress).collect::<Vec<_>>());
         let coordinated: Vec<_> = groups.iter().map(|group| coordinator(cluster.kafka(id), group.id) == id).collect();

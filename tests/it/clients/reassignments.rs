@@ -14,7 +14,7 @@ use dohle::wire::messages::incremental_alter_configs::{
 use dohle::wire::messages::list_partition_reassignments::ListPartitionReassignmentsRequest;
 use serde_json::{Value, json};
 
-use super::failover::{PARTITIONS, Reader, TOPIC, judge, led_by};
+use super::failover::{PARTITIONS, Reader, TOPIC, judge, led_by, load_of_java};
 use super::load::Load;
 use super::tools::{is_missing, tool};
 use super::{consumer, create_topic};
@@ -59,11 +59,22 @@ fn partitions_move_from_node_to_node_under_load() {
 }
 
 #[test]
-fn a_cluster_moves_to_other_machines_under_load() {
+fn a_cluster_moves_to_other_machines_under_librdkafka() {
+    moves_to_other_machines(|cluster| Load::of_librdkafka(&cluster.client()));
+}
+
+#[test]
+fn a_cluster_moves_to_other_machines_under_the_java_client() {
+    if !is_missing(&["java", "mvn"]) {
+        moves_to_other_machines(load_of_java);
+    }
+}
+
+fn moves_to_other_machines(producer: fn(&Cluster) -> Load) {
     let mut cluster = Cluster::start(3, &["min.insync.replicas=2"]);
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
-    let load = Load::of_librdkafka(&client);
+    let load = producer(&cluster);
     let reader = Reader::start(consumer(&client, TOPIC));
     for old in 1..=3 {
         load.acks.wait_for(load.acks.count() + QUIET);
