@@ -61,9 +61,14 @@
 //! - **A follower lags**: the leader judges it (`in_sync` in `replica/isr.rs`) and proposes to shrink the ISR
 //!   (`belongs` in `replica/leader.rs`); the controller decides (`controller/isr.rs`). A follower that is fenced,
 //!   stops or loses its disk is taken out by the controller itself (`controller/nodes.rs`, `controller/offline.rs`).
-//! - **A client is refused a partition**: `partition/error.rs` has all reasons that partitions have; the event
-//!   `partition.refused`, at `--log-level debug`, says which it was. For what else a request is refused, its handler
-//!   says.
+//! - **A client is refused a partition**: `partition/error.rs` has all reasons that partitions have (those for
+//!   NOT_LEADER_OR_FOLLOWER: `NotLeaderReason`); the event `partition.refused`, at `--log-level debug`, says which it
+//!   was. For what else a request is refused, its handler says.
+//! - **Partitions move**: `controller/moves.rs` plans, for `cli/admin/moves.rs` or `quorum/auto_rebalance.rs`; the
+//!   change of the ISR that brings the last new replica in completes a move (`controller/reassignments.rs`).
+//! - **Controllers come and go**: `quorum/membership.rs` says who should vote, `quorum/voters.rs` has it become so.
+//! - **A release writes something new**: it gets a `FeatureLevel` (`metadata/record.rs`), which is put in force once
+//!   every node understands it (`controller/upgrades.rs`).
 //! - **A broker stops**: it asks to be replaced, holds what clients send meanwhile, and passes it on to whoever leads
 //!   then (`broker/passing.rs`); after that the quorum's leader hands over, and the node stops from the top down.
 //! - **A disk fails**: its log dir is given up (`broker/log_dirs.rs`), the replicas in it go offline
@@ -77,14 +82,16 @@
 //! - **A client may do something**: each handler in `server/kafka/api/` declares in `NEEDS` what it does to what, and
 //!   has the request judge by that (`server/kafka/access.rs`). The authorizer is what `node/data.rs` gives to the Kafka
 //!   port: one that allows everything yet, and `config/refused.rs` refuses settings that promise otherwise.
-//! - **A client says who it is**: not yet. An authentication mechanism has its places
-//!   in `config/start.rs`, which refuses listeners with SASL or TLS;
-//!   in `Bound` (`server/kafka/listener.rs`), which must carry the protocol of its listener;
+//! - **A client says who it is**: not yet. An authentication mechanism (SASL PLAIN, SCRAM, OAUTHBEARER; mTLS) belongs
+//!   in `config/start.rs` and `config/refused.rs`, which refuse its settings (`config/node.rs` declares them);
+//!   in `metadata`, which has no credentials yet;
+//!   in `Bound` (`server/kafka/listener.rs`), which must carry the protocol of its listener from `node/data.rs`;
 //!   in two new handlers, of SaslHandshake and SaslAuthenticate, with `Needs::Nothing`;
 //!   in `Dispatch::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;
 //!   in `Client` and `origin` (`server/kafka/request_context.rs`), for the principal, and in `Access`
 //!   (`server/kafka/access.rs`), which tells the `Authorizer` of it;
-//!   and in `ForwardedFor` (`proto/peer.proto`), by which another broker that answers the client learns of it.
+//!   and in `ForwardedFor` (`proto/peer.proto`), by which another broker that answers the client learns of it. Such
+//!   requests do not pass `Dispatch::take`, and nobody is authenticated on the peer port yet.
 //! - **Another API is to be served**: `server/kafka/api/mod.rs` lists the files to edit.
 //! - **Prometheus asks**: `server/http/metrics.rs` gathers what partitions, connections and metadata count.
 //! - **A test of all that**: `tests/it` with real processes and clients; `tests/sim` on a simulated machine, by seed.

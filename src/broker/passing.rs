@@ -124,7 +124,10 @@ fn understood(outcome: proto::PassedOutcome, by: (NodeId, LeaderEpoch)) -> Resul
             by: Some(by),
         }),
         // It has not asked the coordinator of the transaction; for a client that tries again there, it does.
-        ErrorCode::NotLeaderOrFollower | ErrorCode::InvalidTxnState => {
+        ErrorCode::InvalidTxnState => {
+            Err(PartitionError::NotLeader { leader: Some(by), reason: NotLeaderReason::PassedOnUnconfirmed })
+        }
+        ErrorCode::NotLeaderOrFollower => {
             debug!(event = "produce.passed_on_in_vain", to = %by.0, why = outcome.error_message, "it does not lead");
             Err(PartitionError::NotLeader { leader: Some(by), reason: NotLeaderReason::PassedOnInVain })
         }

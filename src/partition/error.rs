@@ -67,6 +67,8 @@ pub enum PartitionError {
 /// Why a broker did not do what only a partition's leader does. Clients get NOT_LEADER_OR_FOLLOWER for each; those who
 /// ask a coordinator, whose state the partition holds, get NOT_COORDINATOR. The first two come from `Role::leading`
 /// (`role.rs`), which everything passes that only a leader does; the others from where they are named.
+///
+/// Clients are not told which it was; the debug event `partition.refused` is. `ByCoordinator` may have this code, too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotLeaderReason {
     #[error("another replica leads the partition")]
@@ -93,6 +95,8 @@ pub enum NotLeaderReason {
     NotPassedOn,
     #[error("the append was passed on to a broker that does not lead the partition either")]
     PassedOnInVain,
+    #[error("the append was passed on to the next leader, which has not had its transaction confirmed")]
+    PassedOnUnconfirmed,
     #[error("the batch would overtake one of the same producer that was refused or had to wait, and comes again")]
     Overtaking,
 }
@@ -119,7 +123,7 @@ impl From<Fenced> for PartitionError {
 
 impl PartitionError {
     /// The error code that a client gets for a partition. Several causes may have the same: the log says which it was.
-    pub fn refuse(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
+    pub fn logged_code(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
         let (code, error) = (self.code(), self);
         debug!(event = "partition.refused", %api, client, topic, partition, %code, %error, "a client gets an error");
         code

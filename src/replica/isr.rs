@@ -187,7 +187,7 @@ impl RemoteReplica {
         self.is_live() && self.counted(policy).is_some_and(|end| end >= must_have) && self.in_sync(log_end, now, policy)
     }
 
-    /// R9: it has the whole log, or was caught up not long ago.
+    /// It has the whole log, or was caught up within `replica.lag.time.max.ms` (R9 of the rules in `replica/mod.rs`).
     pub(super) fn in_sync(&self, log_end: Offset, now: Millis, policy: &Policy) -> bool {
         let late = |at: Millis| now.ms_since(at) > self.lag_ms_max(policy);
         self.has(log_end) || self.lag.caught_up_at.is_some_and(|at| !late(at))

@@ -435,7 +435,8 @@ impl Leader {
         1 + self.followers.iter().filter(|follower| follower.member).count()
     }
 
-    /// R8, R9, R10: proposes the ISR as it should be, if it is another and no proposal stands in the way.
+    /// R8, R9, R10: proposes to shrink or expand the ISR (Kafka's `maybeShrinkIsr` and `maybeExpandIsr`), unless it is
+    /// as it should be or another proposal stands in the way.
     fn review_isr(&mut self, now: Millis, effects: &mut LeaderEffects) {
         match self.proposing {
             Proposing::InFlight | Proposing::Stopped => return,

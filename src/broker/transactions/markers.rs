@@ -78,7 +78,7 @@ impl Broker {
             async |WritableTxnMarkerTopic { name, partition_indexes, .. }| {
                 let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
                     let written = self.end_transaction(&name, PartitionIndex(partition_index), marker).await;
-                    let refused = |error: PartitionError| error.refuse(API, client, &name, partition_index);
+                    let refused = |error: PartitionError| error.logged_code(API, client, &name, partition_index);
                     let error_code = written.map_or_else(refused, |()| ErrorCode::None);
                     WritableTxnMarkerPartitionResult { partition_index, error_code, ..Default::default() }
                 }));

@@ -28,7 +28,7 @@ pub fn find(context: &RequestContext, named: Named<'_>, index: i32) -> Result<Ar
 
 /// The error code that the client gets for a partition. The log says more.
 pub fn refusal(context: &RequestContext, topic: &str, index: i32, error: &PartitionError) -> ErrorCode {
-    error.refuse(context.header.api, context.client_id(), topic, index)
+    error.logged_code(context.header.api, context.client_id(), topic, index)
 }
 
 /// The error code for a topic that a request names and that is not found: there is none where the name is impossible.

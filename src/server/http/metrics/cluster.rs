@@ -44,7 +44,7 @@ struct Led<'a> {
 }
 
 impl Led<'_> {
-    fn in_sync(&self) -> usize {
+    fn isr_len(&self) -> usize {
         self.partition.state.isr.len()
     }
 
@@ -53,11 +53,11 @@ impl Led<'_> {
     }
 
     fn is_under_min_isr(&self) -> bool {
-        self.in_sync() < self.min_isr
+        self.isr_len() < self.min_isr
     }
 
     fn is_at_min_isr(&self) -> bool {
-        self.in_sync() == self.min_isr
+        self.isr_len() == self.min_isr
     }
 }
 
@@ -111,7 +111,7 @@ fn by_partition(led: &[Led<'_>], to: &mut Exposition) {
         it.is_at_min_isr().into()
     });
     tell("kafka_cluster_partition_replicascount", "Replicas.", |it| it.partition.replicas.len());
-    tell("kafka_cluster_partition_insyncreplicascount", "Replicas that are in sync.", |it| it.in_sync());
+    tell("kafka_cluster_partition_insyncreplicascount", "Replicas that are in sync.", |it| it.isr_len());
 }
 
 /// The broker's state, in Kafka's numbers.
