@@ -12,6 +12,7 @@
 //!
 //! "Most" and "fewest" are for the size of a broker's disks, once all have told it: twice the room, twice the replicas.
 //!
+//! Invariants: the first moves of a plan, however few, bring the cluster nearer to its end.
 //! Absent on purpose: how large partitions are. That is known to their brokers only, and it is what topics have many
 //! partitions for.
 
@@ -30,9 +31,9 @@ pub fn plan(image: &Image, emptied: &BTreeSet<NodeId>) -> Vec<Reassignment> {
     let mut board = Board::of(image, emptied);
     emptied.iter().for_each(|node| board.empty(*node));
     if emptied.is_empty() {
-        while board.level() {}
+        board.level();
     }
-    while board.lead(emptied.is_empty()) {}
+    board.lead(emptied.is_empty());
     board.into_reassignments()
 }
 
@@ -128,47 +129,39 @@ impl<'a> Board<'a> {
         }
     }
 
-    /// Moves replicas from the broker that has the most; whether there was one to move.
-    fn level(&mut self) -> bool {
-        let image = self.image;
-        let mut givers: Vec<_> = self.loads.keys().map(|node| (self.fullness(*node, 0), *node)).collect();
-        givers.sort_unstable_by(|one, other| other.cmp(one));
-        let mut moved = false;
-        for (_, giver) in givers {
-            for (topic, index, _) in image.topics().hosted_by(giver) {
-                let key = (topic.id, index);
-                let Some(target) = self.targets.get(&key).filter(|target| target.contains(&giver)) else { continue };
-                let enough = self.fullness(giver, 0);
-                let keeps_apart = |taker| self.racks(target, Some((giver, taker))) >= self.racks(target, None);
-                let taker = self.taker(target, |taker| self.fullness(taker, 1) < enough && keeps_apart(taker));
-                if let Some(taker) = taker {
-                    self.give(key, giver, taker);
-                    moved = true;
-                }
+    /// Moves one replica after another, each from the broker that has the most by then. One that gave away more at a
+    /// time would have to be given some back, and plans would undo each other.
+    fn level(&mut self) {
+        let topics = self.image.topics();
+        let mut unseen: BTreeMap<_, _> = self.loads.keys().map(|node| (*node, topics.hosted_by(*node))).collect();
+        while let Some((&giver, hosted)) = unseen.iter_mut().max_by_key(|(node, _)| self.fullness(**node, 0)) {
+            let mut keys = hosted.map(|(topic, index, _)| (topic.id, index));
+            match keys.find_map(|key| Some((key, self.emptier_taker(key, giver)?))) {
+                Some((key, taker)) => self.give(key, giver, taker),
+                None => drop(unseen.remove(&giver)),
             }
         }
-        moved
+    }
+
+    /// Who should have a replica instead of this broker: one that stays emptier, and costs the partition no rack.
+    fn emptier_taker(&self, key: Key, giver: NodeId) -> Option<NodeId> {
+        let target = self.targets.get(&key).filter(|target| target.contains(&giver))?;
+        let keeps_apart = |taker| self.racks(target, Some((giver, taker))) >= self.racks(target, None);
+        self.taker(target, |taker| self.fullness(taker, 1) < self.fullness(giver, 0) && keeps_apart(taker))
     }
 
     /// Puts another replica first where the present first is preferred too often: of all partitions, or of those that
-    /// move anyway. Whether there was one.
-    fn lead(&mut self, all: bool) -> bool {
+    /// move anyway.
+    fn lead(&mut self, all: bool) {
         let image = self.image;
-        let moves = |(topic, index): &Key, target: &[NodeId]| {
-            let partition = image.topics().get(*topic).and_then(|topic| topic.partition(*index));
-            partition.is_some_and(|partition| target.iter().any(|node| partition.place(*node).is_none()))
-        };
-        let mut changed = false;
-        for (_, target) in self.targets.iter_mut().filter(|(key, target)| all || moves(key, target)) {
+        for (_, target) in self.targets.iter_mut().filter(|(key, target)| all || copies(image, **key, target)) {
             let (leads, often) = (&self.leads, self.leads.get(&target[0]).copied().unwrap_or(0));
             let least = (1..target.len()).filter_map(|place| Some((*leads.get(&target[place])?, place))).min();
             let Some((_, place)) = least.filter(|(count, _)| count + 1 < often) else { continue };
             add(&mut self.leads, target[0], -1);
             add(&mut self.leads, target[place], 1);
             target.swap(0, place);
-            changed = true;
         }
-        changed
     }
 
     /// The broker that should get another replica of this partition: on a new rack, if there is one, and with the
@@ -207,8 +200,17 @@ impl<'a> Board<'a> {
             let is_other = topic.partition(partition)?.replicas[..] != target[..];
             is_other.then(|| Reassignment { topic: topic.name.to_string(), partition, replicas: Some(target) })
         };
-        self.targets.into_iter().filter_map(reassignment).collect()
+        // Who should lead the others depends on where these will be.
+        let (copied, others): (Vec<_>, Vec<_>) =
+            self.targets.into_iter().partition(|(key, target)| copies(self.image, *key, target));
+        copied.into_iter().chain(others).filter_map(reassignment).collect()
     }
+}
+
+/// Whether a partition would get a new replica.
+fn copies(image: &Image, (topic, index): Key, target: &[NodeId]) -> bool {
+    let partition = image.topics().get(topic).and_then(|topic| topic.partition(index));
+    partition.is_some_and(|partition| target.iter().any(|node| partition.place(*node).is_none()))
 }
 
 /// Counts for a node, if it is one of those that are counted.

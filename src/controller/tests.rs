@@ -2,6 +2,7 @@
 //! promised, and by what it costs.
 
 mod placement;
+mod plans;
 mod promises;
 mod script;
 mod walk;

@@ -1,0 +1,71 @@
+//! Plans are carried out a few moves at a time, and made anew in between: that has to end, and copy little.
+
+use super::world::{World, registration};
+use crate::base::ids::NodeId;
+use crate::controller::{
+    AlterPartition, AlterPartitions, AlterReassignments, Command, CreateTopics, IsrMember, NewTopic, Reassignment, plan,
+};
+use crate::metadata::partitions::Recovery;
+
+const PARTITIONS: usize = 60;
+
+#[test]
+fn rebalance_ends_however_few_partitions_move_at_a_time() {
+    for (before, after, replicas) in [(3, 4, 3), (3, 5, 3), (3, 6, 2), (2, 5, 1), (4, 5, 3)] {
+        for at_once in [1, 7, 1_000] {
+            let mut world = World::of(before);
+            let topic = NewTopic {
+                name: "orders".into(),
+                partitions: PARTITIONS as i32,
+                replication_factor: replicas,
+                ..Default::default()
+            };
+            world.must(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
+            (before + 1..=after).for_each(|node| world.join(registration(node), None));
+            let copied = rebalance(&mut world, at_once);
+            let share = PARTITIONS * replicas as usize / after as usize;
+            let held: Vec<_> = (1..=after).map(|node| world.image.topics().hosted_by(NodeId(node)).count()).collect();
+            let needed = share * (after - before) as usize;
+            assert_eq!((held, copied), (vec![share; after as usize], needed), "{before} to {after}, {at_once} at once");
+        }
+    }
+}
+
+/// Returns how many replicas were copied.
+fn rebalance(world: &mut World, at_once: usize) -> usize {
+    let mut copied = 0;
+    for _ in 0..3 * PARTITIONS {
+        let planned = plan(&world.image, &Default::default());
+        if planned.is_empty() {
+            return copied;
+        }
+        copied += planned.into_iter().take(at_once).map(|next| carry_out(world, next)).sum::<usize>();
+    }
+    panic!("plans undo each other");
+}
+
+fn carry_out(world: &mut World, next: Reassignment) -> usize {
+    let index = next.partition;
+    world.must(Command::AlterReassignments(AlterReassignments {
+        partitions: vec![next],
+        keeps_replication_factor: true,
+    }));
+    let topic = world.image.topics().named("orders").unwrap();
+    let partition = topic.partition(index).unwrap();
+    let (state, leader) = (partition.state, partition.state.leader.unwrap());
+    let all_in_sync = AlterPartition {
+        topic: topic.id,
+        partition: index,
+        leader_epoch: state.leader_epoch,
+        partition_epoch: state.partition_epoch,
+        isr: partition.replicas.iter().map(|node| IsrMember { node: *node, epoch: world.epoch(*node) }).collect(),
+        recovery: Recovery::Recovered,
+        flushed: false,
+    };
+    world.must(Command::AlterPartitions(AlterPartitions {
+        leader,
+        epoch: world.epoch(leader),
+        partitions: vec![all_in_sync],
+    }));
+    state.adding.len()
+}
