@@ -44,9 +44,14 @@ fn recorded_requests_are_answered_as_kafka_answered_them() {
     // Members are to be heard of more often here, unless somebody wants it otherwise.
     let cluster = Cluster::start(1, &["group.consumer.heartbeat.interval.ms=5000"]);
     let mut wire = Wire::to(&cluster.bootstrap());
-    write_down_min_insync_replicas(&mut wire);
+    // Kafka does so by itself when it begins to know eligible leader replicas.
+    set_for_all_brokers(&mut wire, "min.insync.replicas", "1");
     let mut differences = Vec::new();
     for (chapter, name) in STORY.iter().flat_map(|(chapter, names)| names.iter().map(move |name| (chapter, name))) {
+        if *chapter == "records" {
+            // They are as old as the recording, and would be deleted between two requests.
+            set_for_all_brokers(&mut wire, "log.retention.ms", "-1");
+        }
         let [request, theirs] = ["request", "response"].map(|direction| recorded_frame(name, direction));
         let (header, _) = RequestHeader::decode(request.clone()).unwrap();
         wire.send_frame(&request).unwrap();
@@ -59,10 +64,8 @@ fn recorded_requests_are_answered_as_kafka_answered_them() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// Kafka does so by itself, for all brokers, when it begins to know eligible leader replicas.
-fn write_down_min_insync_replicas(wire: &mut Wire) {
-    let name = "min.insync.replicas".into();
-    let configs = vec![AlterableConfig { name, value: Some("1".into()), ..Default::default() }];
+fn set_for_all_brokers(wire: &mut Wire, name: &'static str, value: &'static str) {
+    let configs = vec![AlterableConfig { name: name.into(), value: Some(value.into()), ..Default::default() }];
     let resource = AlterConfigsResource { resource_type: 4, configs, ..Default::default() };
     let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
     let response = wire.ask_newest(&request);
