@@ -113,12 +113,19 @@ impl ControllerLink {
             origin: Some(written(origin)),
             command: Some(encode_command(command).expect("a broker sends only commands of brokers")),
         };
-        let mut attempts = Attempts::within(patience);
+        let (mut attempts, mut is_repeated) = (Attempts::within(patience), false);
         loop {
             match self.attempt(&request, attempts.left()?).await {
+                // R10: whom an earlier attempt has named may yet become a member, so the leader has to wait for it.
+                Ok(Ok((Reply::AlteredPartitions(all), _)))
+                    if is_repeated && all.iter().any(|it| it.outcome.is_err()) =>
+                {
+                    return Err(SubmitError::Unknown("refused, but an earlier attempt may be on its way".to_owned()));
+                }
                 Ok(done) => return done,
                 Err(why) => attempts.failed(why).await,
             }
+            is_repeated = true;
         }
     }
 

@@ -13,10 +13,12 @@ use dohle::base::executor::BoxFuture;
 use dohle::base::ids::{
     BrokerEpoch, ControllerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
 };
-use dohle::broker::{ControllerLink, Identity, Joining, Running};
+use dohle::broker::{ControllerLink, Identity, Joining, Running, SubmitError};
 use dohle::config::{Resolved, Roles};
 use dohle::controller::codec::{decode_command, encode_refused, encode_reply};
-use dohle::controller::{Command, DeleteTopics, DeletedTopic, Refusal, Refused, Reply, TopicName};
+use dohle::controller::{
+    AlterPartitions, AlteredPartition, Command, DeleteTopics, DeletedTopic, Refusal, Refused, Reply, TopicName,
+};
 use dohle::log::{DirMeta, LastShutdown};
 use dohle::metadata::partitions::{Partition, PartitionState};
 use dohle::metadata::record::{Batch, FeatureLevel, Header, Origin};
@@ -342,4 +344,25 @@ async fn a_deletion_whose_answer_is_lost_spares_the_next_topic_of_that_name() {
     let Reply::DeletedTopics(deleted) = reply else { panic!("{reply:?}") };
     assert_eq!(deleted, [DeletedTopic { name: Some("orders".to_owned()), id: first, outcome: Ok(()) }]);
     assert!(named(&alone).is_some_and(|next| Some(next) != first));
+}
+
+#[tokio::test]
+async fn isr_change_is_in_doubt_if_it_is_refused_after_an_attempt_without_an_answer() {
+    let is_first = Mutex::new(true);
+    let decide = move |_| -> BoxFuture<'static, _> {
+        if std::mem::take(&mut *is_first.lock().unwrap()) {
+            return Box::pin(ready(Err(Status::unavailable("it is held up on its way"))));
+        }
+        let outcome = Err(Refused { refusal: Refusal::IneligibleReplica, message: "it is fenced".to_owned() });
+        let altered = AlteredPartition { topic: TopicId(Uuid([1; 16])), partition: PartitionIndex(0), outcome };
+        let result = Some(encode_reply(&Reply::AlteredPartitions(vec![altered])));
+        Box::pin(ready(Ok(proto::SubmitReply { index: 1, result })))
+    };
+    let world = dohle::host::world();
+    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(decide) as Decide)).await;
+    let link = ControllerLink::new(world, CLUSTER, vec![address]);
+    let command =
+        Command::AlterPartitions(AlterPartitions { leader: NodeId(1), epoch: BrokerEpoch(1), partitions: Vec::new() });
+    assert!(matches!(link.submit(&command, &Origin::default(), SOON).await, Err(SubmitError::Unknown(_))));
+    assert!(link.submit(&command, &Origin::default(), SOON).await.is_ok(), "a refusal of the only attempt is told");
 }
