@@ -49,7 +49,7 @@ pub fn replicate(image: &Image, topic: TopicId, replicas: usize) -> Vec<Reassign
     let short: Vec<Key> = board.targets.iter().filter_map(short).collect();
     for key in short {
         while board.targets[&key].len() < replicas
-            && let Some(node) = board.taker(&board.targets[&key], |_| true)
+            && let Some(node) = board.taker(key, |_| true)
         {
             board.targets.get_mut(&key).expect("it is there").push(node);
             *board.loads.entry(node).or_default() += 1;
@@ -63,13 +63,19 @@ fn takers(image: &Image) -> impl Iterator<Item = &Node> {
     image.nodes().iter().filter(|node| node.is_broker() && node.is_willing())
 }
 
-/// Whether a move waits for a replica that is not there, which may be for ever.
-fn is_stuck(image: &Image, partition: &Partition, emptied: &BTreeSet<NodeId>) -> bool {
-    let PartitionState { adding, removing, offline, .. } = partition.state;
+/// The replicas that a plan starts from; none if the partition is to be left alone. One that moves is, unless it waits
+/// for a replica that is not there, which may be for ever.
+fn movable(image: &Image, topic: TopicId, partition: &Partition, emptied: &BTreeSet<NodeId>) -> Option<Vec<NodeId>> {
+    let PartitionState { adding, offline, .. } = partition.state;
     let is_away = |node| !image.nodes().is_active(node) || partition.only(node).is_subset_of(offline);
+    if partition.members(adding).any(is_away) {
+        return can_cancel(partition, image.configs().min_insync_replicas(topic))
+            .then(|| partition.settled().collect());
+    }
     // One that is to stay is given up only when somebody says so: the same move would be planned again.
-    let mut staying = partition.members(partition.all().without(removing));
-    partition.members(adding).any(is_away) || staying.any(|node| emptied.contains(&node) && is_away(node))
+    let target = partition.reassigned().replicas;
+    let is_given_up = |node: &NodeId| emptied.contains(node) && is_away(*node);
+    (!partition.is_reassigned() || target.iter().any(is_given_up)).then(|| target.to_vec())
 }
 
 type Key = (TopicId, PartitionIndex);
@@ -93,16 +99,11 @@ impl<'a> Board<'a> {
         let (mut loads, mut leads): (BTreeMap<_, _>, BTreeMap<_, _>) = (takers().collect(), takers().collect());
         let mut targets = BTreeMap::new();
         for topic in image.topics().iter() {
-            let min_insync_replicas = image.configs().min_insync_replicas(topic.id);
             for (index, partition) in topic.partitions() {
                 let replicas = partition.reassigned().replicas;
                 replicas.iter().for_each(|node| add(&mut loads, *node, 1));
                 add(&mut leads, replicas[0], 1);
-                if !partition.is_reassigned() {
-                    targets.insert((topic.id, index), replicas.to_vec());
-                } else if is_stuck(image, partition, emptied) && can_cancel(partition, min_insync_replicas) {
-                    targets.insert((topic.id, index), partition.settled().collect());
-                }
+                targets.extend(movable(image, topic.id, partition, emptied).map(|target| ((topic.id, index), target)));
             }
         }
         let size = |node: &NodeId| Some((*node, image.nodes().get(*node)?.disk_bytes.filter(|bytes| *bytes > 0)?));
@@ -121,9 +122,8 @@ impl<'a> Board<'a> {
         let image = self.image;
         for (topic, index, _) in image.topics().hosted_by(node) {
             let key = (topic.id, index);
-            let target = self.targets.get(&key).filter(|target| target.contains(&node));
-            let taker = target.and_then(|target| self.taker(target, |_| true));
-            if let Some(taker) = taker {
+            let is_there = self.targets.get(&key).is_some_and(|target| target.contains(&node));
+            if is_there && let Some(taker) = self.taker(key, |_| true) {
                 self.give(key, node, taker);
             }
         }
@@ -147,7 +147,7 @@ impl<'a> Board<'a> {
     fn emptier_taker(&self, key: Key, giver: NodeId) -> Option<NodeId> {
         let target = self.targets.get(&key).filter(|target| target.contains(&giver))?;
         let keeps_apart = |taker| self.racks(target, Some((giver, taker))) >= self.racks(target, None);
-        self.taker(target, |taker| self.fullness(taker, 1) < self.fullness(giver, 0) && keeps_apart(taker))
+        self.taker(key, |taker| self.fullness(taker, 1) < self.fullness(giver, 0) && keeps_apart(taker))
     }
 
     /// Puts another replica first where the present first is preferred too often: of all partitions, or of those that
@@ -166,7 +166,9 @@ impl<'a> Board<'a> {
 
     /// The broker that should get another replica of this partition: on a new rack, if there is one, and with the
     /// fewest replicas.
-    fn taker(&self, target: &[NodeId], may: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    fn taker(&self, key: Key, may: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let (target, partition) = (self.targets.get(&key)?, self.image.topics().get(key.0)?.partition(key.1)?);
+        let may = |node| may(node) && partition.only(node).and(partition.state.offline).is_empty();
         let candidates = self.loads.keys().copied().filter(|node| !target.contains(node) && may(*node));
         let is_near = |node: NodeId| target.iter().any(|other| self.rack(*other) == self.rack(node));
         candidates.min_by_key(|node| (is_near(*node), self.fullness(*node, 1), *node))
@@ -197,8 +199,14 @@ impl<'a> Board<'a> {
     fn into_reassignments(self) -> Vec<Reassignment> {
         let reassignment = |((id, partition), target): (Key, Vec<NodeId>)| {
             let topic = self.image.topics().get(id)?;
-            let is_other = topic.partition(partition)?.replicas[..] != target[..];
-            is_other.then(|| Reassignment { topic: topic.name.to_string(), partition, replicas: Some(target) })
+            let is_other = topic.partition(partition)?.reassigned().replicas[..] != target[..];
+            // The replica of a node that was removed stays assigned to it, and no reassignment may name that node.
+            let is_possible = target.iter().all(|node| self.image.nodes().get(*node).is_some());
+            (is_other && is_possible).then(|| Reassignment {
+                topic: topic.name.to_string(),
+                partition,
+                replicas: Some(target),
+            })
         };
         // Who should lead the others depends on where these will be.
         let (copied, others): (Vec<_>, Vec<_>) =

@@ -13,7 +13,7 @@ use super::controller::Controller;
 use crate::base::ids::NodeId;
 use crate::base::limits::{REASSIGNED_AT_ONCE, REBALANCE_PAUSE_MS};
 use crate::config::Resolved;
-use crate::controller::{AlterReassignments, Command, plan};
+use crate::controller::{AlterReassignments, Command, Reassignment, plan};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::topics::Topic;
@@ -50,9 +50,14 @@ fn brokers(image: &Image) -> Option<Vec<NodeId>> {
 /// Begins as many moves as there is room for; true if every broker has its share already.
 async fn move_some(controller: &Controller, image: &Image) -> bool {
     let moving = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.is_reassigned()).count();
-    let mut partitions = plan(image, &Default::default());
-    let left = partitions.len();
-    partitions.truncate(REASSIGNED_AT_ONCE.saturating_sub(moving));
+    let is_stuck = |it: &Reassignment| {
+        let partition = image.topics().named(&it.topic).and_then(|topic| topic.partition(it.partition));
+        partition.is_some_and(|partition| partition.is_reassigned())
+    };
+    // Those that are planned anew have taken their room already.
+    let (mut partitions, new): (Vec<_>, Vec<_>) = plan(image, &Default::default()).into_iter().partition(is_stuck);
+    let left = new.len();
+    partitions.extend(new.into_iter().take(REASSIGNED_AT_ONCE.saturating_sub(moving)));
     if !partitions.is_empty() {
         info!(event = "partitions.rebalanced", moving, left, "partitions move, so that every broker has its share");
         let command = Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true });
