@@ -14,6 +14,7 @@
 mod dir;
 mod noted_ids;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -310,10 +311,12 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Removes the partitions of which this is true, by their folders and topics.
-    pub fn remove_strays(&self, is_stray: impl Fn(&PartitionFolder, TopicId) -> bool) {
+    /// Removes the partitions of which this is true, by their folders and topics. Those that are open are not read.
+    pub fn remove_strays(&self, open: &[Arc<Partition>], is_stray: impl Fn(&PartitionFolder, TopicId) -> bool) {
+        let open: BTreeSet<_> = open.iter().map(|partition| partition.folder.as_os_str()).collect();
         for dir in self.usable() {
-            for folder in dir.files.partitions().unwrap_or_default() {
+            let folders = dir.files.partitions().unwrap_or_default();
+            for folder in folders.into_iter().filter(|folder| !open.contains(folder.path.as_os_str())) {
                 // A folder without a readable topic id may be anything: it is left for an operator to look at.
                 let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &folder.path) else { continue };
                 if !is_stray(&folder, topic) {

@@ -153,10 +153,11 @@ impl Partitions {
     /// Once, after all that this node should have was looked for: removes what else is in its log dirs. Its topics were
     /// deleted, or given to others, while this node was down.
     pub fn remove_strays(&self, image: &Image) {
-        if self.all().is_empty() {
+        let open = self.all();
+        if open.is_empty() {
             return; // or metadata that knows nothing of this node's data, for whatever reason, would cost all of it
         }
-        self.log_dirs.remove_strays(|folder, id| {
+        self.log_dirs.remove_strays(&open, |folder, id| {
             let is_ours =
                 |topic: &Topic| topic.partition(folder.partition).is_some_and(|it| it.place(self.context.me).is_some());
             // An offline replica may lie here, with a damaged topic id.
