@@ -58,6 +58,15 @@ impl Frame {
         body.advance(LENGTH_BYTES);
         body.freeze()
     }
+
+    /// Like `body`, without counting another owner of the bytes.
+    pub(super) fn into_body(mut self) -> Bytes {
+        if !self.splices.is_empty() {
+            return self.body();
+        }
+        self.own.advance(LENGTH_BYTES);
+        self.own
+    }
 }
 
 /// How long the first frame is, without its length; `None` if that is not all there.

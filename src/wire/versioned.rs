@@ -41,7 +41,7 @@ pub trait Versioned: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 's
         w.message(Self::NAME, version, Self::is_flexible(version));
         w.int16(version);
         self.write(version, w);
-        Ok(w.finish()?.body())
+        Ok(w.finish()?.into_body())
     }
 
     fn is_flexible(version: i16) -> bool {

@@ -49,11 +49,11 @@ pub struct Writer {
 
 /// Declares the methods for numbers of a fixed width.
 macro_rules! fixed {
-    ($($name:ident($type:ty) = $put:ident;)*) => {
+    ($($name:ident($type:ty);)*) => {
         $(
             #[inline]
             pub fn $name(&mut self, value: $type) {
-                self.buffer.$put(value);
+                self.put(value.to_be_bytes());
             }
         )*
     };
@@ -82,7 +82,13 @@ impl Writer {
     fn begin_with(&mut self, bytes: usize) {
         self.reset();
         self.buffer.reserve(bytes);
-        self.buffer.put_bytes(0, LENGTH_BYTES);
+        self.put([0; LENGTH_BYTES]);
+    }
+
+    /// With the width known here, this is one store; `BufMut` would call `memmove` for it.
+    #[inline]
+    fn put<const WIDTH: usize>(&mut self, bytes: [u8; WIDTH]) {
+        self.buffer.extend_from_slice(&bytes);
     }
 
     /// The message that follows: for errors, and whether its version is flexible.
@@ -115,27 +121,27 @@ impl Writer {
     }
 
     fixed! {
-        int8(i8) = put_i8;
-        int16(i16) = put_i16;
-        uint16(u16) = put_u16;
-        int32(i32) = put_i32;
-        int64(i64) = put_i64;
-        float64(f64) = put_f64;
+        int8(i8);
+        int16(i16);
+        uint16(u16);
+        int32(i32);
+        int64(i64);
+        float64(f64);
     }
 
     #[inline]
     pub fn boolean(&mut self, value: bool) {
-        self.buffer.put_u8(value.into());
+        self.put([value.into()]);
     }
 
     #[inline]
     pub fn uuid(&mut self, value: Uuid) {
-        self.buffer.put_slice(&value.0);
+        self.put(value.0);
     }
 
     #[inline]
     pub fn error(&mut self, value: ErrorCode) {
-        self.buffer.put_i16(value.number());
+        self.int16(value.number());
         if value.is_error() {
             *self.errors.entry(value).or_default() += 1;
         }
@@ -157,9 +163,9 @@ impl Writer {
         if self.flexible {
             self.compact_length(text.map(|text| text.as_bytes().len()));
         } else if text.is_none() {
-            self.buffer.put_i16(-1);
+            self.int16(-1);
         } else if let Ok(length) = i16::try_from(bytes.len()) {
-            self.buffer.put_i16(length);
+            self.int16(length);
         } else {
             self.refusal.get_or_insert(Refusal::TextTooLong { bytes: bytes.len() });
         }
@@ -248,7 +254,7 @@ impl Writer {
             return;
         }
         if known.count() == 0 && unknown.is_empty() {
-            return self.buffer.put_u8(0);
+            return self.put([0]);
         }
         self.some_tagged_fields(known, unknown, write);
     }
@@ -272,7 +278,7 @@ impl Writer {
     fn tagged_field(&mut self, tag: u32, write: impl FnOnce(&mut Self)) {
         self.unsigned_varint(tag);
         let size_at = self.buffer.len();
-        self.buffer.put_u8(0);
+        self.put([0]);
         self.tag_depth += 1;
         write(self);
         self.tag_depth -= 1;
@@ -310,7 +316,7 @@ impl Writer {
         if self.flexible {
             self.compact_length(length);
         } else {
-            self.buffer.put_i32(length.map_or(-1, |length| length_u32(length) as i32));
+            self.int32(length.map_or(-1, |length| length_u32(length) as i32));
         }
     }
 
@@ -322,7 +328,7 @@ impl Writer {
     #[inline]
     fn unsigned_varint(&mut self, value: u32) {
         if value < 0x80 {
-            return self.buffer.put_u8(value as u8);
+            return self.put([value as u8]);
         }
         let (bytes, width) = unsigned_varint(value);
         self.buffer.put_slice(&bytes[..width]);

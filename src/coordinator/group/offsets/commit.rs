@@ -22,6 +22,9 @@ const TOPIC_IDS_FIRST: i16 = 10;
 /// From here on a client learns that its group is gone, and not only its generation.
 const GROUP_NOT_FOUND_FIRST: i16 = 9;
 
+/// For how many records of a commit room is made before any has been judged.
+const RECORDS_USUAL: usize = 64;
+
 impl Groups {
     /// Writes down how far a group has come. What is wrong with one partition does not keep others from being written.
     pub fn commit_offsets(
@@ -54,7 +57,8 @@ impl Groups {
         let retention_ms = Some(request.retention_time_ms).filter(|retention_ms| *retention_ms >= 0);
         let permission = self.may_commit(env.now, version, request);
         let commit = Commit { group: request.group_id.detached(), permission, retention_ms };
-        let mut records = Vec::new();
+        let asked: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let mut records = Vec::with_capacity(asked.min(RECORDS_USUAL));
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
         records.retain(|record| is_wanted(self, record));
@@ -121,7 +125,7 @@ fn commit_topic(
             leader_epoch: partition.committed_leader_epoch,
             metadata: partition.committed_metadata.as_ref(),
         };
-        let result = commit.record(env, topic, &position).map(|record| records.push(record));
+        let result = commit.add(env, topic, &position, records);
         OffsetCommitResponsePartition {
             partition_index: partition.partition_index,
             error_code: result.err().unwrap_or(ErrorCode::None),
@@ -154,23 +158,28 @@ pub(super) struct Position<'a> {
 }
 
 impl Commit<'_> {
-    /// What is written for one partition, if it may be.
-    pub fn record(
+    /// Adds what is written for one partition to the records, if it may be.
+    pub fn add(
         &self,
         env: &Env<'_>,
         topic: Result<&Topic, ErrorCode>,
         asked: &Position<'_>,
-    ) -> Result<OffsetsRecord, ErrorCode> {
+        records: &mut Vec<OffsetsRecord>,
+    ) -> Result<(), ErrorCode> {
         let (topic, index) = (topic?, PartitionIndex(asked.partition));
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         self.permission?.check(topic.id, index)?;
-        let metadata = asked.metadata.map(Text::detached).unwrap_or_default();
+        let metadata = asked.metadata.filter(|it| !it.is_empty()).map(Text::detached).unwrap_or_default();
         if metadata.encode_utf16().count() > env.settings.offset_metadata_max_bytes {
             return Err(ErrorCode::OffsetMetadataTooLarge);
         }
-        let (group, name) = (self.group.clone(), Text::from(topic.name.as_ref()));
-        let key = OffsetCommitKey { group, topic: name, partition: asked.partition };
-        Ok(OffsetsRecord::OffsetCommit(key, Some(self.value(env, topic, asked, metadata))))
+        let name = match records.last() {
+            Some(OffsetsRecord::OffsetCommit(before, _)) if before.topic == *topic.name => before.topic.clone(),
+            _ => Text::from(topic.name.as_ref()),
+        };
+        let key = OffsetCommitKey { group: self.group.clone(), topic: name, partition: asked.partition };
+        records.push(OffsetsRecord::OffsetCommit(key, Some(self.value(env, topic, asked, metadata))));
+        Ok(())
     }
 
     /// A record with a retention of its own has no place for the id of the topic.

@@ -10,6 +10,7 @@ mod expire;
 mod fetch;
 mod transaction;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::records::OffsetCommitValue;
@@ -59,14 +60,9 @@ impl Offsets {
     }
 
     fn insert(&mut self, topic: Text, partition: i32, committed: Committed) {
-        let committed = Box::new(committed);
-        match self.by_topic.get_mut(&topic) {
-            Some(partitions) => {
-                partitions.insert(partition, committed);
-            }
-            None => {
-                self.by_topic.insert(topic, BTreeMap::from([(partition, committed)]));
-            }
+        match self.by_topic.entry(topic).or_default().entry(partition) {
+            Entry::Occupied(mut known) => **known.get_mut() = committed,
+            Entry::Vacant(place) => drop(place.insert(Box::new(committed))),
         }
     }
 

@@ -175,7 +175,7 @@ fn commit_topic(
             leader_epoch: partition.committed_leader_epoch,
             metadata: partition.committed_metadata.as_ref(),
         };
-        let result = commit.record(env, topic, &position).map(|record| records.push(record));
+        let result = commit.add(env, topic, &position, records);
         TxnOffsetCommitResponsePartition {
             partition_index: partition.partition_index,
             error_code: result.err().map_or(ErrorCode::None, known_code),
