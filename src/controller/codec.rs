@@ -25,7 +25,9 @@ use proto::submit_request::Command as Asked;
 /// A command as a broker sends it; none if only a controller gives it, to itself.
 pub fn encode_command(command: &Command) -> Option<Asked> {
     Some(match command {
-        Command::CreateCluster(_) | Command::Activate { .. } | Command::Fence(_) => return None,
+        Command::CreateCluster(_) | Command::Activate { .. } | Command::ReserveNodeId { .. } | Command::Fence(_) => {
+            return None;
+        }
         Command::AllocateNodeId { directory } => {
             Asked::AllocateNodeId(proto::AllocateNodeId { directory_id: id(directory.0) })
         }

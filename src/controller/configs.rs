@@ -122,6 +122,8 @@ fn wanted(
 fn find(draft: &Draft<'_>, target: &ConfigTarget) -> Result<ConfigScope, Refused> {
     match target {
         ConfigTarget::Cluster => Ok(ConfigScope::Cluster),
+        // Controllers that are no brokers have an id, but no registration.
+        ConfigTarget::Node(node) if draft.image().nodes().directory_of(*node).is_some() => Ok(ConfigScope::Node(*node)),
         ConfigTarget::Node(node) => draft.registered(*node).map(|node| ConfigScope::Node(node.id)),
         ConfigTarget::Topic(name) => {
             check_name(name).map_err(|why| Refusal::InvalidTopic.because(why))?;

@@ -88,6 +88,11 @@ pub enum Command {
     AllocateNodeId {
         directory: DirectoryId,
     },
+    /// A controller has brought an id of its own. If it is no broker it never registers, and nobody else must get that.
+    ReserveNodeId {
+        node: NodeId,
+        directory: DirectoryId,
+    },
     Register(Register),
     Unfence(Unfence),
     Fence(Fence),
@@ -191,6 +196,10 @@ fn judge(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Refused> {
             Ok(Reply::Done)
         }
         Command::AllocateNodeId { directory } => Ok(Reply::NodeId(nodes::allocate_id(draft, *directory))),
+        Command::ReserveNodeId { node, directory } => {
+            nodes::reserve_id(draft, *node, *directory);
+            Ok(Reply::Done)
+        }
         Command::Register(request) => nodes::register(draft, request).map(|epoch| Reply::Registered { epoch }),
         Command::Unfence(request) => nodes::unfence(draft, request).map(Reply::Unfenced),
         Command::Fence(request) => nodes::fence(draft, request).map(|()| Reply::Done),

@@ -61,6 +61,12 @@ pub(super) fn allocate_id(draft: &mut Draft<'_>, directory: DirectoryId) -> Node
     node
 }
 
+pub(super) fn reserve_id(draft: &mut Draft<'_>, node: NodeId, directory: DirectoryId) {
+    if node.0 >= 0 && draft.image().nodes().directory_of(node).is_none() {
+        draft.record(Fact::NodeIdAllocated { node, directory });
+    }
+}
+
 pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<BrokerEpoch, Refused> {
     check(draft, request)?;
     let Register { node, previous_epoch, registration, .. } = request;

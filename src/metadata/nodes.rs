@@ -209,6 +209,11 @@ impl Nodes {
         self.ids.get(&id).copied()
     }
 
+    /// Whether a node has an id and has never registered, as controllers do that are no brokers.
+    pub fn has_only_id(&self, id: NodeId) -> bool {
+        self.ids.contains_key(&id) && self.last_registration(id).is_none()
+    }
+
     /// The id that was given to this directory.
     pub fn id_of(&self, directory: DirectoryId) -> Option<NodeId> {
         self.ids().find(|(_, owner)| *owner == directory).map(|(node, _)| node)

@@ -89,7 +89,7 @@ pub(super) struct PendingCommand {
 
 impl PendingCommand {
     /// A command that the controller gives itself: no caller waits for the answer.
-    fn own(command: Command, api: &str) -> Self {
+    pub fn own(command: Command, api: &str) -> Self {
         Self { command, origin: own_origin(api), answer: None }
     }
 

@@ -186,7 +186,13 @@ impl Controller {
     /// A node asks for a place among the controllers. Whether there is one, if this controller is the active one; the
     /// address of the one that is, if not.
     pub fn apply(&self, member: Member, runs_raft: bool) -> Result<bool, Option<String>> {
-        self.check_active().map(|()| self.voters.apply(member, runs_raft))
+        self.check_active()?;
+        if self.image().nodes().directory_of(member.node).is_none() {
+            let reserve = Command::ReserveNodeId { node: member.node, directory: member.directory };
+            // If there is no room for it now: a node asks more than once before it has a place.
+            drop(self.commands.try_send(PendingCommand::own(reserve, "ReserveNodeId")));
+        }
+        Ok(self.voters.apply(member, runs_raft))
     }
 
     /// The controllers that vote, where they are found now.

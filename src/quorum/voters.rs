@@ -87,9 +87,12 @@ impl Voters {
         let set = configs.value(&ConfigScope::Cluster, QUORUM_VOTERS).and_then(|count| count.trim().parse().ok());
         let configured = || usize::try_from(self.settings.number(QUORUM_VOTERS)).unwrap_or(1);
         let lost_after_ms = u64::try_from(self.settings.number(LOST_AFTER)).unwrap_or(u64::MAX);
+        let is_removed = |node| image.nodes().get(node).is_none() && image.nodes().last_registration(node).is_some();
         let vote = |node: NodeId| match configs.value(&ConfigScope::Node(node), QUORUM_MEMBER) {
             Some("always") => Vote::Always,
             Some("never") => Vote::Never,
+            // What was said of a node goes when it is removed, and for a moment it still counts as heard.
+            _ if is_removed(node) && self.quorum.voters().iter().all(|voter| voter.node != node) => Vote::Never,
             _ => Vote::Auto,
         };
         let unwanted_for = self.seen().unwanted_since.map_or(Duration::ZERO, |since| since.elapsed());

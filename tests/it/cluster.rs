@@ -84,9 +84,16 @@ impl Cluster {
 
     /// Has one more node join, and waits until it serves clients; returns its number.
     pub fn join(&mut self) -> usize {
-        self.nodes.push(Node::new());
-        self.restart(self.nodes.len());
+        self.launch_another(&[]);
+        self.until_ready(self.nodes.len());
         self.nodes.len()
+    }
+
+    /// Starts one more node with settings of its own, and does not wait for it.
+    pub fn launch_another(&mut self, settings: &[&str]) {
+        self.nodes.push(Node::new());
+        self.configure(self.nodes.len(), settings);
+        self.launch(self.nodes.len());
     }
 
     /// The addresses at which clients find the cluster.

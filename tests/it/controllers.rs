@@ -10,7 +10,7 @@ use dohle::wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, quorum};
+use crate::health::{dohle, json, json_at, quorum};
 use crate::kafka_api::{Wire, create, topic};
 use crate::process::{DOHLE, Server};
 
@@ -59,6 +59,27 @@ fn the_only_voter_is_replaced() {
     until_voters(&mut cluster, 2, &[2]);
     cluster.stop(1);
     decide(&cluster, 2, "without-the-first");
+}
+
+#[test]
+fn a_node_that_was_removed_does_not_get_its_vote_back() {
+    let mut cluster = Cluster::start(3, &[]);
+    let admin = cluster.admin(1).to_owned();
+    json(&cluster, 1, "quorum remove 3");
+    cluster.kill(3);
+    cluster.until("it is forgotten", || !json_at(&admin, "node remove 3").is_null());
+    assert_eq!(cluster.join(), 4);
+    until_voters(&mut cluster, 1, &[1, 2, 4]);
+}
+
+#[test]
+fn a_controller_that_is_no_broker_is_added_and_removed() {
+    let mut cluster = Cluster::start(3, &[]);
+    let admin = cluster.admin(1).to_owned();
+    cluster.launch_another(&["process.roles=controller", "node.id=4"]);
+    cluster.until("it is known, and given a vote", || voters(&json_at(&admin, "quorum add 4")) == [1, 2, 3, 4]);
+    assert_eq!(cluster.join(), 5, "nobody else is given its id");
+    assert_eq!(voters(&json(&cluster, 1, "quorum replace 4 5")), [1, 2, 3, 5]);
 }
 
 #[test]

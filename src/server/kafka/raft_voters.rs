@@ -35,7 +35,9 @@ impl RaftVoter {
     /// Whether the node has this directory.
     pub fn is_registered(self, context: &RequestContext) -> bool {
         let view = context.view();
-        view.nodes().get(self.node).is_some_and(|it| it.registration.directories.contains(&self.directory))
+        let is_its_own = view.nodes().has_only_id(self.node) && view.nodes().id_of(self.directory) == Some(self.node);
+        is_its_own
+            || view.nodes().get(self.node).is_some_and(|it| it.registration.directories.contains(&self.directory))
     }
 
     /// Says whether it is to vote: `always` or `never`.

@@ -44,7 +44,7 @@ fn check(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumStatus) -> 
     if quorum.leader.is_none() {
         return Err(Status::unavailable("no controller is active, so nothing can be changed"));
     }
-    for node in &change.add {
+    for node in change.add.iter().filter(|node| !image.nodes().has_only_id(NodeId(**node))) {
         let known = image.nodes().get(NodeId(*node));
         let known = known.ok_or_else(|| Status::not_found(format!("no node {node} is registered")))?;
         if !known.registration.roles.controller {

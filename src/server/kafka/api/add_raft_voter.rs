@@ -30,7 +30,8 @@ async fn add(context: &RequestContext, request: &AddRaftVoterRequest) -> Result<
         return Err(Declined::new(ErrorCode::DuplicateVoter, ErrorCode::DuplicateVoter.message()));
     }
     let view = context.view();
-    let has_role = view.nodes().get(voter.node).is_some_and(|known| known.registration.roles.controller);
+    // Who is not registered is no broker.
+    let has_role = view.nodes().get(voter.node).is_none_or(|known| known.registration.roles.controller);
     if !has_role || !voter.is_registered(context) {
         let why = format!("no node {} with directory {} and the controller role is there", voter.node, voter.directory);
         return Err(Declined::explained(ErrorCode::InvalidRequest, why));
