@@ -184,7 +184,8 @@ async fn empty(node: &Asked, node_id: i32, pace: Pace, progress: &mut Progress<'
     }
     let message = format!(
         "{} partitions stay on node {node_id}: every other broker that takes replicas has one of them already. Start \
-         another broker, or give these topics fewer replicas",
+         another broker, or give these topics fewer replicas. Until `dohle node undrain {node_id}` it leads only what \
+         nobody else can",
         emptied.replicas
     );
     Err(Failure { exit: Exit::Unsafe, message })
@@ -205,7 +206,11 @@ async fn take_vote(node: &Asked, node_id: i32, progress: &mut Progress<'_>) -> R
     let quorum = quorum::settled(node, &ChangeQuorumRequest::default(), progress).await?;
     if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
         let leaves = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id] };
-        quorum::change(node, &leaves, progress).await?;
+        let left = quorum::change(node, &leaves, progress).await?;
+        if left.voters.len() < quorum.voters.len() {
+            let (count, can_lose) = (left.voters.len(), quorum::can_lose(&left));
+            progress.tell(&format!("no node has taken its place: {count} controllers vote, and can lose {can_lose}"));
+        }
     }
     Ok(())
 }

@@ -102,7 +102,7 @@ fn missing(change: &ChangeQuorumRequest, status: &QuorumStatus) -> Option<String
         return Some(format!("node {node} {doing}"));
     }
     let leaving = change.remove.iter().find(votes)?;
-    Some(format!("node {leaving} votes until another one has taken its place, or none has come for it"))
+    Some(format!("node {leaving} still votes: for a few seconds, another node may come to take its place"))
 }
 
 pub(super) fn text(status: &QuorumStatus) -> String {

@@ -135,6 +135,7 @@ impl Node {
             _ => Exit::Failed,
         };
         let message = match (status.code(), status.message()) {
+            (Code::Unimplemented, "") => format!("{address} does not know this command: ask a node of a newer release"),
             (code, "") => format!("{address} refused: {code}"),
             (Code::Unavailable, said) => format!("{address} cannot do it now: {said}"),
             (_, said) => said.to_owned(),

@@ -5,7 +5,7 @@ use crate::base::limits::VOTER_SILENCE_MS_MAX;
 use crate::broker::Offline;
 use crate::controller::understood;
 use crate::metadata::Image;
-use crate::metadata::configs::{ConfigScope, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
+use crate::metadata::configs::{ConfigScope, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, QUORUM_MEMBER};
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
 use crate::metadata::record::FeatureLevel;
@@ -138,7 +138,7 @@ pub(super) fn quorum(image: &Image, state: Option<&QuorumState>) -> proto::Quoru
         leader: Some(state.leader),
         term: state.term,
         voters,
-        learners: state.learners.iter().map(|it| voter(image, it)).collect(),
+        learners: state.learners.iter().map(|it| learner(image, it)).collect(),
         applied,
         can_lose: present.saturating_sub(majority) as u32,
     }
@@ -154,6 +154,15 @@ fn voter(image: &Image, state: &MemberState) -> proto::Voter {
         problem: (!is_heard).then(|| why_silent(image, &member, directory)),
         peer_address: member.address,
     }
+}
+
+fn learner(image: &Image, state: &MemberState) -> proto::Voter {
+    let mut learner = voter(image, state);
+    let node = learner.node_id;
+    if image.configs().value(&ConfigScope::Node(NodeId(node)), QUORUM_MEMBER) == Some("never") {
+        learner.problem.get_or_insert(format!("its vote was taken: `dohle quorum add {node}` gives it back"));
+    }
+    learner
 }
 
 /// Why a voter may not be responding, as far as its node's registration tells.
