@@ -103,12 +103,13 @@ impl Partition {
             let reasons = [
                 expires.map(|at| until(at).max(check)),
                 is_dirty.then_some(backoff),
-                (!state.producers.is_empty()).then(|| Duration::from_millis(producer_idle_ms).max(check)),
+                (!state.producers.is_empty()).then(|| Duration::from_millis(producer_idle_ms)),
                 keeps_files.then_some(Duration::from_millis(UPKEEP_IDLE_MS)),
             ];
             let next = reasons.into_iter().flatten().min();
             state.maintenance.in_upkeep = next.is_some();
-            next.map(|next| next.min(Duration::from_millis(UPKEEP_MS_MAX)))
+            // Producers may come meanwhile, and are not to be remembered for much longer than they should be.
+            next.map(|next| next.min(Duration::from_millis(UPKEEP_MS_MAX.min(producer_idle_ms / 4))))
         })
     }
 }

@@ -278,6 +278,18 @@ fn the_checkpoints_of_a_log_that_is_not_started_over_after_all_stay_as_they_are(
 
 /// Its log has told of them when it was opened.
 #[test]
+fn upkeep_comes_back_before_producers_expire() {
+    let disks = Disks::new();
+    let mut settings = settings();
+    settings.producer_idle_ms = 5_000;
+    let key = (TOPIC, NAME.into(), PartitionIndex(0));
+    let partition = disks.start().unwrap().open_partition(&disks.around, key, settings).unwrap();
+    partition.apply_role(&TargetRole::Lead(alone())).unwrap();
+    let rarely = Duration::from_secs(300);
+    assert!(partition.rest(rarely, rarely).is_some_and(|after| after < Duration::from_secs(5)));
+}
+
+#[test]
 fn a_follower_that_knows_producers_is_looked_at_even_if_nothing_comes() {
     let disks = Disks::new();
     let leadership = Leadership { leader: NodeId(2), leader_epoch: LeaderEpoch(1), unclean_epoch: None };
