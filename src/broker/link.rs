@@ -204,18 +204,23 @@ impl ControllerLink {
     /// The controller to ask: the active one if it is known, else round-robin. Doubted ones only if there are no
     /// others.
     fn next(&self) -> (String, Arc<Peer>) {
-        self.next_but(None)
+        self.next_but(&BTreeSet::new())
     }
 
-    /// Like `next`, but also avoids the controller at the address `but`, unless there are no others.
-    pub(super) fn next_but(&self, but: Option<String>) -> (String, Arc<Peer>) {
-        let mut doubted = self.doubted.borrow().clone();
-        doubted.extend(but);
+    /// Like `next`, but also avoids the controllers at the addresses `but`, unless there are no others.
+    pub(super) fn next_but(&self, but: &BTreeSet<String>) -> (String, Arc<Peer>) {
+        let doubted = &*self.doubted.borrow() | but;
         let mut known = self.known();
         let active = known.active.clone().filter(|active| !doubted.contains(active));
         let address = active.unwrap_or_else(|| known.in_turn(&doubted));
         let peer = peer(&mut known.peers, &address, &self.world);
         (address, peer)
+    }
+
+    /// Whether there is a controller that is not doubted, apart from these.
+    pub(super) fn has_trusted_but(&self, but: &BTreeSet<String>) -> bool {
+        let doubted = &*self.doubted.borrow() | but;
+        self.known().addresses.iter().any(|address| !doubted.contains(address))
     }
 
     /// Waits for a controller's answer; fails when that controller becomes doubted and there are others to ask.
@@ -231,7 +236,7 @@ impl ControllerLink {
         }
     }
 
-    /// A controller leaves heartbeats unanswered.
+    /// A controller leaves heartbeats unanswered, or the opening of a session.
     pub(super) fn doubt(&self, address: &str) {
         let is_news = self.doubted.send_if_modified(|doubted| doubted.insert(address.to_owned()));
         if is_news && let Some(peer) = self.known().peers.get(address) {

@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 
 use super::Broker;
 use super::joining::Joining;
-use super::link::{SubmitError, client, itself};
+use super::link::{ControllerLink, SubmitError, client, itself};
 use super::witness::Witness;
 use crate::base::executor::Task;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, TopicId};
@@ -253,7 +253,7 @@ async fn session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_addres
     });
     let silence = Duration::from_millis(FEED_SILENCE_MS_MAX);
     let call = |channel| async move { client(channel).session(outgoing).await };
-    let mut down = broker.0.link.session(address).call(silence, call).await.map_err(|error| error.to_string())?;
+    let mut down = opened(&broker.0.link, address, broker.0.link.session(address).call(silence, call)).await?;
     let mut heartbeats = interval(Duration::from_millis(HEARTBEAT_MS));
     heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stopping = broker.0.stopping.subscribe();
@@ -298,6 +298,23 @@ async fn session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_addres
             }
         }
     }
+}
+
+/// Waits for a session to open. A controller that is slow about it is doubted, like one that is slow in a session.
+async fn opened<T>(
+    link: &ControllerLink,
+    address: &str,
+    opening: impl Future<Output = Result<T, impl ToString>>,
+) -> Result<T, String> {
+    let mut opening = std::pin::pin!(opening);
+    let outcome = match timeout(Duration::from_millis(CONTROLLER_DOUBT_MS), &mut opening).await {
+        Ok(outcome) => outcome,
+        Err(_) => {
+            link.doubt(address);
+            opening.await
+        }
+    };
+    outcome.map_err(|error| error.to_string())
 }
 
 async fn stopped(stopping: &mut watch::Receiver<bool>) {

@@ -8,6 +8,7 @@
 //! have others cut what was committed without it); a snapshot is the parts of one feed. What cannot be understood ends
 //! the node.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
@@ -27,7 +28,8 @@ use crate::rpc::controller as proto;
 
 /// Follows for ever, one controller after another.
 pub(super) async fn follow(broker: Broker) {
-    let mut following = MetadataSubscriber { broker, image: Image::default(), parts: Vec::new(), left: None };
+    let mut following =
+        MetadataSubscriber { broker, image: Image::default(), parts: Vec::new(), left: BTreeSet::new() };
     loop {
         match following.listen().await {
             End::Interrupted(_) if Mutant::FeedNotResumed.lives() => return pending().await,
@@ -67,8 +69,8 @@ struct MetadataSubscriber {
     image: Image,
     /// Of a snapshot that is arriving on the present feed.
     parts: Vec<Fact>,
-    /// The controller that was left last because it lacked news.
-    left: Option<String>,
+    /// The controllers that were left since one had news: none is tried again before all others were.
+    left: BTreeSet<String>,
 }
 
 impl MetadataSubscriber {
@@ -77,9 +79,13 @@ impl MetadataSubscriber {
         self.parts.clear();
         let broker = self.broker.clone();
         let link = &broker.0.link;
-        let (address, peer) = link.next_but(self.left.take());
+        if !link.has_trusted_but(&self.left) {
+            self.left.clear();
+        }
+        let (address, peer) = link.next_but(&self.left);
         let Err(end) = self.listen_to(link, &address, &peer).await;
         peer.give_up(); // it may still carry the rest of this feed
+        self.left.insert(address);
         end
     }
 
@@ -101,7 +107,6 @@ impl MetadataSubscriber {
             match frame.map_err(|status| status.to_string())?.and_then(|frame| frame.frame) {
                 Some(frame) if lacks_news(&frame) && begun.elapsed() >= Duration::from_millis(FEED_STAY_MS_MIN) => {
                     link.forget_active(address);
-                    self.left = Some(address.to_owned());
                     return Err(format!("{address} has lost the quorum").into());
                 }
                 Some(frame) => self.take(frame).await?,
@@ -115,6 +120,7 @@ impl MetadataSubscriber {
         match frame {
             Frame::Progress(progress) => {
                 if !progress.is_stale {
+                    self.left.clear();
                     self.broker.0.link.note_active(progress.active.map(|active| active.address));
                     self.broker.note_controllers(progress.controllers);
                 }
