@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use dohle::base::ids::{BrokerEpoch, NodeId, PartitionIndex};
 use dohle::base::limits::HEIR_AWAITED_MS;
+use dohle::metadata::configs::{ConfigScope, QUORUM_MEMBER};
 use dohle::metadata::partitions::Partition;
 use turmoil::Sim;
 
@@ -429,7 +430,10 @@ impl Faults {
     }
 
     fn wipe(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch, at: usize) {
-        let do_all_vote = do_all_vote(cluster, watch);
+        // Where one is about to lose its vote, two are left, and two survive no failure.
+        let is_leaving =
+            |at| watch.newest().configs().value(&ConfigScope::Node(node_at(at)), QUORUM_MEMBER) == Some("never");
+        let do_all_vote = do_all_vote(cluster, watch) && !(0..NAMES.len()).any(is_leaving);
         self.kill(sim, cluster, at);
         if !do_all_vote || !self.is_survived(watch, at) {
             return self.note(sim, format_args!("{} is spared", NAMES[at]));
