@@ -1,6 +1,6 @@
 """confluent-kafka copies a topic in transactions, which hold the offsets of its group too. Runs until it is ended.
 
-Usage: confluent_kafka_copy.py BOOTSTRAP INPUT OUTPUT
+Usage: confluent_kafka_copy.py BOOTSTRAP INPUT OUTPUT [WORK]
 """
 
 import sys
@@ -12,7 +12,7 @@ NAME = "confluent-kafka"
 
 # How many records are in a transaction at most, and how many seconds it takes to work on one.
 TOGETHER = 50
-WORK = 0.001
+WORK = float(sys.argv[4]) if len(sys.argv) > 4 else 0.001
 
 
 def commit(producer):
@@ -53,6 +53,6 @@ def copy(bootstrap, source, target):
 
 while True:
     try:
-        copy(*sys.argv[1:])
+        copy(*sys.argv[1:4])
     except KafkaException as exception:
         print("begins anew after:", exception, file=sys.stderr)

@@ -50,7 +50,7 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
     fill(&client, INPUT, 0..INPUTS);
     let observer = consumer(&client, INPUT);
     let folders = [TempDir::new().unwrap(), TempDir::new().unwrap()];
-    let mut programs = vec![streams(&cluster, folders[0].path()), copier_of_kafka(&cluster)];
+    let mut programs = vec![streams(&cluster, folders[0].path()), copier_of_kafka(&cluster, "10")];
     programs.push(copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]));
     if !is_left_out(&["go"]) {
         programs.push(copier(&cluster, "franz-go", &["go-client.sh", "copy"]));
@@ -91,8 +91,8 @@ fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_kil
     for topic in [INPUT, "kafka", "confluent-kafka"] {
         create_topic(&client, topic, (PARTITIONS, 3), &[]);
     }
-    let of_librdkafka = copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]);
-    let programs = [copier_of_kafka(&cluster), of_librdkafka];
+    let of_librdkafka = copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py", "0"]);
+    let programs = [copier_of_kafka(&cluster, "5000"), of_librdkafka];
     // librdkafka reads only what is committed, unless it is told otherwise.
     let readers = programs.each_ref().map(|program| Reader::start(consumer(&client, program.output)));
     let (load, observer) = (Load::of_librdkafka(&client), consumer(&client, INPUT));
@@ -146,21 +146,22 @@ fn streams(cluster: &Cluster, state: &Path) -> Program {
     start("counts", expected, &mut command)
 }
 
-/// It aborts every third transaction or so for no reason.
-fn copier_of_kafka(cluster: &Cluster) -> Program {
+/// It aborts every third transaction or so for no reason, and waits for a fetch then: only with many records `together`
+/// in one does it keep up with steady input.
+fn copier_of_kafka(cluster: &Cluster, together: &str) -> Program {
     let mut command = Command::new(fetched("kafka-tools.sh"));
     command.args(["org.apache.kafka.tools.TransactionalMessageCopier", "--broker-list", &cluster.bootstrap()]);
     // It subscribes, and yet wants to be told of a partition.
     command.args(["--group-mode", "--input-topic", INPUT, "--input-partition", "0", "--output-topic", "kafka"]);
     command.args(["--use-group-metadata", "--consumer-group", "kafka", "--transactional-id", "kafka"]);
-    command.args(["--transaction-size", "10", "--enable-random-aborts"]);
+    command.args(["--transaction-size", together, "--enable-random-aborts"]);
     start("kafka", copies(), &mut command)
 }
 
-/// A program of ours that copies the input.
-fn copier(cluster: &Cluster, output: &'static str, program: &[&str; 2]) -> Program {
+/// A program of ours that copies the input: what starts it, its name, and its last arguments.
+fn copier(cluster: &Cluster, output: &'static str, program: &[&str]) -> Program {
     let mut command = Command::new(fetched(program[0]));
-    start(output, copies(), command.args([program[1], &cluster.bootstrap(), INPUT, output]))
+    start(output, copies(), command.args([program[1], &cluster.bootstrap(), INPUT, output]).args(&program[2..]))
 }
 
 fn copies() -> Outputs {
