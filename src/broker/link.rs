@@ -204,12 +204,13 @@ impl ControllerLink {
     /// The controller to ask: the active one if it is known, else round-robin. Doubted ones only if there are no
     /// others.
     fn next(&self) -> (String, Arc<Peer>) {
-        self.next_but(&BTreeSet::new())
+        self.next_but(&[])
     }
 
     /// Like `next`, but also avoids the controllers at the addresses `but`, unless there are no others.
-    pub(super) fn next_but(&self, but: &BTreeSet<String>) -> (String, Arc<Peer>) {
-        let doubted = &*self.doubted.borrow() | but;
+    pub(super) fn next_but(&self, but: &[String]) -> (String, Arc<Peer>) {
+        let mut doubted = self.doubted.borrow().clone();
+        doubted.extend(but.iter().cloned());
         let mut known = self.known();
         let active = known.active.clone().filter(|active| !doubted.contains(active));
         let address = active.unwrap_or_else(|| known.in_turn(&doubted));
@@ -218,9 +219,8 @@ impl ControllerLink {
     }
 
     /// Whether there is a controller that is not doubted, apart from these.
-    pub(super) fn has_trusted_but(&self, but: &BTreeSet<String>) -> bool {
-        let doubted = &*self.doubted.borrow() | but;
-        self.known().addresses.iter().any(|address| !doubted.contains(address))
+    pub(super) fn has_trusted_but(&self, but: &[String]) -> bool {
+        self.addresses().iter().any(|address| !but.contains(address) && !self.doubted.borrow().contains(address))
     }
 
     /// Waits for a controller's answer; fails when that controller becomes doubted and there are others to ask.

@@ -8,7 +8,6 @@
 //! have others cut what was committed without it); a snapshot is the parts of one feed. What cannot be understood ends
 //! the node.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
@@ -28,8 +27,7 @@ use crate::rpc::controller as proto;
 
 /// Follows for ever, one controller after another.
 pub(super) async fn follow(broker: Broker) {
-    let mut following =
-        MetadataSubscriber { broker, image: Image::default(), parts: Vec::new(), left: BTreeSet::new() };
+    let mut following = MetadataSubscriber { broker, image: Image::default(), parts: Vec::new(), left: Vec::new() };
     loop {
         match following.listen().await {
             End::Interrupted(_) if Mutant::FeedNotResumed.lives() => return pending().await,
@@ -69,8 +67,8 @@ struct MetadataSubscriber {
     image: Image,
     /// Of a snapshot that is arriving on the present feed.
     parts: Vec<Fact>,
-    /// The controllers that were left since one had news: none is tried again before all others were.
-    left: BTreeSet<String>,
+    /// The controllers that were left since one had news, in that order: none is tried again before all others were.
+    left: Vec<String>,
 }
 
 impl MetadataSubscriber {
@@ -79,13 +77,13 @@ impl MetadataSubscriber {
         self.parts.clear();
         let broker = self.broker.clone();
         let link = &broker.0.link;
-        if !link.has_trusted_but(&self.left) {
-            self.left.clear();
+        while !self.left.is_empty() && !link.has_trusted_but(&self.left) {
+            self.left.remove(0);
         }
         let (address, peer) = link.next_but(&self.left);
         let Err(end) = self.listen_to(link, &address, &peer).await;
         peer.give_up(); // it may still carry the rest of this feed
-        self.left.insert(address);
+        self.left.push(address);
         end
     }
 
