@@ -50,7 +50,7 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
     fill(&client, INPUT, 0..INPUTS);
     let observer = consumer(&client, INPUT);
     let folders = [TempDir::new().unwrap(), TempDir::new().unwrap()];
-    let mut programs = vec![streams(&cluster, folders[0].path()), copier_of_kafka(&cluster, "10")];
+    let mut programs = vec![streams(&cluster, folders[0].path()), copier_of_kafka(&cluster)];
     programs.push(copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]));
     if !is_left_out(&["go"]) {
         programs.push(copier(&cluster, "franz-go", &["go-client.sh", "copy"]));
@@ -92,7 +92,8 @@ fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_kil
         create_topic(&client, topic, (PARTITIONS, 3), &[]);
     }
     let of_librdkafka = copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py", "0"]);
-    let programs = [copier_of_kafka(&cluster, "5000"), of_librdkafka];
+    let of_java = copier(&cluster, "kafka", &["kafka-tools.sh", &of_clients("java/Copy.java")]);
+    let programs = [of_java, of_librdkafka];
     // librdkafka reads only what is committed, unless it is told otherwise.
     let readers = programs.each_ref().map(|program| Reader::start(consumer(&client, program.output)));
     let (load, observer) = (Load::of_librdkafka(&client), consumer(&client, INPUT));
@@ -146,15 +147,14 @@ fn streams(cluster: &Cluster, state: &Path) -> Program {
     start("counts", expected, &mut command)
 }
 
-/// It aborts every third transaction or so for no reason, and waits for a fetch then: only with many records `together`
-/// in one does it keep up with steady input.
-fn copier_of_kafka(cluster: &Cluster, together: &str) -> Program {
+/// It aborts every third transaction or so for no reason.
+fn copier_of_kafka(cluster: &Cluster) -> Program {
     let mut command = Command::new(fetched("kafka-tools.sh"));
     command.args(["org.apache.kafka.tools.TransactionalMessageCopier", "--broker-list", &cluster.bootstrap()]);
     // It subscribes, and yet wants to be told of a partition.
     command.args(["--group-mode", "--input-topic", INPUT, "--input-partition", "0", "--output-topic", "kafka"]);
     command.args(["--use-group-metadata", "--consumer-group", "kafka", "--transactional-id", "kafka"]);
-    command.args(["--transaction-size", together, "--enable-random-aborts"]);
+    command.args(["--transaction-size", "10", "--enable-random-aborts"]);
     start("kafka", copies(), &mut command)
 }
 
