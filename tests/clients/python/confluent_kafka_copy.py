@@ -27,7 +27,9 @@ def commit(producer):
 
 def copy(bootstrap, source, target):
     """Copies until there is an error."""
-    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": NAME})
+    # librdkafka looks for another coordinator of the group only when it dials the dead one, and only as long as that
+    # is still told of. Where brokers die again and again, its pauses would grow longer than that.
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": NAME, "reconnect.backoff.max.ms": 500})
     producer.init_transactions()
     config = {"bootstrap.servers": bootstrap, "group.id": NAME, "isolation.level": "read_committed"}
     consumer = Consumer(config | {"auto.offset.reset": "earliest", "enable.auto.commit": False})
