@@ -182,6 +182,10 @@ fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<String> {
         create_topic(&client, topic, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     }
     fill(&client, INPUT, 0..INPUTS);
+    // On a busy machine the offsets topic may take longer to be made than a request waits for it.
+    let observer = super::consumer(&client, INPUT);
+    cluster.until("groups are coordinated", || observer.committed(PATIENCE).is_ok());
+    drop(observer);
     let copier = Copier::start(&client);
     for id in 1..=3 {
         let before = copier.copied();
