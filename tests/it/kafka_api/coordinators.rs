@@ -102,8 +102,12 @@ pub fn coordinator(address: &str, group: &str) -> usize {
 
 /// Like `coordinator`, of a group or of a transactional id.
 pub fn coordinator_of(address: &str, key_type: i8, key: &str) -> usize {
-    let found = Wire::to(address).ask(3, &FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() });
+    let request = FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() };
+    let found = Wire::to(address).ask(3, &request);
     assert_eq!(found.error_code, ErrorCode::None);
+    // The first question makes the internal topic. Who is named may not have heard of it yet, and answers once it has.
+    let confirmed = Wire::to(&format!("{}:{}", found.host, found.port)).ask(3, &request);
+    assert_eq!(confirmed.error_code, ErrorCode::None);
     usize::try_from(found.node_id).unwrap()
 }
 
