@@ -103,7 +103,8 @@ async fn begin_and_go(client: &Client, id: Text, dice: &Dice) -> Result<(), Clie
     let style = *dice.pick(&[VERSION_1, VERSION_2]);
     let mut producer = Transactional::begin(client, id, style, STRAY_TIMEOUT_MS).await?;
     for output in (0..OUTPUTS).map(PartitionIndex) {
-        producer.produce(output, &[("stray".into(), "stray".into())]).await?;
+        // The key of the first result there, which compaction must not give up for this.
+        producer.produce(output, &[(format!("{output}:0").into(), "stray".into())]).await?;
     }
     Ok(())
 }

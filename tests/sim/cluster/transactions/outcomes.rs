@@ -4,6 +4,7 @@
 //! - a reader sees the result of every input once, in the order of the inputs, and none is left out (I17). This holds
 //!   only if transactions commit all that they have written and the offsets with it, or nothing (I11);
 //! - a reader sees nothing of a transaction that nobody has asked to commit, or that was refused that (I11);
+//! - a producer writes nothing once its successor has been told that it has the id;
 //! - a state that is written anew in each transaction is in the end what the last committed one has written, also where
 //!   its log is compacted;
 //! - what a producer was told to be committed is what readers see, and where its group is (I12, I16).
@@ -13,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
-use dohle::base::ids::{Offset, PartitionIndex};
+use dohle::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use dohle::record::Record;
 
 use super::OUTPUTS;
@@ -57,6 +58,8 @@ pub struct Outcomes {
     /// Which transaction has counted an input, as readers see it.
     counted: BTreeMap<Input, Attempt>,
     readers: BTreeMap<(&'static str, PartitionIndex), Reader>,
+    /// The last epoch that InitProducerId has given out.
+    epochs: BTreeMap<ProducerId, ProducerEpoch>,
     /// Processors that have something to do.
     busy: BTreeSet<u32>,
     processors: u32,
@@ -125,6 +128,16 @@ impl Outcomes {
 
     pub fn on_idle(&mut self, processor: u32) {
         self.busy.remove(&processor);
+    }
+
+    pub fn on_initialized(&mut self, (producer, epoch): (ProducerId, ProducerEpoch)) {
+        let last = self.epochs.entry(producer).or_insert(epoch);
+        *last = epoch.max(*last);
+    }
+
+    /// Whether another producer has taken the id away from this one.
+    pub fn is_fenced(&self, (producer, epoch): (ProducerId, ProducerEpoch)) -> bool {
+        self.epochs.get(&producer).is_some_and(|last| *last > epoch)
     }
 
     /// A transaction begins that counts these inputs.

@@ -45,10 +45,8 @@ impl<'a> Processor<'a> {
         sleep(Duration::from_millis(self.dice.between(0, 200))).await;
         let id = format!("processor-{}", self.input).as_str().into();
         let mut work = Work::begin(self.cluster, self.client, &self.dice, id, *self.dice.pick(&TIMEOUTS_MS)).await?;
-        let before = self.cluster.outcomes().committed(self.input);
         let mut position = work.position(&GROUP, self.input).await?;
         self.note(format_args!("begins at {position}"));
-        self.cluster.hold(self.cluster.outcomes().on_position(before, self.input, position));
         let mut consumer = self.consumer(position);
         let mut end = position;
         while self.cluster.phase() <= Phase::Draining {

@@ -105,6 +105,10 @@ impl<'a> Transactional<'a> {
         })
     }
 
+    pub fn identity(&self) -> (ProducerId, ProducerEpoch) {
+        (self.producer, self.epoch)
+    }
+
     /// How far a group is in a partition of the input, once no transaction can change that any more.
     pub async fn position(&mut self, group: &Text, index: PartitionIndex) -> Result<Offset, ClientError> {
         let topic = OffsetFetchRequestTopic {

@@ -33,6 +33,7 @@ impl<'a> Work<'a> {
     ) -> Result<Self, ClientError> {
         let style = *dice.pick(&[VERSION_1, VERSION_2]);
         let producer = Transactional::begin(client, id, style, timeout_ms).await?;
+        cluster.outcomes().on_initialized(producer.identity());
         let work = Self { cluster, dice, producer };
         work.note(format_args!("begins in {style:?}"));
         Ok(work)
@@ -40,7 +41,10 @@ impl<'a> Work<'a> {
 
     /// How far a group is in a partition of the input, once no transaction can change that any more.
     pub async fn position(&mut self, group: &Text, input: PartitionIndex) -> Result<Offset, ClientError> {
-        self.producer.position(group, input).await
+        let before = self.cluster.outcomes().committed(input);
+        let position = self.producer.position(group, input).await?;
+        self.cluster.hold(self.cluster.outcomes().on_position(before, input, position));
+        Ok(position)
     }
 
     /// Processes inputs in a transaction. Says whether it was committed; if not, they are still to be processed.
@@ -51,7 +55,7 @@ impl<'a> Work<'a> {
             self.stand_still().await;
             let records = records_for(output, attempt, spans);
             if !records.is_empty() {
-                self.producer.produce(output, &records).await?;
+                self.produce(output, &records).await?;
             }
         }
         let positions: Vec<_> = spans.iter().map(|span| (span.input, span.next)).collect();
@@ -59,10 +63,23 @@ impl<'a> Work<'a> {
         self.stand_still().await;
         let is_kept = self.cluster.phase() > Phase::Storm || !self.dice.chance(10);
         self.end(attempt, is_kept).await?;
+        // Its markers may still be on their way.
+        if let Some(span) = spans.first().filter(|_| self.dice.chance(20)) {
+            self.position(&seat.group, span.input).await?;
+        }
         if self.dice.chance(5) {
             self.producer.repeat().await;
         }
         Ok(is_kept)
+    }
+
+    async fn produce(&mut self, output: PartitionIndex, records: &[(Bytes, Bytes)]) -> Result<(), ClientError> {
+        let is_fenced = self.cluster.outcomes().is_fenced(self.producer.identity());
+        self.producer.produce(output, records).await?;
+        if is_fenced {
+            self.cluster.violated(format!("{} has written after it was replaced", self.producer));
+        }
+        Ok(())
     }
 
     async fn end(&mut self, attempt: Attempt, is_kept: bool) -> Result<(), ClientError> {
