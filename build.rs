@@ -21,6 +21,7 @@ const INTERNAL_TOPICS: [(&str, &str); 2] =
     [("consumer_offsets", "OffsetsRecord"), ("transaction_state", "TransactionRecord")];
 
 fn main() -> Result<(), Box<dyn Error>> {
+    check_rocksdb()?;
     protobuf()?;
     let out = PathBuf::from(env::var("OUT_DIR")?).join("kafka");
     fs::create_dir_all(&out)?;
@@ -28,6 +29,18 @@ fn main() -> Result<(), Box<dyn Error>> {
         fs::write(out.join(output.name), output.text)?;
     }
     Ok(())
+}
+
+/// `deploy/rocksdb.sh` names its folder for the version that it has built, which must be that of the headers.
+fn check_rocksdb() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed=Cargo.lock\ncargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
+    let folder = env::var("ROCKSDB_LIB_DIR").unwrap_or_default();
+    let built = folder.rsplit_once("/rocksdb/librocksdb-sys-").and_then(|(_, rest)| rest.rsplit_once('-'));
+    let Some((version, _)) = built else { return Ok(()) };
+    match fs::read_to_string("Cargo.lock")?.contains(&format!("\"librocksdb-sys\"\nversion = \"{version}\"")) {
+        true => Ok(()),
+        false => Err(format!("Cargo.lock wants another RocksDB than {folder}: deploy/run.sh builds it").into()),
+    }
 }
 
 /// Compiles every `proto/*.proto`. Byte fields become `Bytes`, so that a decoded frame is sliced and not copied; maps

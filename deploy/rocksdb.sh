@@ -7,8 +7,14 @@
 # has run, or it fails, the crate builds RocksDB by itself: slower, with the same outcome.
 set -euo pipefail
 
-rocksdb_parts=6
-rocksdb_part_mib=2300 # the most memory that a compiler took for one of them, with some room
+rocksdb_parts=4
+rocksdb_part_mib=2600 # the most memory that a compiler took for one of them, with some room
+
+# Tools and other kinds of databases, which the linker would throw away. Should one be needed, it names what it misses.
+rocksdb_unused='^tools/|transaction_test_util|db/repair|table/sst_file_(dumper|reader)|table/external_table'
+rocksdb_unused+='|^utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|checkpoint|copy_engine|env_mirror)'
+rocksdb_unused+='|^utilities/(persistent_cache|secondary_index|simulator_cache|sorted_run_builder)'
+rocksdb_unused+='|^utilities/transactions/(lock|optimistic|pessimistic|transaction|write)'
 
 # Says where Cargo keeps the sources of a package that Cargo.lock names.
 sources_of() {
@@ -16,8 +22,8 @@ sources_of() {
         sed 's/^"manifest_path":"//; s/\/Cargo.toml"$//; 1q'
 }
 
-# The flags with which the crate compiles for this machine, but for the optimisation: what is left out of the build
-# scripts of Cargo's packages is what they find out by trying.
+# The flags with which the crate compiles for this machine, but for the optimisation: the store of metadata waits for
+# the disk, not for the processor, and each further level makes the first build a minute longer.
 rocksdb_flags() {
     local machine
     case "$(uname -m)" in
@@ -25,16 +31,16 @@ rocksdb_flags() {
         aarch64) machine=-march=armv8-a+crc+crypto ;;
         *) return 1 ;;
     esac
-    echo "-O1 -std=c++20 -fPIC -ffunction-sections -fdata-sections $machine -w -include cstdint -DNDEBUG=1 -DLZ4=1" \
+    echo "-Og -std=c++20 -fPIC -ffunction-sections -fdata-sections $machine -w -include cstdint -DNDEBUG=1 -DLZ4=1" \
         "-DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX" \
         "-DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT" \
-        "-DROCKSDB_RANGESYNC_PRESENT"
+        "-DROCKSDB_RANGESYNC_PRESENT -DXXH_NO_INLINE_HINTS"
 }
 
 # Writes part-0.cc and so on, each of which includes its share of RocksDB's sources: by size, in their order.
 write_rocksdb_parts() {
     local crate=$1 folder=$2
-    grep -v -e '^ *$' -e util/build_version.cc "$crate/rocksdb_lib_sources.txt" |
+    grep -Ev -e '^ *$' -e util/build_version.cc -e "$rocksdb_unused" "$crate/rocksdb_lib_sources.txt" |
         (cd "$crate/rocksdb" && xargs wc -c) | grep -v ' total$' |
         awk -v parts=$rocksdb_parts -v folder="$folder" '
             { size[NR] = $1; name[NR] = $2; total += $1 }
@@ -71,6 +77,7 @@ compile_rocksdb() {
     write_rocksdb_parts "$crate" "$folder"
     echo "RocksDB (C++) is compiled once, $rocksdb_parts parts, $jobs at a time:"
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
+    flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB: below that, gcc does not stop to collect its garbage
     # shellcheck disable=SC2016 # the inner shell expands them
     (cd "$folder" && printf '%s\n' *.cc |
         flags=$flags nice -n 5 xargs -P "$jobs" -I{} \
@@ -86,7 +93,7 @@ build_rocksdb() {
     cargo_packages=$(cargo metadata --format-version 1 --locked)
     crate=$(sources_of librocksdb-sys) lz4=$(sources_of lz4-sys)
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-    folder=$target/rocksdb/$(basename "$crate")-$(echo "$flags" | cksum | cut -d' ' -f1)
+    folder=$target/rocksdb/$(basename "$crate")-$(echo "$flags $rocksdb_unused" | cksum | cut -d' ' -f1)
     mkdir -p target/native "$folder"
     if [ ! -e "$folder/librocksdb.a" ]; then
         rm -f target/native/cargo.toml
