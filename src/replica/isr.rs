@@ -157,15 +157,16 @@ impl RemoteReplica {
         self.stream == Some(stream)
     }
 
-    pub(super) fn advance(&mut self, ends: LogEnds, log_end: Offset, now: Millis) {
+    /// It is caught up by what counts for the high watermark: or one whose flushes hang would hold that back for ever.
+    pub(super) fn advance(&mut self, ends: LogEnds, log_end: Offset, now: Millis, policy: &Policy) {
         let ends = self.ends.map_or(ends, |before| before.later(ends));
         self.ends = Some(ends);
-        self.lag.advance(ends.end, log_end, now);
+        self.lag.advance(policy.durability.counted(ends.end, ends.flushed_end), log_end, now);
     }
 
-    /// The leader's log is about to grow from `log_end`: a follower that has all of it was in sync until now.
-    pub(super) fn before_append(&mut self, log_end: Offset, now: Millis) {
-        if self.has(log_end) {
+    /// The leader's log is about to grow, or its policy to change: a follower that has all was in sync until now.
+    pub(super) fn before_change(&mut self, log_end: Offset, now: Millis, policy: &Policy) {
+        if self.has(log_end, policy) {
             self.lag.caught_up_at = Some(now);
         }
     }
@@ -190,12 +191,12 @@ impl RemoteReplica {
     /// It has the whole log, or was caught up within `replica.lag.time.max.ms` (R9 of the rules in `replica/mod.rs`).
     pub(super) fn in_sync(&self, log_end: Offset, now: Millis, policy: &Policy) -> bool {
         let late = |at: Millis| now.ms_since(at) > self.lag_ms_max(policy);
-        self.has(log_end) || self.lag.caught_up_at.is_some_and(|at| !late(at))
+        self.has(log_end, policy) || self.lag.caught_up_at.is_some_and(|at| !late(at))
     }
 
     /// When it stops being in sync if nothing more is heard; `None` if it is level with the log, or never was.
     pub(super) fn falls_out_at(&self, log_end: Offset, policy: &Policy) -> Option<Millis> {
-        if self.has(log_end) {
+        if self.has(log_end, policy) {
             return None;
         }
         self.lag.caught_up_at.map(|at| at.plus(self.lag_ms_max(policy) + 1))
@@ -216,8 +217,8 @@ impl RemoteReplica {
         self.ends.is_some_and(|ends| ends.flushed_end >= offset)
     }
 
-    fn has(&self, offset: Offset) -> bool {
-        self.ends.is_some_and(|ends| ends.end >= offset)
+    fn has(&self, offset: Offset, policy: &Policy) -> bool {
+        self.counted(policy).is_some_and(|end| end >= offset)
     }
 }
 

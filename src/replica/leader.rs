@@ -156,7 +156,7 @@ impl Leader {
     pub fn on_appended(&mut self, end: Offset, now: Millis, effects: &mut LeaderEffects) {
         assert!(end >= self.log.end, "an append moved the log end from {} back to {end}", self.log.end);
         for follower in &mut self.followers {
-            follower.before_append(self.log.end, now);
+            follower.before_change(self.log.end, now, &self.policy);
         }
         self.log.end = end;
         self.review(now, effects);
@@ -224,7 +224,7 @@ impl Leader {
             follower.forget(); // it has what we never sent: compare logs again
             return effects.push(LeaderEffect::RefuseStream(ack.stream));
         }
-        follower.advance(ack.ends, log_end, now);
+        follower.advance(ack.ends, log_end, now, &self.policy);
         self.review(now, effects);
     }
 
@@ -254,6 +254,7 @@ impl Leader {
             assignment.leader_epoch,
             self.leader_epoch
         );
+        self.followers.iter_mut().for_each(|follower| follower.before_change(self.log.end, now, &self.policy));
         self.policy = policy;
         if assignment.partition_epoch < self.partition_epoch {
             return self.review(now, effects); // the answer to a proposal has already told of a later epoch
