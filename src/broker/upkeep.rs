@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use super::Broker;
 use crate::base::executor::Worker;
-use crate::base::ids::{PartitionIndex, TopicId};
+use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::limits::UPKEEP_PAUSE_MS;
 use crate::log::Retired;
 use crate::partition::Partition;
@@ -145,12 +145,13 @@ fn remove(retired: Retired) {
 
 fn look_at(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [Duration; 2]) -> Outcome {
     due.retain(|partition| broker.has(partition));
-    let mut dying: Vec<_> = due.iter().filter(|partition| expire(partition)).collect();
+    // A start that moves on from here is not in the checkpoint.
+    let mut dying: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
     if !dying.is_empty() {
-        let unwritten = broker.write_checkpoints_of(dying.iter().copied());
-        dying.retain(|partition| !unwritten.contains(&partition.log_dir()));
+        let unwritten = broker.write_checkpoints_of(dying.iter().map(|(partition, _)| *partition));
+        dying.retain(|(partition, _)| !unwritten.contains(&partition.log_dir()));
     }
-    let retired = dying.into_iter().filter_map(|partition| retire(partition)).collect();
+    let retired = dying.into_iter().filter_map(|(partition, start)| retire(partition, start)).collect();
     let compacts = broker.settings().boolean("log.cleaner.enable");
     let unflushed = due.iter().filter(|partition| partition.is_idle_and_unflushed()).cloned().collect();
     let looked_at = due.iter().map(|partition| (Arc::clone(partition), partition.rest(check, backoff))).collect();
@@ -177,11 +178,10 @@ fn dirt(partition: &Arc<Partition>) -> Option<(Arc<Partition>, u32)> {
     }
 }
 
-fn retire(partition: &Partition) -> Option<(Retired, Duration)> {
+fn retire(partition: &Partition, start: Offset) -> Option<(Retired, Duration)> {
     let (topic, index) = (&partition.name, partition.index);
-    match partition.retire() {
+    match partition.retire(start) {
         Ok((retired, delay)) => {
-            let start = partition.log_ends().log_start;
             info!(event = "log.retired", topic = %topic, partition = %index, %start, "old segments go");
             Some((retired, delay))
         }

@@ -64,11 +64,11 @@ impl Partition {
         })
     }
 
-    /// Second step, once the log dir's checkpoint says where the log starts: its dead segments are no longer part of
+    /// Second step, once the log dir's checkpoint says that the log starts here: segments below are no longer part of
     /// it. Their files are to be removed after `file.delete.delay.ms`.
-    pub fn retire(&self) -> Result<(Retired, Duration), PartitionError> {
+    pub fn retire(&self, start: Offset) -> Result<(Retired, Duration), PartitionError> {
         let mut state = self.lock();
-        let start = state.log.log_start();
+        let start = start.min(state.log.log_start());
         let delay = Duration::from_millis(state.settings.keep.delete_delay_ms);
         Ok((state.log.retire_segments(start)?, delay))
     }

@@ -415,7 +415,8 @@ fn records_that_a_leader_deletes_go_everywhere() {
         let partition = broker.partition(0);
         assert_eq!(partition.log_ends().log_start, Offset(155));
         assert!(partition.expire().expect("sound"), "whole segments lie below the new start");
-        partition.retire().expect("sound").0.run().expect("they are there");
+        assert!(partition.retire(Offset(0)).expect("sound").0.is_empty(), "no checkpoint has the new start");
+        partition.retire(partition.log_ends().log_start).expect("sound").0.run().expect("they are there");
         assert!(partition.size() < before / 2, "{} of {before} bytes are left", partition.size());
     }
     cluster.broker(1).produce_committed(0, 1, 100);
