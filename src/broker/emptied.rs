@@ -1,4 +1,4 @@
-//! Partitions that come back empty: their only replica was on a disk that this node does not have any more.
+//! Partitions that come back empty: their last whole replica was on a disk or in a folder that is gone.
 //!
 //! Absent on purpose: what that means for their leadership (`controller/elections.rs`, number 4 of its table).
 
@@ -9,6 +9,8 @@ use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::limits::PARTITIONS_NAMED_MAX;
 use crate::metadata::Image;
 use crate::metadata::partitions::{Partition, Recovery};
+use crate::metadata::topics::Topic;
+use crate::partition::PartitionError;
 
 /// Warns of them, at a start and before any log is opened. Waits for the disk.
 pub(super) fn warn_of_emptied(image: &Image, me: NodeId, log_dirs: &LogDirs) {
@@ -23,6 +25,29 @@ pub(super) fn warn_of_emptied(image: &Image, me: NodeId, log_dirs: &LogDirs) {
              lost; with more replicas others would have kept them"
         );
     }
+}
+
+/// Refuses to make a log anew whose folder was removed while the controller counts on this replica: it might lead,
+/// and the others would cut off all that they have. Waits for the disk.
+pub(super) fn check_not_emptied(
+    topic: &Topic,
+    index: PartitionIndex,
+    me: NodeId,
+    log_dirs: &LogDirs,
+) -> Result<(), PartitionError> {
+    if !topic.partition(index).is_some_and(|it| may_lead(it, me)) || !log_dirs.has_lost(&topic.name, index) {
+        return Ok(());
+    }
+    let why = "its folder is gone, with records that others may lack: put it back, or wait until another replica leads \
+               (if none does: kafka-leader-election --election-type unclean); then restart";
+    Err(PartitionError::Storage(why.to_owned()))
+}
+
+/// Whether a partition has several replicas, and this node's may be elected as it is.
+fn may_lead(partition: &Partition, me: NodeId) -> bool {
+    let state = &partition.state;
+    let is_eligible = partition.only(me).is_subset_of(state.isr.with(state.elr));
+    partition.replicas.len() > 1 && (is_eligible || state.leader.is_none() && state.last_known_leader == Some(me))
 }
 
 /// Whether a partition has one replica, of which the controller does not know that it has every committed record.

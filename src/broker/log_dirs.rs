@@ -149,6 +149,11 @@ impl LogDirs {
         self.dirs.iter().any(|dir| dir.why_failed().is_some() || !is_gone(dir))
     }
 
+    /// Whether a checkpoint tells of durable records in a folder that is gone. Waits for the disk.
+    pub(super) fn has_lost(&self, name: &str, index: PartitionIndex) -> bool {
+        self.usable().any(|dir| dir.marks_of(name, index).is_some_and(|it| it.vouch())) && !self.may_have(name, index)
+    }
+
     /// Opens a partition's log, or makes an empty one.
     pub fn open_partition(
         &self,
@@ -351,6 +356,8 @@ impl LogDirs {
     pub fn remove_discarded(&self) {
         self.has_discarded.store(false, Ordering::Relaxed);
         for dir in self.usable() {
+            // Or, after a crash, a new topic of the same name might seem to have lost its folder.
+            drop(dir.write_if_behind()); // the next checkpoint reports what is wrong
             for path in dir.files.discarded().unwrap_or_default() {
                 if let Err(error) = self.world.disk.remove_folder(&path) {
                     let path = path.display();

@@ -19,6 +19,7 @@ mod log_dirs;
 mod partitions;
 mod recently_fenced;
 
+mod agreed;
 mod link;
 mod session;
 mod settled;

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 use tracing::{error, info};
 
+use super::emptied::check_not_emptied;
 use super::log_dirs::LogDirs;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
@@ -121,7 +122,8 @@ impl Partitions {
         if delta.configs.is_empty() {
             return;
         }
-        let concerns_all = delta.configs.contains(&ConfigScope::Cluster);
+        let concerns_all =
+            [ConfigScope::Cluster, ConfigScope::Node(self.context.me)].iter().any(|it| delta.configs.contains(it));
         let concerned =
             |partition: &Partition| concerns_all || delta.configs.contains(&ConfigScope::Topic(partition.topic));
         for partition in self.all().into_iter().filter(|partition| concerned(partition)) {
@@ -129,7 +131,7 @@ impl Partitions {
             let Some(role) = topic.and_then(|topic| target_role(image, topic, partition.index, self.context.me)) else {
                 continue; // it is about to be removed
             };
-            let settings = TopicSettings::of(partition.topic, image, &self.node);
+            let settings = TopicSettings::of(partition.topic, image, self.context.me, &self.node);
             if let Err(error) = partition.configure(settings, &role) {
                 tell_of_failure(&partition.name, partition.index, &error);
             }
@@ -197,7 +199,8 @@ impl Partitions {
         if let Some(partition) = self.get(topic.id, index) {
             return Ok(partition);
         }
-        let settings = TopicSettings::of(topic.id, image, &self.node);
+        check_not_emptied(topic, index, self.context.me, &self.log_dirs)?;
+        let settings = TopicSettings::of(topic.id, image, self.context.me, &self.node);
         let key = (topic.id, Arc::clone(&topic.name), index);
         let partition = self.log_dirs.open_partition(&self.context, key, settings)?;
         self.table().insert((topic.id, index), Arc::clone(&partition));

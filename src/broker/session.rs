@@ -13,6 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::Broker;
+use super::agreed::tell_of_settings;
 use super::joining::Joining;
 use super::link::{ControllerLink, SubmitError, client, itself};
 use super::witness::Witness;
@@ -219,6 +220,8 @@ async fn ask_to_be_let_in(
         renewed
             .await
             .map_err(|_| SubmitError::NotReady("the active controller does not hear this broker".to_owned()))?;
+    } else {
+        tell_of_settings(broker, image).await?;
     }
     // This image has the registration in it, even if several facts of one entry share its index.
     let applied = image.applied().max(MetadataIndex(epoch.0.unsigned_abs()));

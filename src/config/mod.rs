@@ -41,11 +41,13 @@ mod toml;
 pub mod load;
 pub mod problem;
 
+mod agreed;
 pub mod listener;
 pub mod start;
 
 pub mod report;
 
+pub use agreed::{AGREED, agreed_settings};
 pub use ignored::reason_to_ignore;
 pub use key::{Key, Kind, Scope, Value};
 pub use load::{File, Given, Resolved, Setting, load};

@@ -168,8 +168,9 @@ fn members(list: &str) -> Vec<String> {
 
 /// As in Kafka, what is wrong with a topic or a group is INVALID_CONFIG, with a broker INVALID_REQUEST.
 fn check(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&str>) -> Result<(), Refused> {
-    if key == MIN_INSYNC_REPLICAS && matches!(scope, ConfigScope::Node(_)) {
-        let why = "leaders and controller must agree on min.insync.replicas: set it for the cluster or for a topic";
+    let means_fsync = key == "log.flush.interval.messages" && value.map(str::trim) == Some("1");
+    if (ABOUT_REPLICAS.contains(&key) || means_fsync) && value.is_some() && matches!(scope, ConfigScope::Node(_)) {
+        let why = format!("leaders and controller must agree on {key}: set it for the cluster or for a topic");
         return Err(Refusal::InvalidConfig.because(why));
     }
     let Some(value) = value else {

@@ -18,10 +18,9 @@ use crate::base::executor::Task;
 use crate::base::ids::{ClusterId, DirectoryId, NodeId};
 use crate::base::limits::{FOUNDER_TURN_MS, PLACE_ASKED_MS};
 use crate::base::mutants::Mutant;
-use crate::config::{NodeConfig, Origin, Seeds};
+use crate::config::{NodeConfig, Seeds, agreed_settings};
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::controller::{CreateCluster, Defaults};
-use crate::metadata::configs::{CLUSTER_DURABILITY, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::{
     Bootstrap, Confirmed, Controller, ControllerConfig, ControllerTasks, Discovery, HardState, Machine, Member,
@@ -339,13 +338,10 @@ impl Start<'_> {
         let settings = &self.config.settings;
         let roster = &identity.roster;
         let founders = roster.controllers.iter().map(|member| (member.node, member.directory)).collect();
-        let set = |key: &&str| *settings.origin(key) != Origin::Default;
-        let configs = [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, CLUSTER_DURABILITY].into_iter().filter(set);
-        let value = |key: &str| settings.setting(key).map(|setting| (key.to_owned(), setting.value.to_string()));
         let whole = |key| usize::try_from(settings.number(key)).expect("the table says that it is at least 1");
         ControllerConfig {
             node: identity.node,
-            founding: CreateCluster { cluster: roster.cluster, founders, configs: configs.filter_map(value).collect() },
+            founding: CreateCluster { cluster: roster.cluster, founders, configs: agreed_settings(settings) },
             defaults: Defaults {
                 partitions: whole("num.partitions"),
                 replication_factor: whole("default.replication.factor"),

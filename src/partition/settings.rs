@@ -1,7 +1,8 @@
-//! A topic's settings as its partitions act on them: its own, else the cluster's, else the node's.
+//! A topic's settings as its partitions act on them: its own, else what is set for this broker or for all, else what
+//! the node was started with.
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::TopicId;
+use crate::base::ids::{NodeId, TopicId};
 use crate::base::limits::FLUSH_INTERVAL_MS;
 use crate::config::key::{Key, Value};
 use crate::config::{Resolved, table};
@@ -55,8 +56,8 @@ pub struct Keep {
 }
 
 impl TopicSettings {
-    pub fn of(topic: TopicId, image: &Image, node: &Resolved) -> Self {
-        let look = Lookup { topic, image, node };
+    pub fn of(topic: TopicId, image: &Image, me: NodeId, node: &Resolved) -> Self {
+        let look = Lookup { topic, image, me, node };
         Self {
             log: LogOptions {
                 segment_bytes: look.number("segment.bytes").try_into().unwrap_or(u32::MAX),
@@ -95,21 +96,30 @@ impl TopicSettings {
     }
 }
 
+fn key_of(name: &str) -> &'static Key {
+    table::topic_key(name).expect("only keys of the topics' table are asked for")
+}
+
 struct Lookup<'a> {
     topic: TopicId,
     image: &'a Image,
+    me: NodeId,
     node: &'a Resolved,
 }
 
 impl Lookup<'_> {
     fn value(&self, name: &str) -> Value {
-        let key: &Key = table::topic_key(name).expect("only keys of the topics' table are asked for");
-        let configs = self.image.configs();
+        let set = self.set(name, &[ConfigScope::Node(self.me), ConfigScope::Cluster]);
+        set.unwrap_or_else(|| self.node.inherited(key_of(name)).0)
+    }
+
+    /// What metadata has for the topic, or else for the first of these scopes that has something.
+    fn set(&self, name: &str, scopes: &[ConfigScope]) -> Option<Value> {
+        let (key, configs) = (key_of(name), self.image.configs());
         let own = configs.value(&ConfigScope::Topic(self.topic), name);
-        let cluster = || key.synonyms.iter().find_map(|synonym| configs.value(&ConfigScope::Cluster, synonym.name));
+        let inherited = |scope| key.synonyms.iter().find_map(|synonym| configs.value(scope, synonym.name));
         // What cannot be read counts as not set: it was checked before it became a fact.
-        let set = own.or_else(cluster).and_then(|text| key.parse_stored(text));
-        set.unwrap_or_else(|| self.node.inherited(key).0)
+        own.or_else(|| scopes.iter().find_map(inherited)).and_then(|text| key.parse_stored(text))
     }
 
     fn number(&self, name: &str) -> i64 {
@@ -184,12 +194,13 @@ impl Lookup<'_> {
     }
 
     /// `flush.messages=1` is Kafka's way to have every record flushed before it is acknowledged, so it counts as
-    /// `fsync`.
+    /// `fsync`. Nothing of one node alone counts: a leader would wait for flushes that its followers do not make.
     fn durability(&self) -> Durability {
-        match self.text("durability").as_str() {
-            _ if self.number("flush.messages") == 1 => Durability::Fsync,
-            "fsync" => Durability::Fsync,
-            "interval" => Durability::Interval,
+        let agreed = |name| self.set(name, &[ConfigScope::Cluster]);
+        match agreed("durability") {
+            _ if agreed("flush.messages") == Some(Value::Whole(1)) => Durability::Fsync,
+            Some(Value::Text(text)) if text == "fsync" => Durability::Fsync,
+            Some(Value::Text(text)) if text == "interval" => Durability::Interval,
             _ => Durability::Replicated,
         }
     }
@@ -242,7 +253,7 @@ mod tests {
             image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: "films".to_owned() });
             let (scope, key) = (scope.clone(), key.clone());
             image.apply(MetadataIndex(1), &Fact::ConfigSet { scope, key, value: set.to_owned() });
-            assert_eq!(TopicSettings::of(topic, &image, &node).message_bytes_max, counts, "{set}");
+            assert_eq!(TopicSettings::of(topic, &image, NodeId(1), &node).message_bytes_max, counts, "{set}");
         }
     }
 }

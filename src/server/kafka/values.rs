@@ -9,7 +9,7 @@ use std::borrow::Cow;
 
 use crate::base::ids::{NodeId, TopicId};
 use crate::config::key::{Key, Scope, Value};
-use crate::config::{Resolved, problem::Origin, table};
+use crate::config::{AGREED, Resolved, problem::Origin, table};
 use crate::metadata::configs::{ConfigScope, Configs};
 
 /// Where a value comes from; the numbers are DescribeConfigs'.
@@ -58,11 +58,12 @@ impl Values<'_> {
         let servers = key.synonyms.iter().filter_map(|synonym| table::server_key(synonym.name));
         let dynamic = servers.flat_map(|from| self.of_brokers(key, from.name));
         let (value, origin) = self.settings.inherited(key);
-        let started = (*origin != Origin::Default).then(|| {
-            let is_set = |name: &&str| self.settings.setting(name).is_some_and(|it| it.origin != Origin::Default);
-            let name = key.synonyms.iter().map(|synonym| synonym.name).find(is_set).unwrap_or(key.name);
-            Set { name: Some(name.into()), value, source: Source::Start }
-        });
+        let started =
+            (*origin != Origin::Default && !key.synonyms.iter().any(|it| self.is_in_vain(it.name))).then(|| {
+                let is_set = |name: &&str| self.settings.setting(name).is_some_and(|it| it.origin != Origin::Default);
+                let name = key.synonyms.iter().map(|synonym| synonym.name).find(is_set).unwrap_or(key.name);
+                Set { name: Some(name.into()), value, source: Source::Start }
+            });
         let name = match key.synonyms.first().and_then(|synonym| table::server_key(synonym.name)) {
             Some(server) => Some(server).filter(|server| server.default() != Value::Unset).map(|server| server.name),
             None => (key.scope == Scope::Group).then_some(key.name), // Kafka names it for groups, not for topics
@@ -105,9 +106,17 @@ impl Values<'_> {
         Some(Set { name: Some(from.to_owned().into()), value, source })
     }
 
+    /// Whether the default is in force whatever this node was started with (`config/agreed.rs`).
+    fn is_in_vain(&self, name: &str) -> bool {
+        AGREED.contains(&name) && self.configs.value(&ConfigScope::Cluster, name).is_none()
+    }
+
     /// What the node was started with.
     fn started(&self, name: &str) -> Option<Set> {
-        let setting = self.settings.setting(name).filter(|setting| setting.origin != Origin::Default)?;
+        let setting = self
+            .settings
+            .setting(name)
+            .filter(|setting| setting.origin != Origin::Default && !self.is_in_vain(name))?;
         Some(Set { name: Some(name.to_owned().into()), value: setting.value.clone(), source: Source::Start })
     }
 }

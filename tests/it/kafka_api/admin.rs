@@ -33,6 +33,12 @@ pub fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> Creata
     CreatableTopic { name: name.into(), num_partitions, replication_factor, ..Default::default() }
 }
 
+/// A topic of one partition on these nodes.
+pub fn topic_on(name: &str, nodes: &[i32]) -> CreatableTopic {
+    let assignments = vec![CreatableReplicaAssignment { broker_ids: nodes.to_vec(), ..Default::default() }];
+    CreatableTopic { assignments, ..topic(name, -1, -1) }
+}
+
 /// What becomes of some new topics, by name.
 pub fn create(wire: &mut Wire, topics: Vec<CreatableTopic>, validate_only: bool) -> Vec<(String, ErrorCode)> {
     let request = CreateTopicsRequest { topics, validate_only, timeout_ms: 30_000, ..Default::default() };

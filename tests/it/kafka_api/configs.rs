@@ -6,8 +6,8 @@ use dohle::wire::messages::incremental_alter_configs::IncrementalAlterConfigsReq
 use dohle::wire::messages::list_config_resources::ListConfigResourcesRequest;
 use dohle::wire::{ErrorCode, Text};
 
-use super::admin::{BROKER, DEFAULT, DELETE, SET, TOPIC, alter, change, create, describe, topic, value};
-use super::wire::Wire;
+use super::admin::{BROKER, DEFAULT, DELETE, SET, TOPIC, alter, change, create, describe, topic, topic_on, value};
+use super::wire::{Wire, batch, produce_request};
 use crate::cluster::Cluster;
 
 const CLIENT_METRICS: i8 = 16;
@@ -106,4 +106,35 @@ fn what_has_no_configuration_is_called_by_its_name() {
     let refused = wire.ask_newest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
     let told = refused.responses[0].error_message.as_ref().map(Text::as_str);
     assert_eq!(told, Some("client metrics \"all\" has no configuration that can be changed"));
+}
+
+#[test]
+fn what_is_set_for_one_broker_counts_for_its_partitions() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = Wire::to(&cluster.bootstrap());
+    create(&mut wire, vec![topic("t", 1, 1)], false);
+    let mut set = |key, value| alter(&mut wire, vec![change(BROKER, "1", &[(key, SET, Some(value))])]);
+    assert_eq!(set("message.max.bytes", "100"), [ErrorCode::None]);
+    assert_eq!(set("dohle.durability", "fsync"), [ErrorCode::InvalidConfig], "its followers would not know");
+    assert_eq!(produced(&mut wire, &[0; 200]), ErrorCode::MessageTooLarge);
+}
+
+#[test]
+fn min_isr_that_comes_into_the_files_later_counts_once_all_have_restarted() {
+    let mut cluster = Cluster::start(3, &[]);
+    create(&mut Wire::to(cluster.kafka(1)), vec![topic_on("t", &[1, 2])], false);
+    for id in 1..=3 {
+        cluster.stop(id);
+        cluster.configure(id, &["min.insync.replicas=2"]);
+        cluster.restart(id);
+    }
+    let mut wire = Wire::to(cluster.kafka(1));
+    cluster.until("both are in sync", || wire.partition("t").isr_nodes.len() == 2);
+    cluster.stop(2);
+    cluster.until("one is not enough", || produced(&mut wire, b"alone") == ErrorCode::NotEnoughReplicas);
+}
+
+fn produced(wire: &mut Wire, value: &[u8]) -> ErrorCode {
+    let request = produce_request(wire.topic_id("t"), 0, batch(value));
+    wire.ask_newest(&request).responses[0].partition_responses[0].error_code
 }

@@ -8,9 +8,11 @@ use dohle::wire::ErrorCode;
 use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use dohle::wire::messages::describe_log_dirs::DescribeLogDirsRequest;
+use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
 use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::wire::messages::produce::PartitionProduceResponse;
 
+use super::admin::{self, topic_on};
 use super::wire::{Wire, batch, produce_request};
 use crate::cluster::Cluster;
 use crate::process::DOHLE;
@@ -44,6 +46,33 @@ fn a_damaged_replica_is_left_as_it_is_and_told_of() {
     cluster.until("the replica is gone with its topic", || !folder.exists());
     let status = self::status(&cluster);
     assert!(!status.contains("spoilt"), "{status}");
+}
+
+#[test]
+fn the_last_leader_does_not_come_back_empty_and_empty_the_others() {
+    let mut cluster = Cluster::start(3, &[]);
+    let mut wire = Wire::to(cluster.kafka(1));
+    admin::create(&mut wire, vec![topic_on(TOPIC, &[1, 2])], false);
+    let id = wire.topic_id(TOPIC);
+    wire.produce(id, 0, b"durable");
+    cluster.stop(2);
+    cluster.stop(1);
+    std::fs::remove_dir_all(cluster.partition_folder(1, "spoilt-0")).unwrap();
+    cluster.restart(2);
+    cluster.restart(1);
+
+    let mut wire = Wire::to(cluster.kafka(1));
+    assert_eq!(wire.partition(TOPIC).leader_id, -1);
+    assert!(status(&cluster).contains("its folder is gone"), "{}", status(&cluster));
+    let unclean =
+        ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 30_000, ..Default::default() };
+    wire.ask_newest(&unclean);
+    cluster.stop(1);
+    cluster.restart(1);
+    let mut wire = Wire::to(cluster.kafka(1));
+    cluster.until("it is copied anew", || wire.partition(TOPIC).isr_nodes.len() == 2);
+    let log = std::fs::read(cluster.partition_folder(1, "spoilt-0").join("00000000000000000000.log")).unwrap();
+    assert!(log.ends_with(b"durable\0"), "{log:?}");
 }
 
 #[test]

@@ -9,7 +9,9 @@ use dohle::base::clock::WallMillis;
 use dohle::base::ids::Uuid;
 use dohle::record::BatchBuilder;
 use dohle::wire::header::ResponseHeader;
-use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use dohle::wire::messages::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponsePartition, MetadataResponseTopic,
+};
 use dohle::wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use dohle::wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Writer};
 
@@ -104,11 +106,20 @@ impl Wire {
     }
 
     pub fn topic_id(&mut self, name: &str) -> Uuid {
+        self.topic(name).topic_id
+    }
+
+    /// The first partition of a topic.
+    pub fn partition(&mut self, topic: &str) -> MetadataResponsePartition {
+        self.topic(topic).partitions.remove(0)
+    }
+
+    fn topic(&mut self, name: &str) -> MetadataResponseTopic {
         let topics = Some(vec![MetadataRequestTopic { name: Some(name.into()), ..Default::default() }]);
         let metadata = self.ask_newest(&MetadataRequest { topics, ..Default::default() });
         let [topic] = &metadata.topics[..] else { panic!("one topic was asked for: {metadata:?}") };
         assert_eq!(topic.error_code, ErrorCode::None);
-        topic.topic_id
+        topic.clone()
     }
 
     /// Appends a record to a partition.
