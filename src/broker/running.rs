@@ -114,10 +114,18 @@ impl Running {
     pub async fn stop(self) -> Option<BrokerEpoch> {
         let Self { broker, session, _tasks } = self;
         broker.0.stopping.send_replace(true);
-        // A controller that does not hear it will notice anyway.
-        drop(timeout(Duration::from_millis(GOODBYE_MS_MAX), session.ended()).await);
+        // Without this node there may be no quorum: then nobody could decide any more that it does not lead.
+        let gone = async {
+            session.ended().await;
+            drop(broker.images().wait_for(|image| !leads_any(image, broker.node())).await);
+        };
+        drop(timeout(Duration::from_millis(GOODBYE_MS_MAX), gone).await);
         drop(_tasks);
         let worker = broker.0.context.world.executor.worker("log-close");
         worker.call(move || broker.close_logs()).await
     }
+}
+
+fn leads_any(image: &Image, node: NodeId) -> bool {
+    image.topics().hosted_by(node).any(|(_, _, partition)| partition.state.leader == Some(node))
 }
