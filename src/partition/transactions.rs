@@ -106,7 +106,9 @@ impl State {
                     return Err(PartitionError::UnknownTransaction);
                 }
                 true if !is_open && is_first() => self.check_first_sequence(&stamp)?,
-                false if is_open => return Err(PartitionError::OutsideTransaction),
+                false if self.producers.transaction_epoch(stamp.id).is_some() => {
+                    return Err(PartitionError::OutsideTransaction);
+                }
                 _ => {}
             }
         }

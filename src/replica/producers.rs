@@ -256,8 +256,12 @@ impl Producers {
 
     /// Whether this incarnation of a producer has begun a transaction here that has not ended.
     pub fn is_in_transaction(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
-        let known = self.known.get(&id).filter(|producer| producer.epoch == epoch);
-        known.is_some_and(|producer| producer.current_txn_first_offset.is_some())
+        self.transaction_epoch(id) == Some(epoch)
+    }
+
+    /// In which epoch a producer has a transaction open, if it has.
+    pub fn transaction_epoch(&self, id: ProducerId) -> Option<ProducerEpoch> {
+        self.known.get(&id).filter(|it| it.current_txn_first_offset.is_some()).map(|it| it.epoch)
     }
 
     /// Everything below this offset is committed. Says whether `read_committed` consumers have waited for that behind a

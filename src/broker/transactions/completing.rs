@@ -20,7 +20,7 @@ use tracing::warn;
 use super::endings::{Ending, Endings};
 use super::markers::request_of;
 use crate::base::executor::LocalFuture;
-use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex};
 use crate::base::limits::{
     MARKERS_PAUSE_MS_MAX, MARKERS_PAUSE_MS_MIN, MARKERS_TOGETHER_MAX, TRANSACTIONS_ENDED_TOGETHER_MAX,
 };
@@ -29,6 +29,7 @@ use crate::broker::Broker;
 use crate::broker::coordinators::Hosted;
 use crate::coordinator::transaction::{MarkersToWrite, Transactions};
 use crate::metadata::Image;
+use crate::partition::Partition;
 use crate::record::TransactionMarker;
 use crate::wire::messages::write_txn_markers::WriteTxnMarkersResponse;
 use crate::wire::{ErrorCode, Text};
@@ -42,6 +43,12 @@ struct Attempt {
     /// These have their marker, or are no more.
     done: Vec<Named>,
     left: Vec<Named>,
+}
+
+/// Bounds the attempts under way. Repeated ones may each wait for seconds, and must not hold up other transactions.
+struct Turns {
+    first: Semaphore,
+    repeated: Semaphore,
 }
 
 /// Runs for ever; on a reactor, if there is one: each transaction passes here, and Raft must not wait for them.
@@ -64,7 +71,8 @@ pub(in crate::broker) async fn run(broker: Broker, endings: Arc<Endings>) {
 }
 
 async fn end_all(broker: &Broker, endings: &Endings) {
-    let turns = Semaphore::new(TRANSACTIONS_ENDED_TOGETHER_MAX);
+    let turns = || Semaphore::new(TRANSACTIONS_ENDED_TOGETHER_MAX);
+    let turns = Turns { first: turns(), repeated: turns() };
     let mut under_way = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -88,18 +96,20 @@ pub(in crate::broker) async fn have_producer_ids(broker: Broker) {
     }
 }
 
-async fn end(broker: &Broker, turns: &Semaphore, Ending { partition, epoch, markers }: Ending) {
+async fn end(broker: &Broker, turns: &Turns, Ending { partition, epoch, markers }: Ending) {
     let Some(shard) = Transactions::coordinators(broker).get(partition) else { return };
     let MarkersToWrite { transactional_id, marker, partitions: mut left, after } = markers;
     let after = after.filter(|_| !Mutant::MarkersBeforeDecision.lives());
     if !shard.has_committed(epoch, after).await {
         return; // the next coordinator knows whether it was decided
     }
-    let mut pause_ms = MARKERS_PAUSE_MS_MIN;
+    // Partitions take their roles before the image is published. In an older one, a new topic would pass for deleted.
+    drop(broker.images().wait_for(|image| has_reached(image, &shard.partition, epoch)).await);
+    let (mut pause_ms, mut turn) = (MARKERS_PAUSE_MS_MIN, &turns.first);
     // In another epoch, something else may have been committed at the same place of the log.
     while shard.is_led_in(epoch) {
         let attempt = {
-            let _turn = turns.acquire().await;
+            let _turn = turn.acquire().await;
             write(broker, &marker, left).await
         };
         if !attempt.done.is_empty() {
@@ -111,8 +121,14 @@ async fn end(broker: &Broker, turns: &Semaphore, Ending { partition, epoch, mark
             return;
         }
         sleep(Duration::from_millis(pause_ms)).await;
-        pause_ms = (2 * pause_ms).min(MARKERS_PAUSE_MS_MAX);
+        (pause_ms, turn) = ((2 * pause_ms).min(MARKERS_PAUSE_MS_MAX), &turns.repeated);
     }
+}
+
+/// Whether an image knows of this leader epoch of a partition, or of its deletion.
+fn has_reached(image: &Image, partition: &Partition, epoch: LeaderEpoch) -> bool {
+    let assigned = image.topics().get(partition.topic).and_then(|topic| topic.partition(partition.index));
+    assigned.map_or_else(|| partition.is_removed(), |it| it.state.leader_epoch >= epoch)
 }
 
 /// Has the leaders of these partitions write a marker.

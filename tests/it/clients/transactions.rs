@@ -154,6 +154,8 @@ fn kafkas_own_tool_lists_describes_and_ends_transactions() {
         (vec!["list"], "Ongoing"),
         ([&["describe"], &of_till[..]].concat(), "bills-0"),
         ([&["describe-producers"], &of_partition[..]].concat(), "CurrentTransactionStartOffset"),
+        ([&["abort", "--start-offset", "0"], &of_partition[..]].concat(), ""),
+        ([&["describe-producers"], &of_partition[..]].concat(), "None"),
         (vec!["forceTerminateTransaction", "--transactionalId", "till"], ""),
         (vec!["find-hanging", "--broker-id", "1"], "Topic"),
     ] {

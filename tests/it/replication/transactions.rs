@@ -133,9 +133,10 @@ fn no_transaction_begins_that_its_coordinator_does_not_know_of() {
     assert_eq!(produce(EPOCH, 0), Ok(Offset(1)));
     assert_eq!(leader.verification_needed(ONE, EPOCH, None), None);
     assert_eq!(produce(EPOCH, 2), Ok(Offset(3)), "it is open now");
-    let outside = BatchBuilder::idempotent(ONE, EPOCH, 4).record(WallMillis(1), None, Some(b"x"), &[]).build();
-    let refused = leader.produce(vec![outside], Acks::Leader).err();
-    assert_eq!(refused, Some(PartitionError::OutsideTransaction));
+    for (epoch, first) in [(EPOCH, 4), (ProducerEpoch(EPOCH.0 + 1), 0)] {
+        let outside = BatchBuilder::idempotent(ONE, epoch, first).record(WallMillis(1), None, Some(b"x"), &[]).build();
+        assert_eq!(leader.produce(vec![outside], Acks::Leader).err(), Some(PartitionError::OutsideTransaction));
+    }
     end(&cluster, 1, &marker(ONE, true));
     assert_eq!(produce(EPOCH, 2), Ok(Offset(3)), "a repeated batch is answered as the first was");
     assert_eq!(produce(EPOCH, 4), Err(PartitionError::UnknownTransaction));
