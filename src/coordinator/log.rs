@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
+use crate::base::limits::BATCH_BYTES_MAX;
 use crate::record::TransactionMarker;
 use crate::wire::{EncodeError, ErrorCode};
 
@@ -66,12 +67,21 @@ impl AppendError {
     }
 }
 
-/// Encoded records as the log takes them. Only a text that is too long cannot be encoded.
+/// Encoded records as the log takes them. Only a text that is too long cannot be encoded. Stops where no batch could
+/// hold them: a small request can name a long key many times.
 pub fn log_records(
     encoded: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
 ) -> Result<Vec<LogRecord>, AppendError> {
-    let record = |it: Result<_, _>| it.map(|(key, value)| LogRecord { key, value }).map_err(|_| AppendError::TooLarge);
-    encoded.map(record).collect()
+    let (mut records, mut bytes) = (Vec::with_capacity(encoded.size_hint().0), 0);
+    for record in encoded {
+        let (key, value) = record.map_err(|_| AppendError::TooLarge)?;
+        bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+        if bytes > BATCH_BYTES_MAX {
+            return Err(AppendError::TooLarge);
+        }
+        records.push(LogRecord { key, value });
+    }
+    Ok(records)
 }
 
 /// Writes a list whose items need not be in one batch: as many at a time as fit.
@@ -93,4 +103,17 @@ pub fn write_in_parts<T>(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_more_is_encoded_than_a_batch_could_hold() {
+        let key = Bytes::from(vec![0; BATCH_BYTES_MAX / 8]);
+        let mut encoded = std::iter::repeat_with(|| Ok((key.clone(), None))).take(100);
+        assert!(log_records(&mut encoded) == Err(AppendError::TooLarge));
+        assert_eq!(encoded.count(), 91);
+    }
 }

@@ -185,6 +185,7 @@ impl State {
             return None;
         }
         let (done, committed) = oneshot::channel();
+        self.writers.make_room(oneshot::Sender::is_closed);
         self.writers.wait(last, done);
         Some(committed)
     }

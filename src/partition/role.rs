@@ -8,6 +8,7 @@ use super::state::{Deleter, FollowerState, LeaderState, Partition, Role, State};
 use super::{NotLeaderReason, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::time::Millis;
+use crate::config::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::follower::{Follower, FollowerEffects, Leadership};
 use crate::replica::isr::{Outcome, Proposal, Standing};
 use crate::replica::leader::{Assignment, Leader, LeaderEffects};
@@ -147,7 +148,9 @@ impl State {
                 if self.step_down(after) {
                     self.wants_room = false; // what it could not append is not what it has to copy
                 }
-                if !context.hand_over.passes_on(|| now) {
+                // A commit of offsets that is refused comes again, after later ones that the next leader has too.
+                let awaits_outcome = *partition.name == *CONSUMER_OFFSETS.name && context.lease.is_held(now);
+                if !awaits_outcome && !context.hand_over.passes_on(|| now) {
                     self.refuse_writers(after);
                 }
                 let follower = self.follower();

@@ -50,6 +50,14 @@ impl<T> ProduceWaiters<T> {
         }
     }
 
+    /// Before the list would grow, forgets who has given up: clients ask again and again while nothing is committed.
+    pub fn make_room(&mut self, has_given_up: impl Fn(&T) -> bool) {
+        if self.waiting.len() == self.waiting.capacity() {
+            self.waiting.retain(|waiter| !has_given_up(&waiter.token));
+            self.waiting.reserve(self.waiting.len()); // so that the next look is as far away as this one was long
+        }
+    }
+
     /// The high watermark has moved: hands back those whose last record is below it, in order of offset.
     pub fn on_high_watermark(&mut self, high_watermark: Offset, mut done: impl FnMut(T)) {
         while let Some(waiter) = self.waiting.pop_front_if(|waiter| waiter.last_offset < high_watermark) {
@@ -74,5 +82,21 @@ impl<T> ProduceWaiters<T> {
         if self.waiting.is_empty() && self.waiting.capacity() > KEPT_CAPACITY {
             self.waiting = VecDeque::new();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiters_that_give_up_do_not_pile_up() {
+        let (mut waiters, mut left) = (ProduceWaiters::default(), Vec::new());
+        for number in 0..10_000 {
+            waiters.make_room(|earlier| *earlier != 7);
+            waiters.wait(Offset(1), number);
+        }
+        waiters.drain(|number| left.push(number));
+        assert!(left.contains(&7) && left.len() < KEPT_CAPACITY, "{left:?}");
     }
 }

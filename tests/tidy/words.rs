@@ -106,7 +106,7 @@ fn check_views(source: &Source<'_>, report: &mut Report) {
     if !source.path.starts_with("src/server/kafka/api/") {
         return;
     }
-    for pattern in [". image (", ". images (", ". settled_image (", ". image_after ("] {
+    for pattern in [". image (", ". images (", ". settled_image (", ". image_after (", ". unjudged_broker ("] {
         for line in lines_of(source, pattern).into_iter().filter(|line| !source.is_test(*line)) {
             let fix = "look at `view()`, which shows what the client may see";
             report.add(source.path, line, "a handler reads metadata past its client's view", fix);

@@ -122,6 +122,13 @@ impl<C: Core> Shard<C> {
         }
     }
 
+    /// For requests that must not wait: says why they cannot be judged at once, if so.
+    pub fn check_active(&self) -> Result<(), ErrorCode> {
+        let led = self.partition.led_epoch().filter(|epoch| self.partition.leads_in(*epoch));
+        let active = Phase::Active(led.ok_or(ErrorCode::NotCoordinator)?);
+        if self.lock().phase == active { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
+    }
+
     /// Whether another broker coordinates.
     pub(super) fn has_moved(&self) -> bool {
         !self.is_led_here() && self.other_leader(&self.image.borrow()).is_some()

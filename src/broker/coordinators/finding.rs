@@ -59,7 +59,7 @@ impl Broker {
         let mut images = self.images();
         let led = images.wait_for(|image| leader_for(image, C::TOPIC, id).as_ref().is_some_and(is_well));
         drop(timeout(Duration::from_millis(COORDINATOR_FOUND_MS_MAX), led).await);
-        leader_for(&self.image(), C::TOPIC, id)
+        leader_for(&self.image(), C::TOPIC, id).filter(is_well)
     }
 }
 

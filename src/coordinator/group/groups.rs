@@ -144,7 +144,7 @@ impl Groups {
         let before = std::mem::replace(&mut group.wakes_at, next);
         if before != next {
             before.map(|at| self.queue.remove(&(at, id.clone())));
-            next.map(|at| self.queue.insert((at, id.clone())));
+            next.map(|at| self.queue.insert((at, id.detached()))); // or it would keep a whole request in memory
         }
         self.forget_unused(id);
     }

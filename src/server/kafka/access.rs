@@ -3,12 +3,12 @@
 //! Each handler declares in `NEEDS` which operation its API does on which kind of resource; `dispatch.rs` does not
 //! compile without it. The handler has the request judge by that (`RequestContext::authorize`), or by other [`Needs`]
 //! where it does several things. It finds topics only through a [`View`], which judges by itself, and can submit a
-//! change only with an [`Authorized`] for what the request names. Whether each handler asks is tested: in
-//! `tests/it/kafka_api/access.rs`, a client that may do nothing uses every API that is served.
+//! change or reach the broker only with an [`Authorized`] for what the request names. Whether each handler asks for the
+//! right thing is tested in `tests/it/kafka_api/access.rs`.
 //!
 //! There is no authorizer yet: every client may do everything, and a node does not start with a listener or setting
-//! that promises otherwise. Not judged yet are the topics in requests about groups: those whose offsets are committed,
-//! fetched or deleted, and those that members are described with.
+//! that promises otherwise. Unlike in Kafka, a request about a group is refused as a whole for one topic, and which
+//! topics match a member's pattern is not judged.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -83,7 +83,7 @@ pub enum Named<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Resource<'a> {
     Topic(&'a str),
-    /// A topic that is to be deleted, of which this broker may not have heard yet.
+    /// A topic that is named by its id, of which this broker may not have heard yet.
     TopicId(TopicId),
     Group(&'a str),
     TransactionalId(&'a str),
@@ -157,7 +157,12 @@ impl Access {
     }
 }
 
-impl Resource<'_> {
+impl<'a> Resource<'a> {
+    /// A topic of a message that names it in one of these ways, by its version.
+    pub fn topic(name: &'a str, id: Uuid) -> Self {
+        if name.is_empty() { Self::TopicId(TopicId(id)) } else { Self::Topic(name) }
+    }
+
     /// The error for a resource that the client has no access to.
     fn declined(self) -> Declined {
         let code = match self {

@@ -96,11 +96,11 @@ fn target(context: &RequestContext, resource_type: i8, name: &Text) -> Result<Co
                 name.parse::<i32>().map_err(|_| invalid(format!("Node id must be an integer, but it is: {name}")))?;
             Ok(ConfigTarget::Node(NodeId(number)))
         }
-        BROKER_LOGGER if **name == *context.listener_context().broker.node().to_string() => {
+        BROKER_LOGGER if **name == *context.listener_context().node().to_string() => {
             Err(Declined::new(ErrorCode::InvalidConfig, "this broker has no loggers"))
         }
         BROKER_LOGGER => {
-            let here = context.listener_context().broker.node();
+            let here = context.listener_context().node();
             Err(invalid(format!("Unexpected node id. Expected {here}, but received {name}")))
         }
         GROUP if name.is_empty() => Err(invalid("Default group resources are not allowed.")),

@@ -29,7 +29,7 @@ impl PeerAnswerer {
     }
 
     pub async fn answer(&self, request: KafkaRequest) -> Result<Bytes, Status> {
-        let broker = &self.0.broker;
+        let broker = self.0.unjudged_broker();
         if request.cluster_id.as_ref() != broker.cluster().0.0.as_slice() {
             return Err(Status::failed_precondition("this node belongs to another cluster"));
         }
@@ -43,7 +43,8 @@ impl PeerAnswerer {
 
     /// Has a reactor answer, as it does those whose connections it has.
     async fn answer_client(&self, client: SocketAddr, frame: Bytes) -> Result<Bytes, Status> {
-        let reactor = self.0.broker.reactor().ok_or_else(|| Status::unavailable("this node serves no clients"))?;
+        let reactor =
+            self.0.unjudged_broker().reactor().ok_or_else(|| Status::unavailable("this node serves no clients"))?;
         let (listener_context, (mut teller, told)) = (Arc::clone(&self.0), oneshot::channel());
         let make = move || -> LocalFuture {
             Box::pin(async move {

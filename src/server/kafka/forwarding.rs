@@ -87,7 +87,7 @@ impl RequestContext {
     async fn forwarded(&self, body: &Bytes) -> Option<Frame> {
         let Forwarding::To(next) = self.forwarding.get() else { return None };
         let frame = Frame::request_with(&mut Writer::new(), &self.header, body).ok()?.body();
-        let answer = self.listener_context().broker.forward(next, frame, self.client.address).await;
+        let answer = self.listener_context().unjudged_broker().forward(next, frame, self.client.address).await;
         let (api, is_answered) = (self.header.api, answer.is_some());
         debug!(event = "coordinator.forwarded", %api, to = %next, is_answered, "another broker coordinates now");
         answer.map(Frame::of_body)

@@ -40,9 +40,9 @@ impl RequestContext {
         self.ask(self.coordinator(group), |shard| shard.ask_and_wait(act))
     }
 
-    fn coordinator(&self, group: &str) -> Result<Arc<Shard<Groups>>, ErrorCode> {
+    pub fn coordinator(&self, group: &str) -> Result<Arc<Shard<Groups>>, ErrorCode> {
         self.authorize_one(Resource::Group(group)).map_err(|declined| declined.code)?;
-        self.listener_context().broker.coordinator(group)
+        self.listener_context().unjudged_broker().coordinator(group)
     }
 
     /// The client's address as Java prints it, with a slash: so Kafka's tools show it.

@@ -7,14 +7,17 @@ use super::batch_openers::BatchOpeners;
 use super::fetching::Sessions;
 use super::memory::Memory;
 use super::port_figures::PortFigures;
+use crate::base::World;
 use crate::base::executor::Worker;
+use crate::base::ids::NodeId;
 use crate::base::limits::{KAFKA_FETCH_SESSION_PARTITIONS_MAX, KAFKA_REQUEST_BYTES_MAX};
 use crate::broker::Broker;
+use crate::config::Resolved;
 
 /// The broker and the settings, as the handlers of one listener see them. Clones share all that counts or remembers.
 #[derive(Clone)]
 pub struct ListenerContext {
-    pub broker: Broker,
+    broker: Broker,
     /// The name in `listeners`: clients are given other brokers' endpoints that are registered under the same name.
     pub listener: String,
     /// The address that this broker registered under that name is a guess; the one a client has dialled is better.
@@ -51,6 +54,23 @@ impl ListenerContext {
             creates_topics: settings.boolean("auto.create.topics.enable"),
             broker,
         }
+    }
+
+    /// The broker with all that it has, for the code that judges. Handlers ask `RequestContext::broker`.
+    pub fn unjudged_broker(&self) -> &Broker {
+        &self.broker
+    }
+
+    pub fn node(&self) -> NodeId {
+        self.broker.node()
+    }
+
+    pub fn settings(&self) -> &Resolved {
+        self.broker.settings()
+    }
+
+    pub fn world(&self) -> &World {
+        self.broker.world()
     }
 
     /// For clients of a listener.

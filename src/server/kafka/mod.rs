@@ -36,6 +36,7 @@ mod forwarding;
 mod groups;
 mod hints;
 mod listener_context;
+mod listing;
 mod numbers;
 mod operations;
 mod partitions;

@@ -18,7 +18,7 @@ use crate::wire::ErrorCode;
 pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<Arc<Partition>, PartitionError> {
     let index = PartitionIndex(index);
     topic.partition(index).ok_or(PartitionError::UnknownTopicOrPartition)?;
-    context.listener_context().broker.partition(topic.id, index)
+    context.listener_context().unjudged_broker().partition(topic.id, index)
 }
 
 /// Finds the topic and its partition in one step, for handlers that look at each partition once.

@@ -26,7 +26,7 @@ impl RaftVoter {
     /// the metadata: either will do.
     pub async fn votes(self, context: &RequestContext) -> Result<bool, Declined> {
         let patience = Duration::from_millis(KAFKA_QUORUM_PATIENCE_MS);
-        let state = context.listener_context().broker.describe_quorum(patience).await?;
+        let state = context.listener_context().unjudged_broker().describe_quorum(patience).await?;
         let is_meant = |it: &Member| it.directory_id[..] == self.directory.0.0 || self.is_registered(context);
         let mut voters = state.voters.iter().filter_map(|voter| voter.member.as_ref());
         Ok(voters.any(|it| it.node_id == self.node.0 && is_meant(it)))

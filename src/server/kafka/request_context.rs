@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::access::{Access, Authorized, Needs, Resource, View};
+use super::access::{Access, Authorized, Needs, Operation, Resource, View};
 use super::declined::Declined;
 use super::disconnect::DisconnectReason;
 use super::forwarding::Forwarding;
@@ -15,10 +15,11 @@ use super::sequence_gaps::SequenceGaps;
 use super::values::Values;
 use crate::base::ids::NodeId;
 use crate::base::limits::KAFKA_COMMAND_PATIENCE_MS_MAX;
+use crate::broker::Broker;
 use crate::controller::{Command, Reply};
 use crate::metadata::nodes::{Node, Nodes};
 use crate::metadata::record::Origin;
-use crate::wire::{Frame, Message, RequestHeader, Text, Writer};
+use crate::wire::{ErrorCode, Frame, Message, RequestHeader, Text, Writer};
 
 /// One client's connection, as handlers see it.
 pub struct Client {
@@ -86,12 +87,12 @@ impl RequestContext {
 
     /// The metadata that this node acts on, as the client may see it.
     pub fn view(&self) -> View {
-        View::new(self.listener_context().broker.image(), Rc::clone(&self.client.access), self.needs)
+        View::new(self.listener_context().unjudged_broker().image(), Rc::clone(&self.client.access), self.needs)
     }
 
     /// Like `view`, but while a broker may just have died, waits a little until that is decided.
     pub async fn settled_view(&self) -> View {
-        let image = self.listener_context().broker.settled_image().await;
+        let image = self.listener_context().unjudged_broker().settled_image().await;
         View::new(image, Rc::clone(&self.client.access), self.needs)
     }
 
@@ -125,6 +126,21 @@ impl RequestContext {
         self.client.access.authorize_one(needs, resource)
     }
 
+    /// Whether the client may do this to all topics that a request about a group names.
+    pub fn authorize_topics<'a>(
+        &self,
+        operation: Operation,
+        mut topics: impl Iterator<Item = Resource<'a>>,
+    ) -> Result<(), ErrorCode> {
+        let is_allowed = topics.all(|topic| self.client.access.allows(operation, topic));
+        if is_allowed { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) }
+    }
+
+    /// The broker, for a handler that has had its request judged.
+    pub fn broker(&self, _: &Authorized) -> &Broker {
+        self.listener_context().unjudged_broker()
+    }
+
     pub fn encode<M: Message>(&self, response: &M) -> Result<Frame, DisconnectReason> {
         let mut writer = self.client.writer.borrow_mut();
         let frame = Frame::response(&mut writer, &self.header, response)?;
@@ -136,15 +152,15 @@ impl RequestContext {
     pub fn values<'a>(&'a self, view: &'a View) -> Values<'a> {
         Values {
             configs: view.configs(),
-            settings: self.listener_context().broker.settings(),
-            node: self.listener_context().broker.node(),
+            settings: self.listener_context().settings(),
+            node: self.listener_context().node(),
         }
     }
 
     /// Has a command decided by the active controller; waits for one at most as long as the client does.
     pub async fn submit(&self, command: &Command, _: Authorized, timeout_ms: i32) -> Result<Reply, Declined> {
         let patience = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0).min(KAFKA_COMMAND_PATIENCE_MS_MAX));
-        Ok(self.listener_context().broker.submit(command, &self.origin(), patience).await?)
+        Ok(self.listener_context().unjudged_broker().submit(command, &self.origin(), patience).await?)
     }
 
     /// Who asked, as the controller records it with the change.
@@ -159,7 +175,7 @@ impl RequestContext {
 
     /// The address at which this client can reach a broker.
     pub fn endpoint(&self, node: &Node) -> Option<Endpoint> {
-        let is_known_better = self.listener_context().is_guessed && node.id == self.listener_context().broker.node();
+        let is_known_better = self.listener_context().is_guessed && node.id == self.listener_context().node();
         endpoint(node, &self.listener_context().listener, self.client.dialled.filter(|_| is_known_better))
     }
 
@@ -167,15 +183,15 @@ impl RequestContext {
     /// this broker. Any broker forwards them.
     pub fn controller(&self, view: &View, brokers: &[Endpoint]) -> i32 {
         let active = view.cluster().controller.map(|active| active.node);
-        let candidates =
-            [active, Some(self.listener_context().broker.node()), brokers.first().map(|broker| broker.node)];
+        let candidates = [active, Some(self.listener_context().node()), brokers.first().map(|broker| broker.node)];
         let is_reachable = |node: &NodeId| brokers.iter().any(|broker| broker.node == *node);
         candidates.into_iter().flatten().find(is_reachable).map_or(-1, |node| node.0)
     }
 
     /// The endpoints of the brokers that are active or were a moment ago, by id.
     pub fn endpoints(&self, nodes: &Nodes) -> Vec<Endpoint> {
-        let open = nodes.iter().filter(|node| node.is_broker() && self.listener_context().broker.tells_of(node));
+        let open =
+            nodes.iter().filter(|node| node.is_broker() && self.listener_context().unjudged_broker().tells_of(node));
         open.filter_map(|node| self.endpoint(node)).collect()
     }
 }

@@ -33,6 +33,6 @@ impl RequestContext {
     /// The coordinator of a transactional id, for whoever may do what is needed with that.
     pub fn coordinator_of(&self, transactional_id: &str, needs: Needs) -> Result<Arc<Shard<Transactions>>, ErrorCode> {
         self.authorize_one_by(needs, Resource::TransactionalId(transactional_id)).map_err(|declined| declined.code)?;
-        self.listener_context().broker.coordinator(transactional_id)
+        self.listener_context().unjudged_broker().coordinator(transactional_id)
     }
 }

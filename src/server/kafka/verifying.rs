@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+use super::listener_context::ListenerContext;
 use crate::broker::{Broker, Claim};
 use crate::partition::Partition;
 use crate::record::BatchHeader;
@@ -48,9 +49,9 @@ impl Unverified {
     }
 
     /// Asks the coordinators. Returns the appends that must not be made, and why.
-    pub async fn verify(self, broker: &Broker) -> Vec<(usize, ErrorCode)> {
+    pub async fn verify(self, listener: &ListenerContext) -> Vec<(usize, ErrorCode)> {
         let together = self.0.chunk_by(|one, next| one.claim == next.claim);
-        join_all(together.map(|appends| verify(broker, appends))).await.concat()
+        join_all(together.map(|appends| verify(listener.unjudged_broker(), appends))).await.concat()
     }
 }
 

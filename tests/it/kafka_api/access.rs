@@ -17,10 +17,12 @@ use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use dohle::wire::messages::add_raft_voter::AddRaftVoterRequest;
 use dohle::wire::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResource};
 use dohle::wire::messages::api_versions::ApiVersionsRequest;
+use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use dohle::wire::messages::offset_fetch::OffsetFetchRequest;
 use dohle::wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use dohle::wire::messages::update_features::UpdateFeaturesRequest;
 use dohle::wire::{ApiKey, ErrorCode, RequestHeader};
@@ -30,7 +32,7 @@ use tokio::runtime::Builder;
 use super::admin::{create, topic};
 use super::coordinators::{TRANSACTION, coordinator, coordinator_of};
 use super::wire::Wire;
-use crate::wire_frames::{recorded_requests, told};
+use crate::wire_frames::{recorded_frame, recorded_requests, told};
 
 /// The name of everything that there is to be seen.
 const SECRET: &str = "secret";
@@ -83,6 +85,37 @@ fn client_that_may_do_nothing_is_refused_by_every_api_and_shown_nothing() {
 
     let unrefused: Vec<_> = served(&mut wire).into_iter().filter(|api| !refused.contains(api)).collect();
     assert_eq!(unrefused, UNREFUSED, "these judge nothing, or nobody has asked them");
+}
+
+struct ForbidTopics;
+
+impl Authorizer for ForbidTopics {
+    fn allows(&self, _: SocketAddr, _: Operation, resource: Resource<'_>) -> bool {
+        !matches!(resource, Resource::Topic(_) | Resource::TopicId(_))
+    }
+}
+
+#[test]
+fn a_group_is_no_way_to_its_topics() {
+    let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
+    let data = TempDir::new().unwrap();
+    let node = runtime.block_on(start(&data));
+    let (_open, open) = runtime.block_on(port(&node, Arc::new(AllowAll)));
+    let (_closed, closed) = runtime.block_on(port(&node, Arc::new(ForbidTopics)));
+    make_secrets(&open);
+    let all = OffsetFetchRequest { group_id: SECRET.into(), topics: None, ..Default::default() };
+    assert_eq!([&open, &closed].map(|port| Wire::to(port).ask(7, &all).topics.len()), [1, 0]);
+    let mut wire = Wire::to(&closed);
+    let join =
+        ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(vec![SECRET.into()]), ..Default::default() };
+    assert_eq!(wire.ask(1, &join).error_code, ErrorCode::TopicAuthorizationFailed);
+    // OffsetCommit by name and by id, TxnOffsetCommit, OffsetDelete.
+    for name in ["08-v8-1", "08-v10-1", "28-v5-1", "47-v0-1"] {
+        let request = recorded_frame(name, "request");
+        wire.send_frame(&request).unwrap();
+        let answer = told(&RequestHeader::decode(request).unwrap().0, wire.receive().unwrap());
+        assert!(answer.contains("TopicAuthorizationFailed"), "{name}: {answer}");
+    }
 }
 
 async fn start(data: &TempDir) -> Node {

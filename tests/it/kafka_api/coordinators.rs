@@ -1,13 +1,22 @@
-//! What a coordinator's clients are answered when another broker takes over from it.
+//! What a coordinator's clients are answered when another broker takes over from it, when it cannot write, and when
+//! they try to go around it.
 
+use std::net::TcpStream;
 use std::thread;
+use std::time::Instant;
 
+use dohle::base::ids::{ProducerEpoch, ProducerId};
+use dohle::record::BatchBuilder;
 use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::wire::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use dohle::wire::messages::describe_groups::DescribeGroupsRequest;
+use dohle::wire::messages::describe_transactions::DescribeTransactionsRequest;
 use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
 use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::wire::messages::heartbeat::HeartbeatRequest;
 use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
-use dohle::wire::messages::join_group::JoinGroupRequest;
+use dohle::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use dohle::wire::messages::leave_group::LeaveGroupRequest;
 use dohle::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -15,8 +24,9 @@ use dohle::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequest
 use dohle::wire::{ErrorCode, Text};
 
 use super::admin::{create, topic};
-use super::wire::Wire;
+use super::wire::{Wire, batch, now, produce_request};
 use crate::cluster::Cluster;
+use crate::process::PATIENCE;
 
 const GROUP: &str = "readers";
 const TOPIC: &str = "orders";
@@ -95,6 +105,74 @@ fn former_coordinator_has_the_next_one_answer_all_but_heartbeats() {
     assert_eq!(wire.ask(4, &join).error_code, ErrorCode::InconsistentGroupProtocol, "it offers none");
 }
 
+#[test]
+fn commits_fail_below_min_isr_while_heartbeats_go_on() {
+    let mut cluster = Cluster::start(3, &["min.insync.replicas=3"]);
+    create(&mut Wire::to(cluster.kafka(1)), vec![topic(TOPIC, 1, 3)], false);
+    let coordinator = coordinator(cluster.kafka(1), GROUP);
+    let mut wire = Wire::to(cluster.kafka(coordinator));
+    let mut beat = ConsumerGroupHeartbeatRequest {
+        group_id: GROUP.into(),
+        member_id: "a member".into(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec![TOPIC.into()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    beat.member_epoch = wire.ask(1, &beat).member_epoch;
+    cluster.stop(coordinator % 3 + 1);
+    let member_id = beat.member_id.clone();
+    let commit = OffsetCommitRequest { member_id, generation_id_or_member_epoch: beat.member_epoch, ..commit(1) };
+    assert_eq!(wire.ask(9, &commit).topics[0].partitions[0].error_code, ErrorCode::CoordinatorNotAvailable);
+    assert_eq!(wire.ask(1, &beat).error_code, ErrorCode::None);
+}
+
+#[test]
+fn a_member_that_leaves_behind_its_waiting_join_and_hangs_up_has_left() {
+    let mut cluster = Cluster::start(1, &["group.initial.rebalance.delay.ms=600000"]);
+    coordinator(cluster.kafka(1), GROUP);
+    let mut wire = Wire::to(cluster.kafka(1));
+    let mut join = JoinGroupRequest {
+        group_id: GROUP.into(),
+        session_timeout_ms: 600_000,
+        rebalance_timeout_ms: 600_000,
+        protocol_type: "connect".into(),
+        protocols: vec![JoinGroupRequestProtocol { name: "default".into(), ..Default::default() }],
+        ..Default::default()
+    };
+    join.member_id = wire.ask(4, &join).member_id;
+    wire.send(4, &join);
+    let mut observer = Wire::to(cluster.kafka(1));
+    let describe = DescribeGroupsRequest { groups: vec![GROUP.into()], ..Default::default() };
+    let mut members = || observer.ask(4, &describe).groups[0].members.len();
+    cluster.until("it waits", || members() == 1);
+    wire.send(2, &LeaveGroupRequest { group_id: GROUP.into(), member_id: join.member_id, ..Default::default() });
+    drop(wire);
+    cluster.until("it has left", || members() == 0);
+}
+
+#[test]
+fn clients_cannot_go_around_coordinators() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = Wire::to(cluster.kafka(1));
+    let produced = |wire: &mut Wire, topic, batch| {
+        let request = produce_request(wire.topic_id(topic), 0, batch);
+        wire.ask_newest(&request).responses[0].partition_responses[0].error_code
+    };
+    for (key_type, name) in [(0, "__consumer_offsets"), (TRANSACTION, "__transaction_state")] {
+        coordinator_of(cluster.kafka(1), key_type, GROUP);
+        assert_eq!(produced(&mut wire, name, batch(b"forged")), ErrorCode::InvalidTopicException);
+        let topics =
+            vec![CreatePartitionsTopic { name: name.into(), count: 99, assignments: None, ..Default::default() }];
+        let grown = wire.ask_newest(&CreatePartitionsRequest { topics, timeout_ms: 30_000, ..Default::default() });
+        assert!(grown.results[0].error_code.is_error(), "{name} has grown");
+    }
+    create(&mut wire, vec![topic(TOPIC, 1, 1)], false);
+    let of_nobody = BatchBuilder::transactional(ProducerId(1), ProducerEpoch(0), 0).record(now(), None, None, &[]);
+    let of_nobody = of_nobody.build().parts().map(|part| &part[..]).concat().into();
+    assert_eq!(produced(&mut wire, TOPIC, of_nobody), ErrorCode::TransactionalIdAuthorizationFailed);
+}
+
 /// The node that coordinates a group, as another one says.
 pub fn coordinator(address: &str, group: &str) -> usize {
     coordinator_of(address, 0, group)
@@ -103,12 +181,27 @@ pub fn coordinator(address: &str, group: &str) -> usize {
 /// Like `coordinator`, of a group or of a transactional id.
 pub fn coordinator_of(address: &str, key_type: i8, key: &str) -> usize {
     let request = FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() };
-    let found = Wire::to(address).ask(3, &request);
-    assert_eq!(found.error_code, ErrorCode::None);
-    // The first question makes the internal topic. Who is named may not have heard of it yet, and answers once it has.
-    let confirmed = Wire::to(&format!("{}:{}", found.host, found.port)).ask(3, &request);
-    assert_eq!(confirmed.error_code, ErrorCode::None);
-    usize::try_from(found.node_id).unwrap()
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let found = Wire::to(address).ask(3, &request);
+        // The first question makes the internal topic. Who is named may not have heard of that yet, or be loading.
+        let named = format!("{}:{}", found.host, found.port);
+        if !found.error_code.is_error() && TcpStream::connect(&named).is_ok() && is_active(&named, key_type, key) {
+            return usize::try_from(found.node_id).unwrap();
+        }
+        assert!(Instant::now() < deadline, "nobody coordinates {key}: {found:?}");
+    }
+}
+
+fn is_active(address: &str, key_type: i8, key: &str) -> bool {
+    let (mut wire, ids) = (Wire::to(address), vec![key.into()]);
+    if key_type != TRANSACTION {
+        return !wire.ask(4, &DescribeGroupsRequest { groups: ids, ..Default::default() }).groups[0]
+            .error_code
+            .is_error();
+    }
+    let described = wire.ask(0, &DescribeTransactionsRequest { transactional_ids: ids, ..Default::default() });
+    matches!(described.transaction_states[0].error_code, ErrorCode::None | ErrorCode::TransactionalIdNotFound)
 }
 
 fn commit(committed_offset: i64) -> OffsetCommitRequest {

@@ -1,5 +1,6 @@
 //! OffsetCommit: a group says how far it has come.
 
+use super::Route;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
@@ -33,7 +34,7 @@ impl Groups {
         version: i16,
         request: &OffsetCommitRequest,
     ) -> Reply<OffsetCommitResponse> {
-        self.commit(env, version, request, |_, _| true)
+        self.commit(env, version, request, Route::Direct)
     }
 
     /// The same for a request that the former coordinator has passed on. The client may have found this one meanwhile,
@@ -43,8 +44,9 @@ impl Groups {
         env: &mut Env<'_>,
         version: i16,
         request: &OffsetCommitRequest,
+        client_port: u16,
     ) -> Reply<OffsetCommitResponse> {
-        self.commit(env, version, request, |groups, record| !groups.is_overtaken(record))
+        self.commit(env, version, request, Route::Forwarded { port: client_port })
     }
 
     fn commit(
@@ -52,7 +54,7 @@ impl Groups {
         env: &mut Env<'_>,
         version: i16,
         request: &OffsetCommitRequest,
-        is_wanted: impl Fn(&Self, &OffsetsRecord) -> bool,
+        route: Route,
     ) -> Reply<OffsetCommitResponse> {
         let retention_ms = Some(request.retention_time_ms).filter(|retention_ms| *retention_ms >= 0);
         let permission = self.may_commit(env.now, version, request);
@@ -61,11 +63,21 @@ impl Groups {
         let mut records = Vec::with_capacity(asked.min(RECORDS_USUAL));
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
-        records.retain(|record| is_wanted(self, record));
+        let accepted = records.len();
+        records.retain(|record| route == Route::Direct || !self.is_overtaken(record, route));
         if records.is_empty() {
-            return Reply { response, after: self.written_at(&request.group_id) };
+            // What has overtaken it may not be committed yet.
+            let overtaking = self.by_id.get(&request.group_id).filter(|_| accepted > 0);
+            let overtaking = overtaking.and_then(|group| group.offsets.written_at);
+            return Reply { response, after: self.written_at(&request.group_id).max(overtaking) };
         }
         let written = self.write(env, records);
+        if route != Route::Direct
+            && written.is_ok()
+            && let Some(group) = self.by_id.get_mut(&request.group_id)
+        {
+            group.offsets.on_forwarded(route);
+        }
         if let Err(error) = written {
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             let accepted = partitions.filter(|partition| partition.error_code == ErrorCode::None);
@@ -76,10 +88,11 @@ impl Groups {
 
     /// Whether a higher offset was committed since this coordinator took over. One from before says nothing: a client
     /// may want to go back.
-    fn is_overtaken(&self, record: &OffsetsRecord) -> bool {
+    fn is_overtaken(&self, record: &OffsetsRecord, route: Route) -> bool {
         let OffsetsRecord::OffsetCommit(key, Some(value)) = record else { return false };
         let group = self.by_id.get(&key.group).zip(self.first_written);
-        let committed = group.and_then(|(group, from)| group.offsets.committed_since(from, &key.topic, key.partition));
+        let committed =
+            group.and_then(|(group, from)| group.offsets.committed_since(from, route, &key.topic, key.partition));
         committed.is_some_and(|committed| committed > value.offset)
     }
 

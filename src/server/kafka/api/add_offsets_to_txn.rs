@@ -23,9 +23,9 @@ async fn add(
     context: &Rc<RequestContext>,
     request: AddOffsetsToTxnRequest,
 ) -> Result<AddOffsetsToTxnResponse, ErrorCode> {
-    context.authorize_one(Resource::Group(&request.group_id)).map_err(|declined| declined.code)?;
+    let authorized = context.authorize_one(Resource::Group(&request.group_id)).map_err(|declined| declined.code)?;
     // This may come before anybody has looked for the group's coordinator. If it fails, the client comes again.
-    drop(context.listener_context().broker.with_internal_topic(&CONSUMER_OFFSETS).await);
+    drop(context.broker(&authorized).with_internal_topic(&CONSUMER_OFFSETS).await);
     let (id, version) = (request.transactional_id.clone(), context.version());
     let asked = context.ask_transactions(&id, move |transactions, env, to| {
         transactions.add_offsets(env, version, &request, to);

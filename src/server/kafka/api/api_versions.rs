@@ -25,7 +25,7 @@ pub fn answer(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersi
         return ApiVersionsResponse { error_code: ErrorCode::InvalidRequest, ..Default::default() };
     }
     let view = context.view();
-    let features = features(view.cluster(), FeatureLevel::max_with(context.listener_context().broker.settings()));
+    let features = features(view.cluster(), FeatureLevel::max_with(context.listener_context().settings()));
     let supported = features.iter().map(|(feature, _)| feature).filter(|feature| version >= 4 || feature.lowest > 0);
     // As in Kafka, a feature at level 0 is one that is not there.
     let finalized = features.iter().copied().filter(|(_, level)| *level > 0);

@@ -39,5 +39,11 @@ fn describe(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output 
     let group = group_id.clone();
     let described = context.ask_group(&group_id, move |groups, env| groups.describe_consumer_group(env, &group));
     let refused = |error_code| DescribedGroup { error_code, group_id, ..Default::default() };
-    async move { described.await.unwrap_or_else(refused) }
+    let context = Rc::clone(context);
+    let shown = move |group: DescribedGroup| {
+        let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+        let topics = assignments.flat_map(|it| &it.topic_partitions).map(|it| Resource::Topic(&it.topic_name));
+        context.authorize_topics(Operation::Describe, topics).map(|()| group)
+    };
+    async move { described.await.and_then(shown).unwrap_or_else(refused) }
 }

@@ -8,9 +8,11 @@
 use std::future::Future;
 use std::rc::Rc;
 
+use futures_util::TryFutureExt;
+
 use crate::coordinator::group::Client;
 use crate::metadata::features::Feature;
-use crate::server::kafka::access::{Needs, Operation};
+use crate::server::kafka::access::{Needs, Operation, Resource};
 use crate::server::kafka::forwarding::Forwarding;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
@@ -27,20 +29,27 @@ pub fn answer(
         context.forwarding.set(Forwarding::Never); // so members hear of the next coordinator; who leaves says so once
     }
     let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
-    let heard = is_served(&context).then(|| {
+    let heard = check(&context, &request).map(|()| {
         context.ask_group(&group, move |groups, env| {
             groups.consumer_heartbeat(env, Client { id: &id, host: &host }, version, &request)
         })
     });
-    async move {
-        let refused = |error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() };
-        let Some(heard) = heard else { return refused(ErrorCode::UnsupportedVersion) };
-        heard.await.unwrap_or_else(refused)
+    let refused = |error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() };
+    async { heard?.await }.unwrap_or_else(refused)
+}
+
+/// Who joins or leaves waits for the coordinator to load. A member does not: its next heartbeat comes soon enough.
+fn check(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Result<(), ErrorCode> {
+    if !is_served(context) {
+        return Err(ErrorCode::UnsupportedVersion);
     }
+    let topics = request.subscribed_topic_names.iter().flatten().map(|name| Resource::Topic(name));
+    context.authorize_topics(Operation::Describe, topics)?;
+    if request.member_epoch > 0 { context.coordinator(&request.group_id)?.check_active() } else { Ok(()) }
 }
 
 fn is_served(context: &RequestContext) -> bool {
-    let kinds = context.listener_context().broker.settings().list("group.coordinator.rebalance.protocols");
+    let kinds = context.listener_context().settings().list("group.coordinator.rebalance.protocols");
     let view = context.view();
     kinds.iter().any(|kind| kind == "consumer")
         && Feature::named("group.version").is_some_and(|it| view.cluster().features.level(it) > 0)

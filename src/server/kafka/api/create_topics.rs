@@ -27,6 +27,9 @@ use crate::wire::{ErrorCode, Text};
 /// The name of Kafka's log of metadata, which looks like a topic to some of its tools.
 const KAFKAS_METADATA: &str = "__cluster_metadata";
 
+/// Keys of topics that Kafka does not have.
+const NOT_KAFKAS: [&str; 2] = ["compression.validation.enable", "durability"];
+
 pub const NEEDS: Needs = Needs::topic(Operation::Create);
 
 pub async fn answer(context: Rc<RequestContext>, request: CreateTopicsRequest) -> CreateTopicsResponse {
@@ -118,5 +121,8 @@ fn configs(context: &RequestContext, view: &View, topic: &CreatableTopic) -> Vec
             ..Default::default()
         }
     };
-    keys.into_iter().map(config).collect()
+    // Some of Kafka's programs look each of them up in its own table.
+    let is_told =
+        |it: &CreatableTopicConfigs| it.config_source != Source::Default as i8 || !NOT_KAFKAS.contains(&&*it.name);
+    keys.into_iter().map(config).filter(is_told).collect()
 }

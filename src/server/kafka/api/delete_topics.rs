@@ -58,7 +58,7 @@ async fn delete(
     authorized: Authorized,
     timeout_ms: i32,
 ) -> Result<Vec<DeletedTopic>, Declined> {
-    if !context.listener_context().broker.settings().boolean("delete.topic.enable") {
+    if !context.listener_context().settings().boolean("delete.topic.enable") {
         return Err(Declined::explained(ErrorCode::TopicDeletionDisabled, "see delete.topic.enable"));
     }
     let command = Command::DeleteTopics(DeleteTopics { topics, validate_only: false });

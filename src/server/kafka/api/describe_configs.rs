@@ -120,7 +120,7 @@ impl Describing<'_> {
     }
 
     fn broker(&self, name: &Text) -> Result<Vec<Described>, Declined> {
-        let here = self.context.listener_context().broker.node();
+        let here = self.context.listener_context().node();
         if **name != *here.to_string() {
             let why = match name.parse::<i32>() {
                 Ok(_) => format!("Unexpected broker id, expected {here} or empty string, but received {name}"),

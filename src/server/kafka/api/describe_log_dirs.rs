@@ -22,10 +22,11 @@ use crate::wire::{ErrorCode, Text};
 pub const NEEDS: Needs = Needs::cluster(Operation::Describe);
 
 pub async fn answer(context: Rc<RequestContext>, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
-    if let Err(declined) = context.authorize_one(Resource::Cluster) {
-        return DescribeLogDirsResponse { error_code: declined.code, ..Default::default() }; // 3+ says why nothing comes
-    }
-    let broker = context.listener_context().broker.clone();
+    let broker = match context.authorize_one(Resource::Cluster) {
+        Ok(authorized) => context.broker(&authorized).clone(),
+        // From version 3 on it says why nothing comes.
+        Err(declined) => return DescribeLogDirsResponse { error_code: declined.code, ..Default::default() },
+    };
     let dirs = context.listener_context().cold_reads.call(move || broker.log_dirs()).await;
     let results = dirs.iter().map(|dir| describe(dir, request.topics.as_deref())).collect();
     DescribeLogDirsResponse { results, ..Default::default() }

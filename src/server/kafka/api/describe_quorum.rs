@@ -44,11 +44,11 @@ async fn describe(
     context: &RequestContext,
     request: &DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, Declined> {
-    context.authorize_one(Resource::Cluster)?;
+    let authorized = context.authorize_one(Resource::Cluster)?;
     if !is_about_metadata(request) {
         return Ok(of_others(request));
     }
-    let broker = &context.listener_context().broker;
+    let broker = context.broker(&authorized);
     let state = broker.describe_quorum(Duration::from_millis(KAFKA_QUORUM_PATIENCE_MS)).await?;
     Ok(described(&state, broker.world().clock.now()))
 }

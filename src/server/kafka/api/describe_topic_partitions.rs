@@ -23,7 +23,7 @@ use crate::wire::{ErrorCode, Text};
 pub const NEEDS: Needs = Needs::topic(Operation::Describe);
 
 pub fn answer(context: &RequestContext, request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
-    let most = context.listener_context().broker.settings().number("max.request.partition.size.limit");
+    let most = context.listener_context().settings().number("max.request.partition.size.limit");
     page(&context.view(), most, request)
 }
 

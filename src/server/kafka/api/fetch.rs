@@ -204,7 +204,7 @@ fn session(context: &RequestContext, request: &FetchRequest) -> Result<(Session,
 /// A random session id, which other clients cannot guess: with the id they could disturb the session.
 fn draw(context: &RequestContext) -> i32 {
     let mut bytes = [0; 4];
-    context.listener_context().broker.world().entropy.fill(&mut bytes);
+    context.listener_context().world().entropy.fill(&mut bytes);
     i32::from_le_bytes(bytes)
 }
 

@@ -64,8 +64,8 @@ async fn coordinator<C: Hosted>(
     resource: Resource<'_>,
     id: &str,
 ) -> Result<Endpoint, ErrorCode> {
-    context.authorize_one_by(needs, resource).map_err(|declined| declined.code)?;
-    let node = context.listener_context().broker.find_coordinator::<C>(id).await;
+    let authorized = context.authorize_one_by(needs, resource).map_err(|declined| declined.code)?;
+    let node = context.broker(&authorized).find_coordinator::<C>(id).await;
     let view = context.view();
     let node = node.and_then(|node| view.nodes().get(node));
     node.and_then(|node| context.endpoint(node)).ok_or(ErrorCode::CoordinatorNotAvailable)

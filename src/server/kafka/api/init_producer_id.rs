@@ -14,6 +14,7 @@ use std::rc::Rc;
 use crate::coordinator::transaction::Response;
 use crate::server::kafka::access::{Needs, Operation, Resource};
 use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::transactions::TO_PRODUCE;
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::wire::{ErrorCode, Text};
 
@@ -40,8 +41,8 @@ pub async fn answer(context: Rc<RequestContext>, request: InitProducerIdRequest)
 
 async fn idempotent(context: &RequestContext) -> Result<InitProducerIdResponse, ErrorCode> {
     // In Kafka, it is enough to be allowed to write to any topic (KIP-679). An authorizer here will have to say that.
-    context.authorize_one(Resource::Cluster).map_err(|declined| declined.code)?;
-    let id = context.listener_context().broker.producer_id().await;
+    let authorized = context.authorize_one(Resource::Cluster).map_err(|declined| declined.code)?;
+    let id = context.broker(&authorized).producer_id().await;
     let id = id.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
     Ok(InitProducerIdResponse { producer_id: id.0, ..Default::default() })
 }
@@ -51,8 +52,9 @@ async fn transactional(
     id: &Text,
     request: InitProducerIdRequest,
 ) -> Result<InitProducerIdResponse, ErrorCode> {
+    let authorized = context.authorize_one_by(TO_PRODUCE, Resource::TransactionalId(id)).map_err(|it| it.code)?;
     // Without one, the coordinator says so: it needs none for an id that it knows.
-    drop(context.listener_context().broker.have_producer_ids().await);
+    drop(context.broker(&authorized).have_producer_ids().await);
     let version = context.version();
     let asked = context.ask_transactions(id, move |transactions, env, to| {
         transactions.init_producer_id(env, version, &request, to);

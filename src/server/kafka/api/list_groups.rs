@@ -3,11 +3,10 @@
 //!
 //! Answers: COORDINATOR_LOAD_IN_PROGRESS while some of them are not loaded.
 
-use std::future::Future;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use futures_util::future::join_all;
-
+use crate::broker::Shard;
 use crate::coordinator::Reply;
 use crate::coordinator::group::Groups;
 use crate::server::kafka::access::{Needs, Operation, Resource};
@@ -16,22 +15,11 @@ use crate::wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 
 pub const NEEDS: Needs = Needs::group(Operation::Describe);
 
-pub fn answer(context: Rc<RequestContext>, request: ListGroupsRequest) -> impl Future<Output = ListGroupsResponse> {
-    let coordinators = context.listener_context().broker.coordinators::<Groups>();
-    let listed = coordinators.iter().map(|shard| {
+pub async fn answer(context: Rc<RequestContext>, request: ListGroupsRequest) -> ListGroupsResponse {
+    let list = |shard: Arc<Shard<Groups>>| {
         let request = request.clone();
         shard.ask(move |groups, _| Reply::now(groups.list(&request)))
-    });
-    let listed: Vec<_> = listed.collect();
-    async move {
-        let mut response = ListGroupsResponse::default();
-        for groups in join_all(listed).await {
-            match groups {
-                Ok(groups) => response.groups.extend(groups),
-                Err(error_code) => response.error_code = error_code,
-            }
-        }
-        response.groups.retain(|group| context.authorize_one(Resource::Group(&group.group_id)).is_ok());
-        response
-    }
+    };
+    let (groups, error_code) = context.list(list, |it| Resource::Group(&it.group_id)).await;
+    ListGroupsResponse { groups, error_code, ..Default::default() }
 }

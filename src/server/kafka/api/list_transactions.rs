@@ -6,8 +6,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
-
+use crate::broker::Shard;
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{TransactionFilter, Transactions};
 use crate::server::kafka::access::{Needs, Operation, Resource, ResourceType};
@@ -21,20 +20,12 @@ pub async fn answer(context: Rc<RequestContext>, request: ListTransactionsReques
         Ok(filter) => Arc::new(filter),
         Err(error_code) => return ListTransactionsResponse { error_code, ..Default::default() },
     };
-    let coordinators = context.listener_context().broker.coordinators::<Transactions>();
-    let listed = coordinators.iter().map(|shard| {
+    let unknown_state_filters = filter.unknown_states.clone();
+    let list = |shard: Arc<Shard<Transactions>>| {
         let filter = Arc::clone(&filter);
         shard.ask(move |transactions, env| Reply::now(transactions.list(env.wall, &filter)))
-    });
-    let unknown_state_filters = filter.unknown_states.clone();
-    let mut response = ListTransactionsResponse { unknown_state_filters, ..Default::default() };
-    for transactions in join_all(listed).await {
-        match transactions {
-            Ok(transactions) => response.transaction_states.extend(transactions),
-            Err(error_code) => response.error_code = error_code,
-        }
-    }
-    let is_seen = |id: &str| context.authorize_one(Resource::TransactionalId(id)).is_ok();
-    response.transaction_states.retain(|transaction| is_seen(&transaction.transactional_id));
-    response
+    };
+    let (transaction_states, error_code) =
+        context.list(list, |it| Resource::TransactionalId(&it.transactional_id)).await;
+    ListTransactionsResponse { transaction_states, error_code, unknown_state_filters, ..Default::default() }
 }

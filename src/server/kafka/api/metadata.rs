@@ -121,9 +121,11 @@ async fn create_internal(context: &RequestContext, topics: &[MetadataResponseTop
     let missing = topics.iter().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition);
     for topic in missing {
         let is_meant = |internal: &&InternalTopic| topic.name.as_deref() == Some(internal.name);
-        if let Some(internal) = [&CONSUMER_OFFSETS, &TRANSACTION_STATE].into_iter().find(is_meant) {
+        if let Some(internal) = [&CONSUMER_OFFSETS, &TRANSACTION_STATE].into_iter().find(is_meant)
+            && let Ok(authorized) = context.authorize_one(Resource::Topic(internal.name))
+        {
             // The client asks again, whatever came of it.
-            drop(context.listener_context().broker.with_internal_topic(internal).await);
+            drop(context.broker(&authorized).with_internal_topic(internal).await);
         }
     }
 }

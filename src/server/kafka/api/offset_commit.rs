@@ -6,7 +6,9 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::server::kafka::access::{Needs, Operation};
+use futures_util::TryFutureExt;
+
+use crate::server::kafka::access::{Needs, Operation, Resource};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::offset_commit::{
@@ -17,13 +19,17 @@ use crate::wire::messages::offset_commit::{
 pub const NEEDS: Needs = Needs::group(Operation::Read);
 
 pub fn answer(context: Rc<RequestContext>, request: OffsetCommitRequest) -> impl Future<Output = OffsetCommitResponse> {
-    let (group, version, is_late) = (request.group_id.clone(), context.version(), context.client.is_forwarded());
+    let (group, version) = (request.group_id.clone(), context.version());
+    let forwarded_for = context.client.is_forwarded().then(|| context.client.address.port());
     let refused = refused(&request.topics);
-    let committed = context.ask_group(&group, move |groups, env| match is_late {
-        true => groups.commit_late_offsets(env, version, &request),
-        false => groups.commit_offsets(env, version, &request),
+    let topics = request.topics.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
+    let committed = context.authorize_topics(Operation::Read, topics).map(|()| {
+        context.ask_group(&group, move |groups, env| match forwarded_for {
+            Some(port) => groups.commit_late_offsets(env, version, &request, port),
+            None => groups.commit_offsets(env, version, &request),
+        })
     });
-    async move { committed.await.unwrap_or_else(refused) }
+    async { committed?.await }.unwrap_or_else(refused)
 }
 
 /// The answer to a request that no coordinator has judged. It is rarely needed, so only what it takes is kept.

@@ -6,7 +6,9 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::server::kafka::access::{Needs, Operation};
+use futures_util::TryFutureExt;
+
+use crate::server::kafka::access::{Needs, Operation, Resource};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
 
@@ -14,6 +16,7 @@ pub const NEEDS: Needs = Needs::group(Operation::Delete);
 
 pub fn answer(context: Rc<RequestContext>, request: OffsetDeleteRequest) -> impl Future<Output = OffsetDeleteResponse> {
     let group = request.group_id.clone();
-    let deleted = context.ask_group(&group, move |groups, env| groups.delete_offsets(env, &request));
-    async move { deleted.await.unwrap_or_else(|error_code| OffsetDeleteResponse { error_code, ..Default::default() }) }
+    let allowed = context.authorize_topics(Operation::Read, request.topics.iter().map(|it| Resource::Topic(&it.name)));
+    let deleted = allowed.map(|()| context.ask_group(&group, move |groups, env| groups.delete_offsets(env, &request)));
+    async { deleted?.await }.unwrap_or_else(|error_code| OffsetDeleteResponse { error_code, ..Default::default() })
 }

@@ -9,10 +9,11 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 
-use crate::server::kafka::access::{Needs, Operation};
+use crate::server::kafka::access::{Needs, Operation, Resource};
 use crate::server::kafka::forwarding::Forwarding;
 use crate::server::kafka::repeated::once;
 use crate::server::kafka::request_context::RequestContext;
+use crate::wire::ErrorCode;
 use crate::wire::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
     OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
@@ -51,14 +52,27 @@ fn fetch(
     let (group_id, topics) = (request.group_id.clone(), request.topics.clone());
     let fetched =
         context.ask_group(&group_id, move |groups, env| groups.fetch_offsets(env, version, require_stable, &request));
+    let context = Rc::clone(context);
     async move {
-        fetched.await.unwrap_or_else(|error_code| OffsetFetchResponseGroup {
+        let shown = fetched.await.and_then(|group| shown(&context, group, topics.is_some()));
+        shown.unwrap_or_else(|error_code| OffsetFetchResponseGroup {
             group_id,
             error_code,
             topics: topics.into_iter().flatten().map(unknown).collect(),
             ..Default::default()
         })
     }
+}
+
+/// Topics that the client may not see are left out, or refused if it has named them.
+fn shown(
+    context: &RequestContext,
+    mut group: OffsetFetchResponseGroup,
+    are_named: bool,
+) -> Result<OffsetFetchResponseGroup, ErrorCode> {
+    let (all, needs) = (group.topics.len(), Needs::topic(Operation::Describe));
+    group.topics.retain(|it| context.authorize_one_by(needs, Resource::topic(&it.name, it.topic_id)).is_ok());
+    if are_named && group.topics.len() < all { Err(ErrorCode::TopicAuthorizationFailed) } else { Ok(group) }
 }
 
 /// A topic of a group that could not be asked: version 1 has no other place for the error than its partitions.

@@ -57,7 +57,7 @@ impl Together {
     /// Checks the requests, but for large compressed batches and unknown transactions; none if there are no requests.
     pub fn check(requests: Vec<(RequestContext, ProduceRequest)>) -> Option<Self> {
         let (context, _) = requests.first()?;
-        let (view, now) = (context.view(), context.listener_context().broker.world().clock.now());
+        let (view, now) = (context.view(), context.listener_context().world().clock.now());
         let (mut appends, mut unverified) = (Appends::with_capacity(requests.len()), Unverified::default());
         let begin =
             |(context, request)| Producing::begin(context, request, &view, now, (&mut appends, &mut unverified));
@@ -74,7 +74,7 @@ impl Together {
     pub async fn prepare(mut self) -> Self {
         let Some(request) = self.requests.first() else { return self };
         let listener = request.context.listener_context();
-        let verify = std::mem::take(&mut self.unverified).verify(&listener.broker);
+        let verify = std::mem::take(&mut self.unverified).verify(listener);
         let ((), refused) = tokio::join!(self.appends.open(&listener.batch_openers), verify);
         refused.into_iter().for_each(|(place, code)| self.appends.refuse(place, code));
         self

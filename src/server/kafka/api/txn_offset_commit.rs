@@ -30,9 +30,10 @@ async fn commit(
     request: TxnOffsetCommitRequest,
 ) -> Result<TxnOffsetCommitResponse, ErrorCode> {
     let id = Resource::TransactionalId(&request.transactional_id);
-    context.authorize_one_by(TO_PRODUCE, id).map_err(|declined| declined.code)?;
+    let authorized = context.authorize_one_by(TO_PRODUCE, id).map_err(|declined| declined.code)?;
+    context.authorize_topics(Operation::Read, request.topics.iter().map(|topic| Resource::Topic(&topic.name)))?;
     let version = context.version();
-    context.listener_context().broker.confirm_offsets(version, &request).await?;
+    context.broker(&authorized).confirm_offsets(version, &request).await?;
     let group = request.group_id.clone();
     context.ask_group(&group, move |groups, env| groups.commit_offsets_in_transaction(env, version, &request)).await
 }

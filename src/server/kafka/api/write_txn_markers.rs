@@ -18,7 +18,7 @@ pub const NEEDS: Needs = Needs::cluster(Operation::ClusterAction);
 
 pub async fn answer(context: Rc<RequestContext>, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
     match context.authorize_one(Resource::Cluster) {
-        Ok(_) => context.listener_context().broker.write_markers(request, context.client_id()).await,
+        Ok(authorized) => context.broker(&authorized).write_markers(request, context.client_id()).await,
         Err(declined) => {
             let markers = request.markers.into_iter().map(|marker| refused(marker, declined.code)).collect();
             WriteTxnMarkersResponse { markers, ..Default::default() }
