@@ -11,7 +11,7 @@ use super::wait::Wait;
 use super::{Log, LogError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::record::check::EXPANDED_BYTES_MAX;
+use crate::record::check::STORED_EXPANDED_BYTES_MAX;
 use crate::record::{Batch, BatchHeader};
 
 /// The record that was looked for.
@@ -95,7 +95,7 @@ impl TimestampSearch {
         let read = source.file.read_at(&mut bytes, at).map_err(LogError::io(&source.path))?;
         bytes.truncate(read);
         let batch = Batch::split_from(&mut Bytes::from(bytes)).map_err(|error| source.corrupt(at, error))?;
-        for record in batch.opened(EXPANDED_BYTES_MAX).map_err(|error| source.corrupt(at, error))? {
+        for record in batch.opened(STORED_EXPANDED_BYTES_MAX).map_err(|error| source.corrupt(at, error))? {
             let record = record.map_err(|error| source.corrupt(at, error))?;
             if record.timestamp >= self.target && record.offset >= self.log_start {
                 return Ok(Some(Found { offset: record.offset, timestamp: record.timestamp, leader_epoch }));

@@ -18,6 +18,9 @@ use crate::base::ids::Offset;
 /// What compressed records may expand to: far more than any client packs into a batch, and little enough to hold.
 pub const EXPANDED_BYTES_MAX: usize = 128 << 20;
 
+/// The same of a batch in a log. Compaction may lengthen the timestamps in it, the smallest record from 7 bytes to 16.
+pub const STORED_EXPANDED_BYTES_MAX: usize = EXPANDED_BYTES_MAX / 7 * 16 + 16;
+
 /// What is opened at once, by its size as it was sent and by what it expands to: some 100 µs of work, a few times what
 /// it costs to have a worker do it.
 const AT_ONCE_BYTES_MAX: usize = 32 << 10;

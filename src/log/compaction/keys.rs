@@ -16,7 +16,7 @@ use super::{Brief, Dirt};
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::log::LogError;
-use crate::record::check::EXPANDED_BYTES_MAX;
+use crate::record::check::STORED_EXPANDED_BYTES_MAX;
 use crate::record::{Batch, BatchHeader, EndTxnMarker, RecordError, TxnOutcome, Unpacked};
 
 pub(super) struct Keys {
@@ -119,7 +119,7 @@ impl Keys {
     /// Notes the keys of a batch; if there is no room for all of them, says which record is the first without.
     fn put(&mut self, batch: &Batch) -> Result<Option<Offset>, RecordError> {
         let mut left_out = None;
-        Unpacked::of(batch, EXPANDED_BYTES_MAX)?.look(|record| {
+        Unpacked::of(batch, STORED_EXPANDED_BYTES_MAX)?.look(|record| {
             let Some(key) = record.key.filter(|_| left_out.is_none() && record.offset >= self.from) else { return };
             if !self.map.put(key, record.offset) && !Mutant::KeysNotRemembered.lives() {
                 left_out = Some(record.offset);

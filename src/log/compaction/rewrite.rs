@@ -10,10 +10,11 @@ use super::pass::{Piece, Place, Reads, STEP_BYTES, Step};
 use super::{Brief, Cleaned};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
+use crate::base::mutants::Mutant;
 use crate::log::folder::{CLEANED, Kind};
 use crate::log::segment::Segment;
 use crate::log::{LogError, LogOptions};
-use crate::record::check::EXPANDED_BYTES_MAX;
+use crate::record::check::STORED_EXPANDED_BYTES_MAX;
 use crate::record::{Batch, BatchHeader, RecordError, Unpacked};
 
 /// What is gathered before it is written.
@@ -158,7 +159,7 @@ impl Rewrite {
         match marker.header().delete_horizon() {
             Some(horizon) if horizon <= brief.now => Ok(None),
             Some(_) => Ok(Some(marker.clone())),
-            None => Unpacked::of(marker, EXPANDED_BYTES_MAX)?.keep(Some(horizon(brief)), |_| true).map(Some),
+            None => Unpacked::of(marker, STORED_EXPANDED_BYTES_MAX)?.keep(Some(horizon(brief)), |_| true).map(Some),
         }
     }
 
@@ -173,7 +174,7 @@ impl Rewrite {
         if header.count == 0 {
             return Ok(None);
         }
-        let unpacked = Unpacked::of(batch, EXPANDED_BYTES_MAX)?;
+        let unpacked = Unpacked::of(batch, STORED_EXPANDED_BYTES_MAX)?;
         let is_past_horizon = header.delete_horizon().is_some_and(|horizon| horizon <= brief.now);
         let map = &self.keys.map;
         let stays = |offset: Offset, key: Option<&[u8]>, has_value: bool| {
@@ -241,7 +242,8 @@ impl Group {
 
     fn finish(mut self, reads: &Reads, options: &LogOptions, generation: u64) -> Result<Cleaned, LogError> {
         self.write(reads, options)?;
-        self.segment.seal_durably(&reads.folder.with_suffix(CLEANED))?;
+        let seal = if Mutant::SwapWithoutSync.lives() { Segment::seal } else { Segment::seal_durably };
+        seal(&mut self.segment, &reads.folder.with_suffix(CLEANED))?;
         self.segment.release(true);
         let bases = self.pieces.iter().map(|piece| piece.base).collect();
         let next = self.pieces.last().expect("a group has a piece").next;

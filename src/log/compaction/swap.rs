@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use crate::base::disk::{Disk, Open};
 use crate::base::ids::Offset;
-use crate::base::mutants::Mutant;
 use crate::log::folder::{CLEANED, Folder, Kind, SWAP};
 use crate::log::scan::Scan;
 use crate::log::segment::Segment;
@@ -49,9 +48,6 @@ impl Cleaned {
 
     /// Makes durable that the swap has begun. Waits for the disk, without the log's mutex.
     pub fn sync(&self) -> Result<(), LogError> {
-        if Mutant::SwapWithoutSync.lives() {
-            return Ok(());
-        }
         self.folder.as_ref().map_or(Ok(()), Folder::sync)
     }
 }
