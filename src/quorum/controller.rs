@@ -205,6 +205,11 @@ impl Controller {
         self.quorum.voter_sets()
     }
 
+    /// Who this controller is to the others.
+    pub fn id(&self) -> RaftId {
+        self.quorum.me()
+    }
+
     /// Whether this controller has a vote, and does not only hear what the others decide.
     pub fn votes(&self) -> bool {
         self.quorum.votes()

@@ -500,7 +500,6 @@ impl Act {
                 | Self::Resume(_)
                 | Self::Undrain(_)
                 | Self::GiveVote(_)
-                | Self::Spread(_)
         )
     }
 }

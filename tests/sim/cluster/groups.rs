@@ -122,6 +122,11 @@ impl Group {
         positions.iter().for_each(|(index, offset)| advance(&mut self.committed, *index, *offset));
     }
 
+    /// The last generation that had an assignment.
+    pub fn generation(&self) -> Option<i32> {
+        self.owners.keys().next_back().map(|(generation, _)| *generation)
+    }
+
     /// How many generations had an assignment.
     pub fn generations(&self) -> usize {
         self.owners.keys().map(|(generation, _)| *generation).collect::<BTreeSet<_>>().len()

@@ -72,6 +72,9 @@ async fn one_after_another(cluster: &Cluster, client: &Client, seat: usize, dice
         let mut member = Member { cluster, client, dice: &dice, seat, goes_at, is_classic, id, work: None };
         member.live().await;
         cluster.group().on_outside(seat);
+        if member.vanishes() {
+            return cluster.group().on_gone(seat);
+        }
         if cluster.phase() <= Phase::Draining && dice.chance(50) {
             drop(member.leave().await); // if that fails too, its session ends by itself
         }
@@ -117,10 +120,15 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// Nobody goes any more once all is calm.
+    /// One goes without a word when no other comes any more: only the end of its session frees its partitions.
+    fn vanishes(&self) -> bool {
+        self.seat == SEATS - 1 && self.cluster.phase() == Phase::Draining
+    }
+
+    /// Nobody else goes once all is calm.
     fn is_over(&self) -> bool {
         let phase = self.cluster.phase();
-        phase > Phase::Draining || phase <= Phase::Storm && self.goes_at <= Instant::now()
+        phase > Phase::Draining || self.vanishes() || phase <= Phase::Storm && self.goes_at <= Instant::now()
     }
 
     /// Takes part until it has to join again, or goes.
@@ -211,7 +219,7 @@ impl<'a> Member<'a> {
                     if committed != part.positions {
                         match self.work.is_some() {
                             true => self.process(&part, &committed).await?,
-                            false => self.commit(&part).await?,
+                            false => self.commit_as_member(&part).await?,
                         }
                         self.note(format_args!("has committed {:?}", part.positions));
                         self.cluster.group().on_committed(&part.positions);
@@ -256,6 +264,17 @@ impl<'a> Member<'a> {
         let Some(first) = fetched.records.first() else { return };
         self.cluster.hold(self.cluster.group().on_delivered(index, (first.offset, fetched.next)));
         positions.insert(index, fetched.next);
+    }
+
+    /// In a classic group, nobody commits whose generation is known to be over.
+    async fn commit_as_member(&mut self, part: &Part) -> Result<(), ClientError> {
+        let is_over = self.cluster.group().generation() > Some(part.generation);
+        self.commit(part).await?;
+        if is_over && self.cluster.plan.group_protocol == GroupProtocol::Classic {
+            self.cluster
+                .violated(format!("{} has committed in generation {}, which was over", self.id, part.generation));
+        }
+        Ok(())
     }
 
     /// A request that was not answered may arrive later than the next one, as long as this is the same member.

@@ -319,10 +319,10 @@ impl Driver {
         }
     }
 
-    /// Asks for what is left of reassignments to be undone, once a second: an order to do so may have found no
-    /// controller.
+    /// Has partitions whose move has ended get their replicas back, once a second: an order to do so may have found no
+    /// controller. A move that is under way has to end by itself.
     fn restores_replicas(&self, lasted: Duration) -> bool {
-        let is_moved = |partition: &Assigned| partition.replicas.len() < NAMES.len() || partition.is_reassigned();
+        let is_moved = |partition: &Assigned| partition.replicas.len() < NAMES.len() && !partition.is_reassigned();
         let moved: Vec<_> =
             self.watch.partitions().filter(|(_, partition)| is_moved(partition)).map(|(index, _)| index).collect();
         if lasted.as_millis().is_multiple_of(1_000) {
@@ -400,7 +400,8 @@ impl Driver {
             }
         }
         for (index, partition) in self.watch.partitions() {
-            if partition.state.leader.is_none() || partition.state.isr.len() < NAMES.len() {
+            if partition.state.leader.is_none() || partition.state.isr.len() < NAMES.len() || partition.is_reassigned()
+            {
                 let replicas = [0, 1, 2].map(|place| self.watch.replica(place, index));
                 return Some(format!("{index} is {:?}, {replicas:#?}", partition.state));
             }

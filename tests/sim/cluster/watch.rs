@@ -3,7 +3,8 @@
 //! - nodes that have applied as much metadata have the same; epochs of partitions only grow; who is fenced is in no ISR
 //!   (I8, I20);
 //! - nobody is fenced again and again;
-//! - controllers that go by the same entry of the log count the same votes;
+//! - controllers that go by the same entry of the log count the same votes; nobody votes as who it was before its
+//!   disk was wiped;
 //! - no move takes a partition below min ISR;
 //! - one leader per leader epoch (I7);
 //! - while a process runs, its high watermarks do not go back, and its logs are not cut below them (I5, I9);
@@ -22,7 +23,7 @@ use dohle::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use dohle::metadata::partitions::{Partition as Assigned, Recovery};
 use dohle::metadata::topics::Topic;
 use dohle::metadata::{Image, StateHash};
-use dohle::quorum::VoterSets;
+use dohle::quorum::{RaftId, VoterSets};
 
 use super::node::{Inside, NAMES, Place};
 use super::transactions::OUTPUT;
@@ -44,6 +45,9 @@ pub struct Watch {
     newest: Arc<Image>,
     /// As they were first seen, for each entry that has changed them.
     voters: Vec<VoterSets>,
+    /// Who the controller of each machine was last, and those that have forgotten their votes with their disks.
+    controllers: BTreeMap<usize, RaftId>,
+    wiped_controllers: BTreeSet<RaftId>,
     leaders: BTreeMap<(PartitionIndex, LeaderEpoch), usize>,
     replicas: BTreeMap<(usize, PartitionIndex), Replica>,
     /// Where the log of a leader ended before its epoch began; or earlier.
@@ -122,6 +126,7 @@ impl Watch {
     /// A machine has crashed, or its disk was wiped: nothing is known of what it kept.
     pub fn forget(&mut self, place: usize, is_wiped: bool) {
         self.replicas.retain(|(on, _), _| *on != place);
+        self.wiped_controllers.extend(self.controllers.get(&place).filter(|_| is_wiped));
         let is_wiped = is_wiped || self.is_wiped_unnoticed(place);
         self.losses.insert(place, (self.epoch_of(place), is_wiped));
     }
@@ -154,6 +159,10 @@ impl Watch {
             if let Ok(controller) = node.controller.get() {
                 self.on_metadata(*at, &controller.image());
                 controller.voter_sets().into_iter().for_each(|voters| self.on_voters(*at, voters));
+                self.controllers.insert(*at, controller.id());
+                if self.wiped_controllers.contains(&controller.id()) && controller.votes() {
+                    self.violated(format!("{} votes as {}, whose disk was wiped", NAMES[*at], controller.id()));
+                }
             }
         }
         for (at, node) in &inside {
