@@ -111,7 +111,7 @@ pub(super) async fn run(
             let request = ForeseeStopRequest { node_id };
             let forecast = node.answer(NodesClient::new(node.channel()).foresee_stop(request)).await?;
             match suffers(&forecast) {
-                None => Ok(shown(&forecast, output, |it| format!("node {} can stop\n", it.node_id))),
+                None => Ok(shown(&forecast, output, can_stop_text)),
                 Some(why) => Err(Failure { exit: Exit::Unsafe, message: format!("if node {node_id} stops, {why}") }),
             }
         }
@@ -146,6 +146,10 @@ pub(super) async fn run(
             Ok(shown(&removed, output, removed_text))
         }
     }
+}
+
+fn can_stop_text(forecast: &StopForecast) -> String {
+    format!("node {} can stop; then the quorum can lose {} more\n", forecast.node_id, forecast.can_lose)
 }
 
 /// Has others lead and hold what is on a node, and vote instead of it: then it can stop for good.

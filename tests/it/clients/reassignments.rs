@@ -17,10 +17,11 @@ use serde_json::{Value, json};
 use super::failover::{PARTITIONS, Reader, TOPIC, judge, led_by, load_of_java};
 use super::load::Load;
 use super::tools::{is_missing, tool};
+use super::transactions::{fill, found};
 use super::{consumer, create_topic};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
-use crate::kafka_api::{Wire, create, topic};
+use crate::kafka_api::{Wire, create, topic, topic_on};
 use crate::process::{DOHLE, http_text};
 
 const NODES: usize = 4;
@@ -200,22 +201,36 @@ fn a_broker_gets_its_share_and_gives_it_back() {
     assert_eq!(held(&cluster), [6; NODES]);
     assert_eq!(json(&cluster, 1, "rebalance plan")["moves"], json!([]));
 
-    assert_eq!(dohle(&cluster, 1, "node can-stop 2"), (Some(0), "node 2 can stop\n".to_owned()));
+    let (code, said) = dohle(&cluster, 1, "node can-stop 2");
+    assert!(code == Some(0) && said.starts_with("node 2 can stop; then the quorum can lose"), "{said}");
     json(&cluster, 1, "node drain 4");
     assert_eq!(held(&cluster), [8, 8, 8, 0]);
     json(&cluster, 1, "node drain 3");
     let (code, said) = dohle(&cluster, 1, "node drain 2");
     assert!(code == Some(5) && said.contains("12 partitions stay on node 2"), "{said}");
-    (2..=4).for_each(|node| drop(json(&cluster, 1, &format!("node undrain {node}"))));
+}
 
+#[test]
+fn a_dead_node_is_decommissioned_from_what_others_have() {
+    let mut cluster = Cluster::start(NODES, &[]);
+    let mut wire = Wire::to(cluster.kafka(1));
+    create(&mut wire, vec![topic_on("shared", &[4, 1])], false);
+    fill(&cluster.client(), "shared", 0..1_000);
     cluster.kill(4);
     let address = cluster.admin(1).to_owned();
     cluster.until("node 4 is found dead", || {
         http_text(&address, "/metrics")
             .is_ok_and(|(_, text)| text.contains("kafka_controller_kafkacontroller_fencedbrokercount 1"))
     });
+    assert_eq!(dohle(&cluster, 1, "node can-stop 1").0, Some(5), "it has the last replica of a partition");
     json(&cluster, 1, "node decommission 4");
-    assert_eq!(held(&cluster).len(), 3);
+    assert_eq!(json(&cluster, 1, "node list").as_array().unwrap().len(), 3);
+    json(&cluster, 1, "node drain 1 --leaders-only");
+    assert_ne!(wire.partition("shared").leader_id, 1, "the new replica is read");
+    assert_eq!(
+        found(cluster.client().set("bootstrap.servers", cluster.kafka(1)), "shared", "read_committed").len(),
+        1_000
+    );
 }
 
 #[test]
@@ -261,7 +276,8 @@ fn kafkas_tool_moves_partitions() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
-    let cluster = Cluster::start(NODES, &[]);
+    let mut cluster = Cluster::start(NODES, &[]);
+    let bootstrap = cluster.kafka(3).to_owned();
     create_topic(&cluster.client(), "moved", (4, 2), &[]);
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, content: &Value| {
@@ -269,7 +285,7 @@ fn kafkas_tool_moves_partitions() {
         std::fs::write(&path, content.to_string()).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let use_tool = |arguments: &[&str]| tool("kafka-reassign-partitions", &cluster.bootstrap(), arguments, "").output;
+    let use_tool = |arguments: &[&str]| tool("kafka-reassign-partitions", &bootstrap, arguments, "").output;
 
     let topics = file("topics", &json!({"version": 1, "topics": [{"topic": "moved"}]}));
     let generated = use_tool(&["--generate", "--topics-to-move-json-file", &topics, "--broker-list", "3,4"]);
@@ -279,13 +295,20 @@ fn kafkas_tool_moves_partitions() {
     let executed = use_tool(&[&["--execute", "--throttle", "50000000"], &of_plan[..]].concat());
     assert!(executed.contains("Successfully started partition reassignments"), "{executed}");
     let mut verified = String::new();
-    while !verified.contains("Reassignment of partition moved-3 is completed.") {
+    while verified.matches("is completed.").count() < 4 {
         verified = use_tool(&[&["--verify"], &of_plan[..]].concat());
     }
-    assert_eq!(verified.matches("is completed.").count(), 4, "{verified}");
     assert!(verified.contains("Clearing topic-level throttles on topic moved"), "{verified}");
     assert_eq!(use_tool(&["--list"]).trim(), "No partition reassignments found.");
     let described = tool("kafka-topics", &cluster.bootstrap(), &["--describe", "--topic", "moved"], "").output;
     let on_new_nodes = |line: &&str| line.contains("Replicas: 3,4") || line.contains("Replicas: 4,3");
     assert_eq!(described.lines().filter(on_new_nodes).count(), 4, "{described}");
+
+    cluster.stop(1);
+    let mut wire = Wire::to(&bootstrap);
+    let before = wire.partition("moved").replica_nodes;
+    reassign(&mut wire, "moved", vec![vec![1, 3]]);
+    let cancelled = use_tool(&[&["--cancel", "--preserve-throttles"], &of_plan[..]].concat());
+    assert!(cancelled.contains("Successfully cancelled partition reassignment for: moved-0"), "{cancelled}");
+    cluster.until("it stays where it was", || wire.partition("moved").replica_nodes.len() == before.len());
 }

@@ -23,5 +23,5 @@ mod sentences;
 mod sessions;
 mod wire;
 
-pub use admin::{create, topic};
+pub use admin::{create, topic, topic_on};
 pub use wire::Wire;

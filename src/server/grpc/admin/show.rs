@@ -105,7 +105,8 @@ pub(super) fn removed(image: &Image, id: NodeId) -> proto::RemovedNode {
 pub(super) fn stopped(image: &Image, id: NodeId, quorum: &proto::QuorumStatus) -> proto::StopForecast {
     let votes = quorum.voters.iter().any(|voter| voter.node_id == id.0 && voter.problem.is_none());
     let keeps_quorum = !votes || quorum.can_lose > 0;
-    let mut forecast = proto::StopForecast { node_id: id.0, keeps_quorum, ..Default::default() };
+    let can_lose = quorum.can_lose.saturating_sub(votes.into());
+    let mut forecast = proto::StopForecast { node_id: id.0, keeps_quorum, can_lose, ..Default::default() };
     for (topic, _, partition) in image.topics().hosted_by(id) {
         let (state, own) = (&partition.state, partition.only(id));
         let min_isr = partition.effective_min_isr(image.configs().min_insync_replicas(topic.id));
