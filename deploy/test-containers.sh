@@ -125,6 +125,16 @@ expect() {
     echo "  $1 records acknowledged, and found again"
 }
 
+one_node() {
+    local bootstrap=localhost:9092
+    docker-compose -f deploy/compose.yaml up -d 2>>"$folder/log" || fail "docker-compose has failed"
+    wait_until "the node is healthy" is_healthy dohle
+    ask dohle topic create orders >/dev/null
+    produce 1 100
+    expect 100
+    docker-compose -f deploy/compose.yaml down -v 2>>"$folder/log"
+}
+
 three_nodes() {
     local killed alone other
     docker-compose -f deploy/compose-cluster.yaml up -d 2>>"$folder/log" || fail "docker-compose has failed"
@@ -177,6 +187,7 @@ ip link set lo up
 cover
 start_docker
 build_images
+one_node
 three_nodes
 testcontainers
 echo "All this took $SECONDS s"

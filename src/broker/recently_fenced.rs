@@ -3,8 +3,8 @@
 //! A client whose connection broke asks who leads now. Were the dead broker missing from that very answer, librdkafka
 //! would decommission it before it has moved the partitions away from it, and then move them by a detour that takes up
 //! to a second (seen in 2.12: 0.3 to 0.9 s instead of 0.1 s). Naming the dead broker does no harm: the client has just
-//! lost its own connection to it. Worse, a transactional producer of librdkafka asks for its group's next coordinator only
-//! while it still dials the dead one: if that is decommissioned first, it waits for ever.
+//! lost its own connection to it. Worse, a transactional producer of librdkafka may wait for its group's dead
+//! coordinator to come back: if that is decommissioned first, it waits for ever.
 //!
 //! Invariants: an entry expires by itself; there is one per broker.
 

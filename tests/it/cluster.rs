@@ -21,6 +21,8 @@ use tempfile::TempDir;
 use crate::process::{DOHLE, Server, http_get};
 
 pub struct Cluster {
+    /// What runs instead of the Dohle that was built with these tests.
+    program: Option<PathBuf>,
     nodes: Vec<Node>,
     /// The node that the others are told of when they start, if that is only one.
     only_seed: Option<usize>,
@@ -58,6 +60,14 @@ impl Cluster {
         cluster
     }
 
+    /// One node of another server that takes our flags.
+    pub fn of_program(program: impl Into<PathBuf>) -> Self {
+        let mut cluster = Self::planned(1, &[]);
+        cluster.program = Some(program.into());
+        cluster.restart(1);
+        cluster
+    }
+
     /// Starts `size` nodes and waits for nothing.
     pub fn launched(size: usize, settings: &[&str]) -> Self {
         Self::launched_in(size, settings, |_, _| {})
@@ -74,7 +84,13 @@ impl Cluster {
     pub fn planned(size: usize, settings: &[&str]) -> Self {
         let nodes = (0..size).map(|_| Node::new()).collect();
         let settings = settings.iter().map(ToString::to_string).collect();
-        Self { only_seed: None, nodes, settings, folder: TempDir::new().unwrap() }
+        Self {
+            program: other_server().map(PathBuf::from),
+            only_seed: None,
+            nodes,
+            settings,
+            folder: TempDir::new().unwrap(),
+        }
     }
 
     /// Gives one node settings of its own, from its next start on.
@@ -192,7 +208,7 @@ impl Cluster {
         let known = (1..).zip(&self.nodes).filter(|(id, _)| is_told(*id));
         let seeds: Vec<_> = known.map(|(_, node)| node.peer.clone()).collect();
         let node = &self.nodes[id - 1];
-        let mut command = Command::new(other_server().unwrap_or_else(|| DOHLE.into()));
+        let mut command = Command::new(self.program.as_deref().unwrap_or(DOHLE.as_ref()));
         // What is for a test is no setting of a node, which would refuse it as one.
         command
             .env_remove("DOHLE_KILLS")
@@ -219,11 +235,12 @@ impl Cluster {
         // While a node starts it refuses connections, which is no news.
         config.set("bootstrap.servers", address).set("log_level", "0").set("reconnect.backoff.max.ms", "100");
         let client: BaseConsumer = config.create().unwrap();
+        let has_probe = self.program.is_none();
         let node = self.node(id);
         let admin = node.admin.clone();
         let is_ready = || {
             let probe = || http_get(&admin, "/readyz").is_ok_and(|(status, _)| status == 200);
-            (other_server().is_some() || probe())
+            (!has_probe || probe())
                 && client.fetch_metadata(None, Duration::from_secs(1)).is_ok_and(|metadata| {
                     let mut brokers = metadata.brokers().iter();
                     brokers.any(|broker| usize::try_from(broker.id()) == Ok(id))

@@ -14,6 +14,10 @@ NAME = "confluent-kafka"
 TOGETHER = 50
 WORK = float(sys.argv[4]) if len(sys.argv) > 4 else 0.001
 
+# librdkafka looks for the next coordinator of the group only when one of its connections begins or ends. Until then it
+# waits for the dead one and asks no broker anything: only a time-out, in seconds, gets an application out of that.
+OFFSETS_WAIT = 3
+
 
 def commit(producer):
     """Whether a transaction is committed is not known before this succeeds: so it is asked as long as that may help."""
@@ -27,9 +31,7 @@ def commit(producer):
 
 def copy(bootstrap, source, target):
     """Copies until there is an error."""
-    # librdkafka looks for another coordinator of the group only when it dials the dead one, and only as long as that
-    # is still told of. Where brokers die again and again, its pauses would grow longer than that.
-    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": NAME, "reconnect.backoff.max.ms": 500})
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": NAME})
     producer.init_transactions()
     config = {"bootstrap.servers": bootstrap, "group.id": NAME, "isolation.level": "read_committed"}
     consumer = Consumer(config | {"auto.offset.reset": "earliest", "enable.auto.commit": False})
@@ -47,7 +49,7 @@ def copy(bootstrap, source, target):
                 time.sleep(WORK)
                 producer.produce(target, record.value())
                 offsets[record.partition()] = TopicPartition(source, record.partition(), record.offset() + 1)
-            producer.send_offsets_to_transaction(list(offsets.values()), consumer.consumer_group_metadata())
+            producer.send_offsets_to_transaction(list(offsets.values()), consumer.consumer_group_metadata(), OFFSETS_WAIT)
             commit(producer)
     finally:
         consumer.close()

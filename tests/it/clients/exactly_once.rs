@@ -81,7 +81,7 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
     }
 }
 
-/// A command: librdkafka's producer was seen to hang in it, once in more than fifty kills (see the README).
+/// A command, for a machine that does nothing else.
 #[test]
 fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_killed() {
     if std::env::var("DOHLE_KILLS").is_err() {

@@ -1,4 +1,4 @@
-//! A topic and its group move here from another cluster. MirrorMaker's connectors bring them, in Kafka Connect, whose
+//! A topic and its group move here from Apache Kafka. MirrorMaker's connectors bring them, in Kafka Connect, whose
 //! workers write what comes in transactions: each record arrives once, though a worker and every broker are killed.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::connect::Worker;
 use super::failover::is_passing;
-use super::tools::is_missing;
+use super::tools::{fetched, is_missing, of_clients};
 use super::transactions::{fill, found};
 use super::{create_topic, partitions, until_all_grow};
 use crate::cluster::Cluster;
@@ -36,7 +36,8 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
-    let old = Cluster::start(1, &[]);
+    fetched("kafka-tools.sh");
+    let old = Cluster::of_program(of_clients("kafka-server.sh"));
     create_topic(&old.client(), TOPIC, (2, 1), &[]);
     fill(&old.client(), TOPIC, 0..RECORDS);
     let mut new = Cluster::start(3, &["default.replication.factor=3", "min.insync.replicas=2"]);
