@@ -150,6 +150,12 @@ impl Broker {
         self.0.recently_fenced.tells_of(node, self.0.context.now())
     }
 
+    /// Whether clients may still take a broker for a coordinator that has gone since.
+    pub fn has_lost_a_broker(&self) -> bool {
+        self.0.recently_fenced.is_any_remembered(self.0.context.now())
+            || self.image().nodes().iter().any(Node::is_fenced)
+    }
+
     /// Waits until this node acts on everything up to here.
     pub async fn image_at(&self, index: MetadataIndex) {
         let mut images = self.0.image.subscribe();

@@ -3,8 +3,7 @@
 //! A client whose connection broke asks who leads now. Were the dead broker missing from that very answer, librdkafka
 //! would decommission it before it has moved the partitions away from it, and then move them by a detour that takes up
 //! to a second (seen in 2.12: 0.3 to 0.9 s instead of 0.1 s). Naming the dead broker does no harm: the client has just
-//! lost its own connection to it. Worse, a transactional producer of librdkafka may wait for its group's dead
-//! coordinator to come back: if that is decommissioned first, it waits for ever.
+//! lost its own connection to it.
 //!
 //! Invariants: an entry expires by itself; there is one per broker.
 
@@ -17,6 +16,9 @@ use crate::base::time::Millis;
 use crate::metadata::nodes::Node;
 use crate::metadata::{Delta, Image};
 
+/// How long librdkafka remembers a coordinator.
+const REMEMBERED_MS: u64 = 15 * 60_000;
+
 /// Who was fenced lately, and when.
 #[derive(Default)]
 pub struct RecentlyFenced(Mutex<BTreeMap<NodeId, Millis>>);
@@ -27,13 +29,18 @@ impl RecentlyFenced {
         let is_open = |image: &Image, node: &NodeId| image.nodes().get(*node).is_some_and(|node| !node.is_fenced());
         let left = delta.nodes.iter().filter(|node| is_open(old, node) && !is_open(new, node));
         let mut lately = self.lock();
-        lately.retain(|_, at| is_recent(*at, now));
+        lately.retain(|_, at| now.ms_since(*at) < REMEMBERED_MS);
         lately.extend(left.map(|node| (*node, now)));
     }
 
     /// Whether clients are told of a broker, although it may be fenced.
     pub(super) fn tells_of(&self, node: &Node, now: Millis) -> bool {
         !node.is_fenced() || self.lock().get(&node.id).is_some_and(|at| is_recent(*at, now))
+    }
+
+    /// Whether one was fenced that clients may remember as a coordinator.
+    pub(super) fn is_any_remembered(&self, now: Millis) -> bool {
+        self.lock().values().any(|at| now.ms_since(*at) < REMEMBERED_MS)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Millis>> {

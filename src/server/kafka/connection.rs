@@ -68,6 +68,11 @@ pub trait Answerer {
         false
     }
 
+    /// Called while everything is answered and nothing more comes; may end the connection.
+    fn poll_idle(&mut self, _cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        Ok(())
+    }
+
     /// Notes that the answers to these requests, given by API and arrival time, are being sent.
     fn answered(&self, _requests: impl Iterator<Item = (i16, Instant)>) {}
 }
@@ -162,6 +167,9 @@ impl<A: Answerer> Conversation<A> {
         let reading = self.reading();
         if written > 0 && reading == Reading::Idle && self.answerer.is_closing() {
             return Poll::Ready(Err(DisconnectReason::Stopping));
+        }
+        if reading == Reading::Idle {
+            self.answerer.poll_idle(cx)?;
         }
         ready!(self.timeouts.poll(cx, reading))?;
         unreachable!("patience waits or ends")

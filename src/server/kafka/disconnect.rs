@@ -19,6 +19,8 @@ pub enum DisconnectReason {
     CutShort { received: usize },
     #[error("this broker stops")]
     Stopping,
+    #[error("its producer may wait for a coordinator that is gone, and looks for the next one when a connection ends")]
+    StalledProducer,
     #[error("nothing was said for {} s (connections.max.idle.ms)", .0.as_secs())]
     Idle(Duration),
     #[error("a request did not arrive in time: {received} bytes so far")]
@@ -50,6 +52,7 @@ impl DisconnectReason {
             Self::ByPeer
             | Self::CutShort { .. }
             | Self::Stopping
+            | Self::StalledProducer
             | Self::Idle(_)
             | Self::NoPlace
             | Self::Io(_)

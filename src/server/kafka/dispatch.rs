@@ -22,6 +22,7 @@ use super::disconnect::DisconnectReason;
 use super::forwarding::coordinated;
 use super::request_context::{Client, RequestContext};
 use super::request_times::ReactorTimes;
+use super::stalled_producer::StalledProducer;
 use crate::wire::header::HeaderError;
 use crate::wire::messages::produce::ProduceRequest;
 use crate::wire::{ApiKey, Message, Request, RequestHeader};
@@ -108,6 +109,7 @@ pub struct Dispatch {
     preparing: Option<LocalBoxFuture<'static, Together>>,
     next: Option<Taken>,
     times: ReactorTimes,
+    stalled: StalledProducer,
     /// Changes when the port is being closed.
     closing: watch::Receiver<()>,
 }
@@ -117,7 +119,15 @@ type Taken = Result<(RequestHeader, Bytes), DisconnectReason>;
 
 impl Dispatch {
     pub fn new(client: Rc<Client>, times: ReactorTimes, closing: watch::Receiver<()>) -> Self {
-        Self { client, producing: Vec::new(), preparing: None, next: None, times, closing }
+        Self {
+            client,
+            producing: Vec::new(),
+            preparing: None,
+            next: None,
+            times,
+            stalled: StalledProducer::No,
+            closing,
+        }
     }
 
     /// Carries out the produce requests, or begins to.
@@ -159,7 +169,7 @@ impl Answerer for Dispatch {
                 }
                 Err(error) => Err(error.into()),
             },
-            other => other.map_err(DisconnectReason::from),
+            other => other.inspect(|(header, _)| self.stalled.on_request(header)).map_err(DisconnectReason::from),
         };
         self.produce(answers)?; // also if this request ends the connection
         if self.is_busy() {
@@ -188,6 +198,11 @@ impl Answerer for Dispatch {
 
     fn is_closing(&self) -> bool {
         self.closing.has_changed().is_ok_and(|has_changed| has_changed)
+    }
+
+    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        let is_stalled = self.stalled.poll(cx) && self.client.listener_context.unjudged_broker().has_lost_a_broker();
+        if is_stalled { Err(DisconnectReason::StalledProducer) } else { Ok(()) }
     }
 
     fn answered(&self, requests: impl Iterator<Item = (i16, Instant)>) {

@@ -47,6 +47,7 @@ mod request_context;
 mod request_errors;
 mod resources;
 mod sequence_gaps;
+mod stalled_producer;
 mod transactions;
 mod values;
 mod verifying;

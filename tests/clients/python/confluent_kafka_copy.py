@@ -14,10 +14,6 @@ NAME = "confluent-kafka"
 TOGETHER = 50
 WORK = float(sys.argv[4]) if len(sys.argv) > 4 else 0.001
 
-# librdkafka looks for the next coordinator of the group only when one of its connections begins or ends. Until then it
-# waits for the dead one and asks no broker anything: only a time-out, in seconds, gets an application out of that.
-OFFSETS_WAIT = 3
-
 
 def commit(producer):
     """Whether a transaction is committed is not known before this succeeds: so it is asked as long as that may help."""
@@ -49,7 +45,7 @@ def copy(bootstrap, source, target):
                 time.sleep(WORK)
                 producer.produce(target, record.value())
                 offsets[record.partition()] = TopicPartition(source, record.partition(), record.offset() + 1)
-            producer.send_offsets_to_transaction(list(offsets.values()), consumer.consumer_group_metadata(), OFFSETS_WAIT)
+            producer.send_offsets_to_transaction(list(offsets.values()), consumer.consumer_group_metadata())
             commit(producer)
     finally:
         consumer.close()

@@ -20,6 +20,7 @@ use super::tools::{is_missing, tool};
 use super::{create_topic, partitions};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
+use crate::kafka_api::coordinators::{TRANSACTION, coordinator, coordinator_of};
 use crate::process::PATIENCE;
 
 const INPUT: &str = "orders";
@@ -164,6 +165,33 @@ fn kafkas_own_tool_lists_describes_and_ends_transactions() {
     }
     assert!(!transactions(&["list"]).contains("Ongoing"));
     assert!(producer.commit_transaction(PATIENCE).is_err());
+}
+
+#[test]
+fn offsets_are_sent_after_the_groups_coordinator_has_died_for_good() {
+    let mut cluster = Cluster::start(3, &[]);
+    create_topic(&cluster.client(), INPUT, (PARTITIONS, 3), &[]);
+    let dying = coordinator(cluster.kafka(1), "billing");
+    let mut tills = (0..).map(|number| format!("till {number}"));
+    let till = tills.find(|till| coordinator_of(cluster.kafka(1), TRANSACTION, till) != dying).unwrap();
+    let producer = transactional(&cluster.client(), &till).unwrap();
+    let member: BaseConsumer = cluster.client().set("group.id", "billing").create().unwrap();
+    let commit = |offset| {
+        let mut offsets = TopicPartitionList::new();
+        offsets.add_partition_offset(INPUT, 0, Offset::Offset(offset)).unwrap();
+        producer.begin_transaction().unwrap();
+        // After this it has every connection that it wants: no new one makes it look for the coordinator.
+        for partition in 0..PARTITIONS {
+            assert!(producer.send(BaseRecord::<(), _>::to(INPUT).partition(partition).payload("one")).is_ok());
+        }
+        producer.flush(PATIENCE).unwrap();
+        producer.send_offsets_to_transaction(&offsets, &member.group_metadata().unwrap(), PATIENCE / 3).unwrap();
+        producer.commit_transaction(PATIENCE).unwrap();
+    };
+    commit(1);
+    cluster.kill(dying);
+    coordinator(cluster.kafka(dying % 3 + 1), "billing");
+    commit(2);
 }
 
 #[test]
