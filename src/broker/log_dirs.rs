@@ -149,9 +149,10 @@ impl LogDirs {
         self.dirs.iter().any(|dir| dir.why_failed().is_some() || !is_gone(dir))
     }
 
-    /// Whether a checkpoint tells of durable records in a folder that is gone. Waits for the disk.
+    /// Whether a checkpoint tells of records in a folder that is gone. Waits for the disk.
     pub(super) fn has_lost(&self, name: &str, index: PartitionIndex) -> bool {
-        self.usable().any(|dir| dir.marks_of(name, index).is_some_and(|it| it.vouch())) && !self.may_have(name, index)
+        let had_records = |marks: Marks| marks.vouch() || marks.high_watermark > marks.log_start;
+        self.usable().any(|dir| dir.marks_of(name, index).is_some_and(had_records)) && !self.may_have(name, index)
     }
 
     /// Opens a partition's log, or makes an empty one.

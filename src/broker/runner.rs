@@ -269,6 +269,9 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
     }
 }
 
+/// A log of this size frees more than it takes to begin an empty one.
+const START_OVER_BYTES: u64 = 64 * 1024;
+
 async fn start_over(
     broker: Broker,
     partition: Arc<Partition>,
@@ -278,7 +281,10 @@ async fn start_over(
 ) {
     let emptied = Arc::clone(&partition);
     let job = move || {
-        broker.check_room(&emptied)?;
+        // On a full disk this may be the only way to get room: its leader has deleted all that it has.
+        if emptied.size() < START_OVER_BYTES {
+            broker.check_room(&emptied)?;
+        }
         emptied.start_over(at, epoch, || Ok(broker.0.log_dirs.forget_before(&emptied, at)?))
     };
     if let Err(error) = worker.call(job).await {

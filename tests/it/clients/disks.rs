@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
+use dohle::wire::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use rdkafka::consumer::BaseConsumer;
 use serde_json::Value;
 
@@ -12,6 +13,7 @@ use super::failover::{NODES, PARTITIONS, Reader, TOPIC, judge, led_by, until_all
 use super::load::Load;
 use super::{consumer, create_topic};
 use crate::cluster::Cluster;
+use crate::kafka_api::{Wire, create, topic_on};
 use crate::mounts;
 use crate::process::DOHLE;
 
@@ -93,6 +95,33 @@ fn a_full_disk_leads_nothing_that_others_can_lead_until_there_is_room() {
     assert!(said.len() < 20, "a full disk is no reason to say much: {said:#?}");
     until_all_are_in_sync(&mut cluster, &observer);
     judge(load, reader, &cluster.client());
+}
+
+#[test]
+fn a_full_follower_gets_room_when_its_leader_deletes_records() {
+    if !mounts::are_possible("clients::disks::a_full_follower_gets_room_when_its_leader_deletes_records") {
+        return;
+    }
+    let mut cluster =
+        Cluster::start_in(NODES, &["log.dirs={data}/disk", "metadata.log.dir={data}/metadata"], |id, folder| {
+            if id == 1 {
+                mounts::mount(&folder.join("disk"), DISK_MEBIBYTES);
+            }
+        });
+    let mut wire = Wire::to(cluster.kafka(2));
+    create(&mut wire, vec![topic_on(TOPIC, &[2, 1])], false);
+    let (id, value) = (wire.topic_id(TOPIC), vec![0; 1_000_000]);
+    (0..DISK_MEBIBYTES / 5).for_each(|_| wire.produce(id, 0, &value));
+    mounts::fill(&cluster.data_directory(1).join("disk/ballast"));
+    cluster.until("the follower is left behind", || {
+        wire.produce(id, 0, &value);
+        wire.partition(TOPIC).isr_nodes == [2]
+    });
+    let partitions = vec![DeleteRecordsPartition { offset: -1, ..Default::default() }];
+    let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+    wire.ask_newest(&DeleteRecordsRequest { topics, ..Default::default() });
+    cluster.event(1, "log_dir.has_room");
+    cluster.until("it is in sync again", || wire.partition(TOPIC).isr_nodes.len() == 2);
 }
 
 /// The disk of node 1 that has no room left, as node 2 says.
