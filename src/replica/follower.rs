@@ -264,6 +264,7 @@ impl Follower {
 
     pub fn on_truncated(&mut self, to: Offset, effects: &mut FollowerEffects) {
         self.log.end = self.log.end.min(to);
+        self.log.log_start = self.log.log_start.min(to); // it may have been inside the batch that was cut
         self.log.flushed_end = self.log.flushed_end.min(to);
         self.high_watermark = self.high_watermark.min(to); // lower only after an unclean election (R3)
         self.reopen(0, effects);

@@ -389,10 +389,11 @@ impl Producers {
     /// fast it copies. If all must be kept, there are more than the limit.
     fn evict(&mut self, high_watermark: Offset) {
         let idle = self.known.iter().filter(|(_, producer)| !producer.must_be_kept(high_watermark));
-        let mut idle: Vec<_> = idle.map(|(id, producer)| (producer.last_offset(), *id)).collect();
+        // First those that have no batch to repeat: markers bring producers that no leader has admitted.
+        let mut idle: Vec<_> = idle.map(|(id, it)| (!it.window.is_empty(), it.last_offset(), *id)).collect();
         idle.sort_unstable();
         let surplus = (self.known.len() + 1).saturating_sub(self.count_max);
-        for (_, id) in idle.into_iter().take(surplus) {
+        for (.., id) in idle.into_iter().take(surplus) {
             self.known.remove(&id);
         }
     }

@@ -4,6 +4,7 @@
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::PRODUCER_RETRIES_MS;
 use crate::base::time::Millis;
+use crate::record::{EndTxnMarker, TxnOutcome};
 use crate::replica::producers::{BatchInfo, Producers, Sequence, Stamp, Verdict};
 
 const PRODUCERS_MAX: usize = 64;
@@ -51,4 +52,20 @@ fn every_replica_forgets_producers_as_their_leader_does() {
         }
     }
     assert!(end > 10_000, "only {end} producers came");
+}
+
+#[test]
+fn markers_of_unknown_producers_push_out_nobody_who_may_repeat_a_batch() {
+    let (mut producers, now) = (Producers::new(PRODUCERS_MAX), Millis(0));
+    producers.record(&batch(0), Offset(0), now);
+    let marker = Some(EndTxnMarker { outcome: TxnOutcome::Abort, coordinator_epoch: 0 });
+    for at in 1..1_000 {
+        let stamp = batch(at).stamp.map(|stamp| Stamp { first_sequence: None, ..stamp });
+        producers.record(
+            &BatchInfo { stamp, marker, is_control: true, is_transactional: true, ..batch(at) },
+            Offset(at),
+            now,
+        );
+    }
+    assert!(matches!(producers.check(&[batch(0)], Offset(1_000), now), Verdict::Duplicate { .. }));
 }
