@@ -354,7 +354,10 @@ impl Log {
     }
 
     /// Runs what takes away. If that stops half-way the log fails, whatever the reason.
-    pub(super) fn guard_all(&mut self, change: impl FnOnce(&mut Self) -> Result<(), LogError>) -> Result<(), LogError> {
+    pub(super) fn guard_all<T>(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
         change(self).inspect_err(|error| self.fail(error))
     }
 

@@ -42,7 +42,10 @@ impl Partition {
         if !self.lock().log.stage_swap(&mut cleaned)? {
             return Ok(None);
         }
-        cleaned.sync()?;
+        if let Err(error) = cleaned.sync() {
+            self.lock().log.cancel_swap()?;
+            return Err(error.into());
+        }
         Ok(self.lock().log.finish_swap(cleaned)?)
     }
 

@@ -75,10 +75,10 @@ impl Log {
     pub fn finish_swap(&mut self, cleaned: Cleaned) -> Result<Option<Retired>, LogError> {
         self.check()?;
         let Some(place) = self.place_of(&cleaned) else {
-            self.guard(Self::drop_staged)?;
+            self.cancel_swap()?;
             return Ok(None);
         };
-        self.guard(|log| {
+        self.guard_all(|log| {
             let mut retired = Retired::none(&log.folder);
             for base in &cleaned.bases[1..] {
                 for kind in Kind::SEGMENT {
@@ -92,6 +92,11 @@ impl Log {
             log.names += 1;
             Ok(Some(retired))
         })
+    }
+
+    /// Gives up what is staged. Left there, it would be put in its place at the next start, whatever is there by then.
+    pub fn cancel_swap(&mut self) -> Result<(), LogError> {
+        self.guard_all(Self::drop_staged)
     }
 
     /// Where the segments are that a cleaned one is made of, if they are all there as they were, and closed.

@@ -504,6 +504,14 @@ fn a_log_that_changes_meanwhile_wins() {
     shelf.reopen(LastShutdown::ProcessCrash);
     assert_eq!(shelf.records(), left);
 
+    // It could not be made durable.
+    let mut shelf = filled();
+    let all = shelf.records();
+    drop(staged(&mut shelf));
+    shelf.log.cancel_swap().expect("sound");
+    shelf.reopen(LastShutdown::ProcessCrash);
+    assert_eq!(shelf.records(), all);
+
     // An unclean leader has the log cut; the process dies before the swap is looked at again.
     let mut shelf = filled();
     let cleaned = staged(&mut shelf);
