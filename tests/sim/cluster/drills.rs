@@ -44,6 +44,9 @@ pub fn late_acks(dice: &Dice, watch: &Watch) -> Acts {
     }
     let (leader, next) = *dice.pick(&fitting);
     let follower = third(leader, next);
+    if dice.chance(50) {
+        return acks_of_a_deaf_follower(dice, [leader, next, follower]);
+    }
     let (lagging, acks) = ((NAMES[leader], NAMES[next]), (NAMES[follower], NAMES[leader]));
     let news = (NAMES[active], NAMES[follower]);
     let begin = dice.between(200, 400);
@@ -63,6 +66,24 @@ pub fn late_acks(dice: &Dice, watch: &Watch) -> Acts {
         (release, only_acks),
         (end, Act::Release(news)),
         (end, Act::Hurry(lagging)),
+    ]
+}
+
+/// The same without a cut: the follower hears of neither change, so nothing is committed meanwhile. It is over before
+/// the follower is fenced.
+fn acks_of_a_deaf_follower(dice: &Dice, [leader, next, follower]: [usize; 3]) -> Acts {
+    let (acks, aside) = ((NAMES[follower], NAMES[leader]), (NAMES[follower], NAMES[next]));
+    let step = dice.between(60, 120);
+    vec![
+        (0, Act::Undrain(leader)),
+        (2 * step, Act::HoldOneWay(acks)),
+        (4 * step, Act::Hold(acks)),
+        (4 * step, Act::Hold(aside)),
+        (4 * step, Act::Drain(leader)),
+        (5 * step, Act::Undrain(leader)),
+        (6 * step, Act::HoldOneWay((NAMES[leader], NAMES[follower]))),
+        (7 * step, Act::Release(acks)),
+        (7 * step, Act::Release(aside)),
     ]
 }
 

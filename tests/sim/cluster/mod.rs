@@ -58,6 +58,7 @@ const UNCLEAN: &str = "unclean";
 const MIN_INSYNC: usize = 2;
 const CLIENTS: [&str; 3] = ["writer", "reader", "group"];
 
+const STEP: Duration = Duration::from_millis(1);
 const LATENCY_MIN: Duration = Duration::from_millis(1);
 const LATENCY_MAX: Duration = Duration::from_millis(5);
 
@@ -240,7 +241,7 @@ pub fn run(seed: u64, workload: Workload) -> Report {
     let mut sim = turmoil::Builder::new()
         .rng_seed(dice.number())
         .simulation_duration(Duration::from_secs(600))
-        .tick_duration(Duration::from_millis(1))
+        .tick_duration(STEP)
         .min_message_latency(LATENCY_MIN)
         .max_message_latency(LATENCY_MAX)
         .tcp_capacity(1 << 16)

@@ -27,7 +27,7 @@ use dohle::quorum::{RaftId, VoterSets};
 
 use super::node::{Inside, NAMES, Place};
 use super::transactions::OUTPUT;
-use super::{MIN_INSYNC, PARTITIONS, TOPIC, UNCLEAN};
+use super::{MIN_INSYNC, PARTITIONS, STEP, TOPIC, UNCLEAN};
 use crate::world::trace::Trace;
 
 /// Who is fenced so often in so long is let in when it should not be.
@@ -256,7 +256,13 @@ impl Watch {
             self.replicas.remove(&(at, index)); // it has moved away; if it comes back, it begins anew
             return;
         }
-        let Ok(partition) = node.broker.partition(topic.id, index) else { return };
+        let Ok(partition) = node.broker.partition(topic.id, index) else {
+            // In the step in which its disk failed, it may have written and acknowledged what was never seen here.
+            if self.replica(at, index).is_some_and(|it| it.run == node.run && it.seen_at + STEP >= self.now) {
+                self.unnoticed_at.insert(at, self.now);
+            }
+            return;
+        };
         let may_commit = |image: &Image| {
             let topic = image.topics().named(TOPIC).and_then(|topic| topic.partition(index));
             topic.is_some_and(|partition| partition.state.isr.len() >= MIN_INSYNC)
