@@ -1,8 +1,8 @@
 //! Gets a transactional producer of librdkafka going again that waits for the dead coordinator of its group.
 //!
-//! After AddOffsetsToTxn it sends the offsets to the coordinator that it remembers. If that is down, it asks for another
-//! one only when any of its connections begins or ends (seen in 2.12 and 2.16). After a quick
-//! failover none does, and it would wait for ever. So its idle connection is closed, which any client has to expect.
+//! After AddOffsetsToTxn it sends the offsets to the coordinator that it remembers. If that is down, it asks for the
+//! next one only when it dials it in vain, or when any of its connections begins or ends. Once it has stopped dialling,
+//! it would wait for ever (seen in 2.12 and 2.16). So its idle connection is closed, which any client has to expect.
 //!
 //! Invariants: only a connection without open requests is closed, and none in a cluster that has lost no broker of late.
 

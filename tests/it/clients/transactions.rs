@@ -2,6 +2,7 @@
 //! end one after the other; what readers of committed records see; and what our own commands say.
 
 use std::collections::BTreeMap;
+use std::mem::ManuallyDrop;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -174,7 +175,8 @@ fn offsets_are_sent_after_the_groups_coordinator_has_died_for_good() {
     let dying = coordinator(cluster.kafka(1), "billing");
     let mut tills = (0..).map(|number| format!("till {number}"));
     let till = tills.find(|till| coordinator_of(cluster.kafka(1), TRANSACTION, till) != dying).unwrap();
-    let producer = transactional(&cluster.client(), &till).unwrap();
+    // One that hangs does so when it is dropped, too.
+    let producer = ManuallyDrop::new(transactional(&cluster.client(), &till).unwrap());
     let member: BaseConsumer = cluster.client().set("group.id", "billing").create().unwrap();
     let commit = |offset| {
         let mut offsets = TopicPartitionList::new();
@@ -190,8 +192,11 @@ fn offsets_are_sent_after_the_groups_coordinator_has_died_for_good() {
     };
     commit(1);
     cluster.kill(dying);
-    coordinator(cluster.kafka(dying % 3 + 1), "billing");
+    cluster.until("the producer dials it no more", || {
+        producer.client().fetch_metadata(None, Duration::from_secs(1)).is_ok_and(|it| it.brokers().len() == 2)
+    });
     commit(2);
+    drop(ManuallyDrop::into_inner(producer));
 }
 
 #[test]
