@@ -20,7 +20,8 @@ use crate::wire::{DecodeError, Text};
 /// partition, whoever runs it answers the others with NOT_COORDINATOR, and drops it or goes on replaying a new one.
 #[derive(Default)]
 pub struct Groups {
-    pub(super) by_id: BTreeMap<Text, Group>,
+    /// Boxed, because the nodes of a map are half empty.
+    pub(super) by_id: BTreeMap<Text, Box<Group>>,
     /// Which groups have something to do, and when.
     queue: BTreeSet<(Millis, Text)>,
     /// When to look for offsets that are no longer kept; nothing while another node leads.
@@ -92,12 +93,12 @@ impl Groups {
     pub(super) fn apply(&mut self, at: Offset, record: OffsetsRecord) {
         match record {
             OffsetsRecord::OffsetCommit(key, value) => {
-                let is_deleted = value.is_none();
-                let group = self.by_id.entry(key.group.clone()).or_insert_with_key(|id| Group::new(id.clone()));
+                let deleted_of = value.is_none().then(|| key.group.clone());
+                let group = self.by_id.entry(key.group).or_insert_with_key(|id| Group::new(id.clone()));
                 group.offsets.apply(at, key.topic, key.partition, value);
-                if is_deleted {
+                if let Some(id) = deleted_of {
                     self.deleted_at = Some(at);
-                    self.forget_unused(&key.group);
+                    self.forget_unused(&id);
                 }
             }
             OffsetsRecord::GroupMetadata(key, Some(value)) => {
@@ -150,7 +151,7 @@ impl Groups {
     }
 
     pub(super) fn forget_unused(&mut self, id: &Text) {
-        if self.by_id.get(id).is_some_and(Group::is_unused)
+        if self.by_id.get(id).is_some_and(|group| group.is_unused())
             && let Some(at) = self.by_id.remove(id).and_then(|group| group.wakes_at)
         {
             self.queue.remove(&(at, id.clone()));

@@ -28,8 +28,8 @@ pub enum Kind {
 }
 
 impl Group {
-    pub fn new(id: Text) -> Self {
-        Self { kind: Kind::Classic(ClassicGroup::new(id)), offsets: Offsets::default(), wakes_at: None }
+    pub fn new(id: Text) -> Box<Self> {
+        Box::new(Self { kind: Kind::Classic(ClassicGroup::new(id)), offsets: Offsets::default(), wakes_at: None })
     }
 
     /// Whether it has no members.

@@ -36,7 +36,7 @@ impl Groups {
     /// A classic group with its members. One that is not there is dead.
     pub fn describe(&self, id: &Text, version: i16) -> Reply<DescribedGroup> {
         let after = self.written_at(id);
-        if let Some(Group { kind: Kind::Classic(group), .. }) = self.by_id.get(id) {
+        if let Some(Group { kind: Kind::Classic(group), .. }) = self.by_id.get(id).map(Box::as_ref) {
             return Reply { response: group.describe(), after };
         }
         let why = if self.by_id.contains_key(id) { "is not a classic group" } else { "not found" };

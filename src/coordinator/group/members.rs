@@ -50,7 +50,7 @@ impl Groups {
             let id = request.group_id.detached();
             self.by_id.insert(id.clone(), Group::new(id));
         }
-        self.by_id.get_mut(&request.group_id).ok_or(ErrorCode::UnknownMemberId)
+        self.by_id.get_mut(&request.group_id).map(Box::as_mut).ok_or(ErrorCode::UnknownMemberId)
     }
 
     /// A member asks for its assignment; the leader brings everybody's. Answered like `join`.
@@ -75,7 +75,7 @@ impl Groups {
         if id.is_empty() {
             return Err(ErrorCode::InvalidGroupId);
         }
-        self.by_id.get_mut(id).ok_or(ErrorCode::UnknownMemberId)
+        self.by_id.get_mut(id).map(Box::as_mut).ok_or(ErrorCode::UnknownMemberId)
     }
 
     /// A member is alive. That it is not in the group may rest on a record that is not committed; everything else need
@@ -123,7 +123,7 @@ impl Groups {
 
     /// The last record that an answer about who is in a group may rest on.
     pub(super) fn written_at(&self, id: &Text) -> Option<Offset> {
-        self.by_id.get(id).map_or(self.deleted_at, Group::written_at)
+        self.by_id.get(id).map_or(self.deleted_at, |group| group.written_at())
     }
 }
 

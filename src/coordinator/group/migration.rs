@@ -39,7 +39,7 @@ impl Groups {
 
     /// A consumer group with its members. Of others it says that they are none.
     pub fn describe_consumer_group(&self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
-        let error_message = match self.by_id.get(id) {
+        let error_message = match self.by_id.get(id).map(Box::as_ref) {
             Some(Group { kind: Kind::Consumer(group), .. }) => return group.describe(env),
             Some(_) => format!("Group {id} is not a consumer group."),
             None => format!("Group {id} not found."),
@@ -64,10 +64,10 @@ impl Groups {
 
     /// Gives a group back to its members once all of them are classic.
     pub(super) fn give_back(&mut self, env: &mut Env<'_>, id: &Text) {
-        if let Some(Group { kind: Kind::Consumer(group), .. }) = self.by_id.get(id)
+        if let Some(Group { kind: Kind::Consumer(group), .. }) = self.by_id.get(id).map(Box::as_ref)
             && let Some(records) = group.downgrade(env)
             && self.write(env, records).is_ok() // else the next step tries again
-            && let Some(Group { kind: Kind::Classic(group), .. }) = self.by_id.get_mut(id)
+            && let Some(Group { kind: Kind::Classic(group), .. }) = self.by_id.get_mut(id).map(Box::as_mut)
         {
             group.take_over(env);
         }

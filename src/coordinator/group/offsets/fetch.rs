@@ -29,7 +29,7 @@ impl Groups {
         require_stable: bool,
         request: &OffsetFetchRequestGroup,
     ) -> Reply<OffsetFetchResponseGroup> {
-        let group = self.by_id.get(&request.group_id);
+        let group = self.by_id.get(&request.group_id).map(Box::as_ref);
         if let Some(Group { kind: Kind::Consumer(members), .. }) = group
             && let Err(error_code) = members.check_fetch(request.member_id.as_ref(), request.member_epoch)
         {

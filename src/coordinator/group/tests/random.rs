@@ -248,9 +248,9 @@ fn compare(live: &Groups, replayed: &Groups) {
             let Kind::Classic(classic) = &group.kind else { return None };
             classic.expected_record().filter(|_| group.written_at().is_some())
         };
-        let expected = live.by_id.get(id).and_then(record);
+        let expected = live.by_id.get(id).map(Box::as_ref).and_then(record);
         if expected.is_some() || !live.by_id.contains_key(id) {
-            assert_eq!(expected, replayed.by_id.get(id).and_then(record), "record of {id}");
+            assert_eq!(expected, replayed.by_id.get(id).map(Box::as_ref).and_then(record), "record of {id}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Answers per partition: what the coordinator says (`coordinator/group/offsets/commit.rs`); to all of them
 //! NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::rc::Rc;
 
 use futures_util::TryFutureExt;
@@ -29,7 +29,7 @@ pub fn answer(context: Rc<RequestContext>, request: OffsetCommitRequest) -> impl
             None => groups.commit_offsets(env, version, &request),
         })
     });
-    async { committed?.await }.unwrap_or_else(refused)
+    ready(committed).try_flatten().unwrap_or_else(refused)
 }
 
 /// The answer to a request that no coordinator has judged. It is rarely needed, so only what it takes is kept.
