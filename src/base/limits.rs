@@ -452,6 +452,8 @@ pub const REPLICATION_CREDIT_BYTES: u32 = 16 * 1024 * 1024;
 /// Bytes of records in one frame of replication, unless one batch is larger: enough that the cost of a frame does not
 /// count, and little enough that many partitions share a lane fairly.
 pub const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
+/// The same of throttled copies: many short bursts of work delay clients less than a few long ones.
+pub const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 
 /// HTTP/2's windows on a replication lane: at least the credit, so that the credit alone throttles.
 pub const REPLICATION_STREAM_WINDOW_BYTES: u32 = REPLICATION_CREDIT_BYTES;

@@ -13,13 +13,13 @@ use crate::base::limits::LANE_GREETING_MS_MAX;
 use crate::base::network::Connection;
 
 /// What a connection between nodes carries.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Lane {
     /// Raft, sessions, the metadata feed: small messages that must never wait behind data.
     Control,
-    /// Replication to followers that are level with their leader, or nearly.
+    /// Replication to the replicas that a partition has.
     Live,
-    /// Replication to followers that have much to copy.
+    /// Replication to replicas that a reassignment brings, until they are in sync.
     CatchUp,
 }
 

@@ -5,6 +5,9 @@
 //!   effect Acknowledge ─► outbox of its connection ────────────► FollowerFrames   (polled by the connection)
 //! ```
 //!
+//! What a reassignment brings is copied on a second lane, with a thread of its own at both ends, until it is in sync:
+//! neither clients nor other partitions wait behind it.
+//!
 //! A partition that wants to be opened waits as an entry in a list; tasks belong to leaders, not to partitions. A lane
 //! on which nothing is open and for which nothing waits ends by itself.
 //!
@@ -17,14 +20,15 @@ mod outbox;
 mod pending_opens;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::base::executor::{BoxFuture, Task};
+use crate::base::executor::{BoxFuture, Reactor, Task};
 use crate::base::ids::{IncarnationId, NodeId};
+use crate::net;
 use crate::partition::{BrokerContext, Partition};
 use crate::replica::effect::Ack;
 use crate::replication::BrokerView;
@@ -46,7 +50,16 @@ struct Shared {
     incarnation: IncarnationId,
     /// Metadata has changed.
     metadata: watch::Sender<()>,
-    lanes: Mutex<BTreeMap<NodeId, Entry>>,
+    lanes: Mutex<BTreeMap<Route, Entry>>,
+    /// Started when it is first needed.
+    catch_up: OnceLock<Arc<dyn Reactor>>,
+}
+
+/// From which leader a partition is copied, and on which kind of lane.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Route {
+    leader: NodeId,
+    kind: net::Lane,
 }
 
 /// The lane to one leader, as others reach it. It ends when this is dropped.
@@ -61,8 +74,8 @@ struct Entry {
 
 impl Following {
     pub fn new(context: Arc<BrokerContext>, broker_view: Arc<dyn BrokerView>, incarnation: IncarnationId) -> Self {
-        let metadata = watch::Sender::new(());
-        Self { shared: Arc::new(Shared { context, broker_view, incarnation, metadata, lanes: Mutex::default() }) }
+        let (metadata, lanes, catch_up) = Default::default();
+        Self { shared: Arc::new(Shared { context, broker_view, incarnation, metadata, lanes, catch_up }) }
     }
 
     /// Does a [`crate::partition::PartitionEffect::Open`]. Without a reactor a new lane lives on the runtime this is
@@ -74,9 +87,11 @@ impl Following {
     /// Does a [`crate::partition::PartitionEffect::Acknowledge`].
     pub fn acknowledge(&self, partition: &Arc<Partition>, ack: &Ack) {
         let Some((leader, _)) = partition.leader() else { return };
-        let outbox = self.shared.lock().get(&leader).and_then(|entry| entry.outbox.clone());
-        if let Some(outbox) = outbox {
-            outbox.acknowledge(ack);
+        // The lane that does not have the stream ignores it.
+        for kind in [net::Lane::Live, net::Lane::CatchUp] {
+            if let Some(outbox) = self.shared.with(Route { leader, kind }, |entry| entry.outbox.clone()).flatten() {
+                outbox.acknowledge(ack);
+            }
         }
     }
 
@@ -94,24 +109,40 @@ impl Drop for Following {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Entry>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Route, Entry>> {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A partition takes its role before the image is published: a replica that the image lacks is being added, too.
+    fn route(&self, partition: &Partition) -> Option<Route> {
+        let (leader, _) = partition.leader()?;
+        let image = self.broker_view.image();
+        let assigned = image.topics().get(partition.topic).and_then(|topic| topic.partition(partition.index));
+        let is_new =
+            assigned.is_some_and(|it| it.only(self.context.me).is_subset_of(it.state.adding.without(it.state.isr)));
+        Some(Route { leader, kind: if is_new { net::Lane::CatchUp } else { net::Lane::Live } })
+    }
+
+    fn reactor(&self, kind: net::Lane) -> Option<Arc<dyn Reactor>> {
+        let shared = self.context.reactor()?;
+        let own = || self.catch_up.get_or_init(|| self.context.world.executor.reactor("catch-up-in"));
+        Some(if kind == net::Lane::CatchUp { Arc::clone(own()) } else { shared })
     }
 
     fn open(self: &Arc<Self>, partition: &Arc<Partition>, after_ms: u64) {
         // Without a leader there is nothing to do: metadata will name one, and then the partition asks again.
-        let Some((leader, _)) = partition.leader() else { return };
+        let Some(route) = self.route(partition) else { return };
         let due = Instant::now() + Duration::from_millis(after_ms);
         let mut lanes = self.lock();
-        let entry = lanes.entry(leader).or_insert_with(|| self.start(leader));
+        let entry = lanes.entry(route).or_insert_with(|| self.start(route));
         entry.pending_opens.add(due, partition);
         entry.wished.notify_one();
     }
 
     /// Starts a lane, on a reactor where there is one: what comes on it is appended there.
-    fn start(self: &Arc<Self>, leader: NodeId) -> Entry {
+    fn start(self: &Arc<Self>, route: Route) -> Entry {
         let wished = Arc::new(Notify::new());
-        let lane = Lane::new(Arc::clone(self), leader, Arc::clone(&wished));
+        let lane = Lane::new(Arc::clone(self), route, Arc::clone(&wished));
         let (wanted, unwanted) = oneshot::channel();
         let run = async move {
             tokio::select! {
@@ -120,7 +151,7 @@ impl Shared {
                 () = lane.run() => {}
             }
         };
-        let start: BoxFuture<'static, ()> = match self.context.reactor() {
+        let start: BoxFuture<'static, ()> = match self.reactor(route.kind) {
             Some(reactor) => Box::pin(async move { reactor.run(Box::new(move || Box::pin(run))).await }),
             None => Box::pin(run),
         };
@@ -128,17 +159,17 @@ impl Shared {
         Entry { pending_opens: PendingOpens::default(), wished, outbox: None, _wanted: wanted, _starting: starting }
     }
 
-    /// Runs `act` on the entry of the lane to this leader, if there is one.
-    fn with<T>(&self, leader: NodeId, act: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.lock().get_mut(&leader).map(act)
+    /// Runs `act` on the entry of the lane of this route, if there is one.
+    fn with<T>(&self, route: Route, act: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        self.lock().get_mut(&route).map(act)
     }
 
     /// Ends a lane for which nothing waits; false if something does.
-    fn end(&self, leader: NodeId) -> bool {
+    fn end(&self, route: Route) -> bool {
         let mut lanes = self.lock();
-        let idle = lanes.get(&leader).is_none_or(|entry| entry.pending_opens.is_empty());
+        let idle = lanes.get(&route).is_none_or(|entry| entry.pending_opens.is_empty());
         if idle {
-            lanes.remove(&leader);
+            lanes.remove(&route);
         }
         idle
     }

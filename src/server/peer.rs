@@ -50,13 +50,16 @@ struct Lanes {
     broker: SetOnce<PeerAnswerer>,
     reactors: Vec<Arc<dyn Reactor>>,
     turn: usize,
+    world: World,
+    /// Serves who has much to copy, so that no client waits behind that. Started when it is first needed.
+    catch_up: Option<Arc<dyn Reactor>>,
 }
 
 impl PeerPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, services: PeerServices) -> Self {
         let PeerServices { control: router, leading, broker, reactors } = services;
         let (control, incoming) = Incoming::queue();
-        let lanes = Lanes { control, leading, broker, reactors, turn: 0 };
+        let lanes = Lanes { control, leading, broker, reactors, turn: 0, world: world.clone(), catch_up: None };
         Self {
             _accepting: world.executor.spawn_essential("peer.accept", Box::pin(accept(listener, lanes))),
             _control: world.executor.spawn_essential("peer.serve", Box::pin(serve(router, incoming))),
@@ -78,6 +81,10 @@ impl Lanes {
         self.turn = self.turn.wrapping_add(1);
         let Some(reactor) = self.reactors.get(self.turn % self.reactors.len().max(1)) else {
             return debug!(event = "peer.no_broker", "a follower was sent away: this node is no broker");
+        };
+        let reactor = match lane {
+            Lane::CatchUp => self.catch_up.get_or_insert_with(|| self.world.executor.reactor("catch-up-out")),
+            _ => reactor,
         };
         match connection.detach() {
             Ok(connection) => {

@@ -84,13 +84,7 @@ impl Cluster {
     pub fn planned(size: usize, settings: &[&str]) -> Self {
         let nodes = (0..size).map(|_| Node::new()).collect();
         let settings = settings.iter().map(ToString::to_string).collect();
-        Self {
-            program: other_server().map(PathBuf::from),
-            only_seed: None,
-            nodes,
-            settings,
-            folder: TempDir::new().unwrap(),
-        }
+        Self { program: other_server(), only_seed: None, nodes, settings, folder: TempDir::new().unwrap() }
     }
 
     /// Gives one node settings of its own, from its next start on.

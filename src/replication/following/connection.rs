@@ -15,7 +15,7 @@ use super::outbox::Outbox;
 use super::pending_opens::{Key, key_of};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{REPLICATION_LINGER_MS, REPLICATION_OPENS_MAX};
-use crate::net::Peer;
+use crate::net::{self, Peer};
 use crate::partition::{Partition, PartitionError};
 use crate::record::{Batch, RecordError, check};
 use crate::replica::StreamId;
@@ -75,11 +75,11 @@ impl Connection {
         loop {
             let next_due = self.open_due(lane);
             match self.event(lane, next_due).await {
-                Event::Metadata if lane.way().as_ref() == Some(way) => {}
+                Event::Metadata if lane.way().as_ref() == Some(way) => self.hand_over_those_in_sync(lane),
                 Event::PendingOpens => {}
                 Event::Frame(Some(frame)) => {
                     if let Err(error) = self.on_frame(frame) {
-                        warn!(event = "replication.garbled", leader = %lane.leader, %error,
+                        warn!(event = "replication.garbled", leader = %lane.route.leader, %error,
                             "the connection to a leader is closed");
                         return false;
                     }
@@ -104,19 +104,32 @@ impl Connection {
         }
     }
 
+    /// Has replicas that have caught up open again, on the live lane.
+    fn hand_over_those_in_sync(&mut self, lane: &Lane) {
+        if lane.route.kind != net::Lane::CatchUp {
+            return;
+        }
+        let moved = self.streams.iter().filter(|(_, (_, partition))| lane.shared.route(partition) != Some(lane.route));
+        for handle in moved.map(|(handle, _)| *handle).collect::<Vec<_>>() {
+            if let Some((_, partition)) = self.close(handle, true) {
+                lane.shared.open(&partition, 0);
+            }
+        }
+    }
+
     /// Opens what is due; returns when to look again.
     fn open_due(&mut self, lane: &Lane) -> Option<Instant> {
         let opens_left = REPLICATION_OPENS_MAX.saturating_sub(self.opens_unanswered);
         if opens_left == 0 {
             return None; // no more until an Open is answered
         }
-        let due = lane.shared.with(lane.leader, |entry| {
+        let due = lane.shared.with(lane.route, |entry| {
             (entry.pending_opens.take_due(Instant::now(), opens_left), entry.pending_opens.next_due())
         });
         let (due, next_due) = due.unwrap_or_default();
         for partition in due {
-            match partition.leader() {
-                Some((leader, _)) if leader == lane.leader => self.open(lane, &partition),
+            match lane.shared.route(&partition) {
+                Some(route) if route == lane.route => self.open(lane, &partition),
                 _ => lane.shared.open(&partition, 0),
             }
         }

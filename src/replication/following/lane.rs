@@ -7,9 +7,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
-use super::Shared;
 use super::connection::Connection;
 use super::outbox::Outbox;
+use super::{Route, Shared};
 use crate::base::entropy::Entropy;
 use crate::base::ids::{BrokerEpoch, ClusterId, NodeId};
 use crate::base::limits::{
@@ -17,6 +17,7 @@ use crate::base::limits::{
     REPLICATION_REDIAL_MS, REPLICATION_REDIAL_MS_MAX,
 };
 use crate::net::{self, Peer, PeerError};
+use crate::partition::Partition;
 use crate::replication::frames;
 use crate::rpc::replication as proto;
 use crate::rpc::replication::leader_frame::Frame as Down;
@@ -25,7 +26,7 @@ use crate::rpc::replication::replication_client::ReplicationClient;
 /// One leader, and what its task needs.
 pub(super) struct Lane {
     pub(super) shared: Arc<Shared>,
-    pub(super) leader: NodeId,
+    pub(super) route: Route,
     pub(super) wished: Arc<Notify>,
     pub(super) metadata: watch::Receiver<()>,
 }
@@ -50,9 +51,9 @@ enum DialError {
 }
 
 impl Lane {
-    pub(super) fn new(shared: Arc<Shared>, leader: NodeId, wished: Arc<Notify>) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, route: Route, wished: Arc<Notify>) -> Self {
         let metadata = shared.metadata.subscribe();
-        Self { shared, leader, wished, metadata }
+        Self { shared, route, wished, metadata }
     }
 
     /// Runs until nothing is open and nothing has waited for a while.
@@ -60,7 +61,7 @@ impl Lane {
         let mut redial = Redial::default();
         loop {
             self.forget_moved();
-            if self.shared.with(self.leader, |entry| entry.pending_opens.is_empty()).unwrap_or(true) {
+            if self.shared.with(self.route, |entry| entry.pending_opens.is_empty()).unwrap_or(true) {
                 if self.linger().await {
                     return;
                 }
@@ -74,15 +75,16 @@ impl Lane {
             match self.dial(&way).await {
                 Ok(connection) => {
                     redial = Redial::default();
-                    info!(event = "replication.connected", leader = %self.leader, address = %way.address, "following");
-                    self.shared.context.suspects.on_connected(self.leader);
+                    let Route { leader, kind } = self.route;
+                    info!(event = "replication.connected", %leader, address = %way.address, lane = ?kind, "following");
+                    self.shared.context.suspects.on_connected(leader);
                     if connection.serve(&mut self, &way).await {
-                        self.shared.context.suspects.on_lost(self.leader, self.shared.context.now());
+                        self.shared.context.suspects.on_lost(leader, self.shared.context.now());
                     }
-                    self.shared.with(self.leader, |entry| entry.outbox = None);
+                    self.shared.with(self.route, |entry| entry.outbox = None);
                 }
                 Err(error) => {
-                    debug!(event = "replication.dial_failed", leader = %self.leader, %error, "dialling again")
+                    debug!(event = "replication.dial_failed", leader = %self.route.leader, %error, "dialling again")
                 }
             }
             if self.way().as_ref() == Some(&way) {
@@ -94,7 +96,7 @@ impl Lane {
     /// Where the leader is and who we are, if metadata knows both.
     pub(super) fn way(&self) -> Option<Way> {
         let image = self.shared.broker_view.image();
-        let leader = image.nodes().get(self.leader)?;
+        let leader = image.nodes().get(self.route.leader)?;
         let me = image.nodes().get(self.shared.context.me)?;
         (me.registration.incarnation == self.shared.incarnation).then_some(())?;
         Some(Way {
@@ -107,10 +109,8 @@ impl Lane {
 
     /// Drops the partitions that have another leader by now: they wait in the lane to that one.
     fn forget_moved(&self) {
-        let leader = self.leader;
-        let is_ours =
-            |partition: &crate::partition::Partition| partition.leader().is_some_and(|(node, _)| node == leader);
-        self.shared.with(leader, |entry| entry.pending_opens.retain(is_ours));
+        let is_ours = |partition: &Partition| partition.leader().is_some_and(|(node, _)| node == self.route.leader);
+        self.shared.with(self.route, |entry| entry.pending_opens.retain(is_ours));
     }
 
     /// Waits for a partition to open; true if the lane has ended instead.
@@ -118,13 +118,13 @@ impl Lane {
         tokio::select! {
             biased;
             () = self.wished.notified() => false,
-            () = sleep(Duration::from_millis(REPLICATION_LINGER_MS)) => self.shared.end(self.leader),
+            () = sleep(Duration::from_millis(REPLICATION_LINGER_MS)) => self.shared.end(self.route),
         }
     }
 
     async fn dial(&self, way: &Way) -> Result<Connection, DialError> {
         let patience = Duration::from_millis(REPLICATION_HELLO_MS_MAX);
-        let lane = net::Lane::Live;
+        let lane = self.route.kind;
         let outbox = Arc::new(Outbox::new(self.hello(way, lane)));
         let outgoing = futures_util::stream::unfold(Arc::clone(&outbox), |outbox| async move {
             outbox.next().await.map(|frame| (frame, outbox))
@@ -141,11 +141,11 @@ impl Lane {
         let Ok(Ok(Some(proto::LeaderFrame { frame: Some(Down::Hello(greeting)) }))) = first else {
             return Err(DialError::NoGreeting);
         };
-        let (wanted, found) = (self.leader, NodeId(greeting.node_id));
+        let (wanted, found) = (self.route.leader, NodeId(greeting.node_id));
         if wanted != found || greeting.broker_epoch < way.leader_epoch.0 {
             return Err(DialError::Another { address: way.address.clone(), wanted, found });
         }
-        self.shared.with(self.leader, |entry| entry.outbox = Some(Arc::clone(&outbox)));
+        self.shared.with(self.route, |entry| entry.outbox = Some(Arc::clone(&outbox)));
         Ok(Connection::new(peer, frames, outbox))
     }
 

@@ -21,7 +21,7 @@ use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{
     REPLICATION_COLD_READS_MAX, REPLICATION_FRAME_BYTES, REPLICATION_MARKS_DELAY_MS, REPLICATION_POSTPONED_MS,
-    REPLICATION_ROWS_MAX,
+    REPLICATION_ROWS_MAX, REPLICATION_THROTTLED_FRAME_BYTES,
 };
 use crate::log::{ColdRead, LogError, Read, Slice};
 use crate::partition::{LaneQueue, Partition, Pulled};
@@ -204,7 +204,8 @@ impl Outgoing {
             return None;
         }
         let credit = usize::try_from(self.connection.credit.load(Ordering::Relaxed)).unwrap_or(0);
-        match partition.pull(stream, REPLICATION_FRAME_BYTES.min(credit)) {
+        let frame_bytes = if is_copy { REPLICATION_THROTTLED_FRAME_BYTES } else { REPLICATION_FRAME_BYTES };
+        match partition.pull(stream, frame_bytes.min(credit)) {
             Ok(Some(pulled)) => self.pulled(handle, (stream, is_copy), partition, pulled),
             Ok(None) => None,
             Err(error) => {

@@ -178,6 +178,8 @@ fn moves_slowly(leaders: &[i32], key: &'static str, node: &'static str) {
     reassign(&mut wire, "slow", vec![vec![3]; leaders.len()]);
     cluster.until("the partition has moved", || ongoing(&mut wire) == 0);
     let seconds = begun.elapsed().as_secs_f64();
+    let mut lanes = std::iter::repeat_with(|| cluster.event(3, "replication.connected"));
+    assert!(lanes.any(|connected| connected["lane"] == "CatchUp"));
     // Each leader sends its first megabyte at once.
     assert!((1.85 - 0.25 * leaders.len() as f64..4.0).contains(&seconds), "8 MB took {seconds} s");
 }
