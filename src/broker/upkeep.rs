@@ -112,12 +112,14 @@ impl Upkeep {
     }
 
     /// A partition is in the calendar once, at the earliest time that was asked for.
-    fn enter(&mut self, partition: &Arc<Partition>, at: Instant) {
+    fn enter(&mut self, partition: &Arc<Partition>, mut at: Instant) {
+        if partition.is_removed() {
+            return;
+        }
         let key = (partition.topic, partition.index);
+        // The entry may be that of a replica which has moved away, and of which this is the successor.
         if let Some(known) = self.by_key.get(&key) {
-            if *known <= at {
-                return;
-            }
+            at = at.min(*known);
             self.by_time.remove(&(*known, key));
         }
         self.by_key.insert(key, at);

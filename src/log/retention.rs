@@ -46,6 +46,11 @@ impl Log {
         self.segments.get(1).is_some_and(|second| second.base() <= self.log_start)
     }
 
+    /// Whether all that is in the active segment has been deleted: it can go once it has been rolled.
+    pub fn is_all_deleted(&self) -> bool {
+        self.log_start == self.log_end && self.segments.last().is_some_and(|active| active.size() > 0)
+    }
+
     /// The segments, each with the offset that follows it.
     pub(super) fn with_ends(&self) -> impl Iterator<Item = (&Segment, Offset)> {
         let ends = self.segments.iter().skip(1).map(Segment::base).chain([self.log_end]);

@@ -189,7 +189,7 @@ impl State {
             }
             FollowerEffect::LogStart(log_start) => {
                 self.advance_start(log_start);
-                if self.log.has_dead_segments() {
+                if self.log.has_dead_segments() || self.log.is_all_deleted() {
                     self.upkeep_when_due(partition, after);
                 }
             }

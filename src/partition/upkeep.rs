@@ -60,6 +60,12 @@ impl Partition {
                 }
                 state.move_start(self, start, after)?;
             }
+            if state.log.is_all_deleted() {
+                match state.roll(self, wall, after) {
+                    Err(PartitionError::NoSpace) => {} // what is closed can go all the same
+                    rolled => rolled?,
+                }
+            }
             Ok(state.log.has_dead_segments())
         })
     }

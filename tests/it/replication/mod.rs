@@ -573,3 +573,19 @@ fn what_may_wait_to_be_durable_waits_no_longer_than_it_may() {
         }
     }
 }
+
+#[test]
+fn every_replica_frees_an_active_segment_that_is_all_deleted() {
+    let mut cluster = Cluster::of(3);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    cluster.broker(1).produce_committed(0, 10, 100);
+    cluster.converge(0, 1);
+    let deleted = cluster.broker(1).partition(0).delete_before(None).expect("committed");
+    cluster.broker(1).wait_for(deleted.everywhere.expect("the followers are to be waited for"));
+    for partition in cluster.brokers.values().map(|broker| broker.partition(0)) {
+        assert!(partition.expire().expect("sound"));
+        partition.retire(Offset(10)).expect("sound").0.run().expect("it is there");
+        assert_eq!(partition.size(), 0);
+    }
+}
