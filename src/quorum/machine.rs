@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
@@ -51,7 +52,12 @@ pub struct Machine {
 impl Machine {
     pub fn new(store: Arc<dyn Store>, worker: Arc<dyn Worker>, state: impl State) -> Self {
         let membership = StoredMembershipOf::<Types>::default();
-        Self { state: Box::new(state), applied: None, membership, shelf: Shelf { store, worker } }
+        Self {
+            state: Box::new(state),
+            applied: None,
+            membership,
+            shelf: Shelf { store, worker, reaches: Arc::default() },
+        }
     }
 
     fn meta(&self) -> SnapshotMetaOf<Types> {
@@ -127,6 +133,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
 struct Shelf {
     store: Arc<dyn Store>,
     worker: Arc<dyn Worker>,
+    /// The last entry of the newest snapshot of this run.
+    reaches: Arc<AtomicU64>,
 }
 
 impl Shelf {
@@ -139,8 +147,12 @@ impl Shelf {
     }
 
     async fn put_whole(&self, snapshot: SnapshotOf<Types, Bytes>) -> io::Result<()> {
-        let store = Arc::clone(&self.store);
+        let (store, reaches) = (Arc::clone(&self.store), Arc::clone(&self.reaches));
         let put = move || {
+            let last = snapshot.meta.last_log_id.map_or(0, |id| id.index());
+            if reaches.fetch_max(last, Ordering::Relaxed) > last {
+                return Ok(()); // the leader has sent a newer one while this was being built
+            }
             let mut batch = Batch::default();
             batch.put(Table::Image, SNAPSHOT, codec::snapshot_out(snapshot).encode_to_vec());
             store.write(batch)?;
