@@ -20,7 +20,7 @@ mod outbox;
 mod pending_opens;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
@@ -51,8 +51,8 @@ struct Shared {
     /// Metadata has changed.
     metadata: watch::Sender<()>,
     lanes: Mutex<BTreeMap<Route, Entry>>,
-    /// Started when it is first needed.
-    catch_up: OnceLock<Arc<dyn Reactor>>,
+    /// Where lanes of that kind run, if this node has reactors.
+    catch_up: Option<Arc<dyn Reactor>>,
 }
 
 /// From which leader a partition is copied, and on which kind of lane.
@@ -74,7 +74,8 @@ struct Entry {
 
 impl Following {
     pub fn new(context: Arc<BrokerContext>, broker_view: Arc<dyn BrokerView>, incarnation: IncarnationId) -> Self {
-        let (metadata, lanes, catch_up) = Default::default();
+        let (metadata, lanes) = Default::default();
+        let catch_up = context.reactor().map(|_| context.world.executor.reactor("catch-up-in"));
         Self { shared: Arc::new(Shared { context, broker_view, incarnation, metadata, lanes, catch_up }) }
     }
 
@@ -124,9 +125,7 @@ impl Shared {
     }
 
     fn reactor(&self, kind: net::Lane) -> Option<Arc<dyn Reactor>> {
-        let shared = self.context.reactor()?;
-        let own = || self.catch_up.get_or_init(|| self.context.world.executor.reactor("catch-up-in"));
-        Some(if kind == net::Lane::CatchUp { Arc::clone(own()) } else { shared })
+        if kind == net::Lane::CatchUp { self.catch_up.clone() } else { self.context.reactor() }
     }
 
     fn open(self: &Arc<Self>, partition: &Arc<Partition>, after_ms: u64) {

@@ -50,8 +50,7 @@ struct Lanes {
     broker: SetOnce<PeerAnswerer>,
     reactors: Vec<Arc<dyn Reactor>>,
     turn: usize,
-    world: World,
-    /// Serves who has much to copy, so that no client waits behind that. Started when it is first needed.
+    /// Serves who has much to copy, so that no client waits behind that.
     catch_up: Option<Arc<dyn Reactor>>,
 }
 
@@ -59,7 +58,8 @@ impl PeerPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, services: PeerServices) -> Self {
         let PeerServices { control: router, leading, broker, reactors } = services;
         let (control, incoming) = Incoming::queue();
-        let lanes = Lanes { control, leading, broker, reactors, turn: 0, world: world.clone(), catch_up: None };
+        let catch_up = reactors.first().map(|_| world.executor.reactor("catch-up-out"));
+        let lanes = Lanes { control, leading, broker, reactors, turn: 0, catch_up };
         Self {
             _accepting: world.executor.spawn_essential("peer.accept", Box::pin(accept(listener, lanes))),
             _control: world.executor.spawn_essential("peer.serve", Box::pin(serve(router, incoming))),
@@ -82,10 +82,7 @@ impl Lanes {
         let Some(reactor) = self.reactors.get(self.turn % self.reactors.len().max(1)) else {
             return debug!(event = "peer.no_broker", "a follower was sent away: this node is no broker");
         };
-        let reactor = match lane {
-            Lane::CatchUp => self.catch_up.get_or_insert_with(|| self.world.executor.reactor("catch-up-out")),
-            _ => reactor,
-        };
+        let reactor = self.catch_up.as_ref().filter(|_| lane == Lane::CatchUp).unwrap_or(reactor);
         match connection.detach() {
             Ok(connection) => {
                 let services = lane.server().add_service(grpc::replication::service(self.leading.clone()));
