@@ -576,7 +576,7 @@ fn what_may_wait_to_be_durable_waits_no_longer_than_it_may() {
 
 #[test]
 fn every_replica_frees_an_active_segment_that_is_all_deleted() {
-    let mut cluster = Cluster::of(3);
+    let cluster = Cluster::of(3);
     cluster.create(0);
     cluster.elect(0, 1, 0);
     cluster.broker(1).produce_committed(0, 10, 100);
