@@ -133,15 +133,17 @@ fn a_cluster_of_one_grows(hosts: &mut Hosts<'_>) -> Result<(), String> {
     hosts.until("there is a topic", |all| all.iter().take(2).all(|host| in_sync(&host.image())))?;
     let second = |image: &Image| image.nodes().get(NodeId(2)).expect("it serves").registration.clone();
     let told = second(&hosts.all[0].image());
-    if told.roles.controller || !told.admin_address.starts_with("192.") {
+    if !told.admin_address.starts_with("192.") {
         return Err(format!("it says of itself: {told:?}"));
     }
     // Who cannot reach its leader is taken out of the ISR within this time.
     hosts.pass(Duration::from_secs(5))?;
-    match in_sync(&hosts.all[0].image()) {
-        true => Ok(()),
-        false => Err("the two do not replicate".to_owned()),
+    if !in_sync(&hosts.all[0].image()) {
+        return Err("the two do not replicate".to_owned());
     }
+    // The second one is a learner: two voters would survive no failure.
+    hosts.kill(1);
+    hosts.until("the first one decides alone", |all| !all[0].image().nodes().is_active(NodeId(2)))
 }
 
 fn a_newcomer_names_itself_first(hosts: &mut Hosts<'_>) -> Result<(), String> {
