@@ -4,7 +4,7 @@
 //! next one only when it dials it in vain, or when any of its connections begins or ends. Once it has stopped dialling,
 //! it would wait for ever (seen in 2.12 and 2.16). So its idle connection is closed, which any client has to expect.
 //!
-//! Invariants: only a connection without open requests is closed, and none in a cluster that has lost no broker of late.
+//! Invariants: only a connection without open requests is closed, and only where a broker was lost of late.
 
 use std::pin::Pin;
 use std::task::Context;
