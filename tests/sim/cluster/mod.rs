@@ -206,7 +206,7 @@ pub const WORTH: Worth = Worth {
         ("acknowledged", 500),
         ("leader changes", 1),
         ("simulated seconds", 30),
-        ("offset commits", 10),
+        ("offset commits", 20),
         ("group generations", 3),
     ],
     somewhere: &[
