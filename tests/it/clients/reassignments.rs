@@ -203,13 +203,14 @@ fn a_broker_gets_its_share_and_gives_it_back() {
     assert_eq!(held(&cluster), [6; NODES]);
     assert_eq!(json(&cluster, 1, "rebalance plan")["moves"], json!([]));
 
-    let (code, said) = dohle(&cluster, 1, "node can-stop 2");
-    assert!(code == Some(0) && said.starts_with("node 2 can stop; then the quorum can lose"), "{said}");
+    let said = "node 2 can stop; then the quorum can lose 0 more\n";
+    assert_eq!(dohle(&cluster, 1, "node can-stop 2"), (Some(0), said.to_owned()));
     json(&cluster, 1, "node drain 4");
     assert_eq!(held(&cluster), [8, 8, 8, 0]);
     json(&cluster, 1, "node drain 3");
     let (code, said) = dohle(&cluster, 1, "node drain 2");
     assert!(code == Some(5) && said.contains("12 partitions stay on node 2"), "{said}");
+    (2..=4).for_each(|node| drop(json(&cluster, 1, &format!("node undrain {node}"))));
 }
 
 #[test]
@@ -300,6 +301,7 @@ fn kafkas_tool_moves_partitions() {
     while verified.matches("is completed.").count() < 4 {
         verified = use_tool(&[&["--verify"], &of_plan[..]].concat());
     }
+    assert_eq!(verified.matches("is completed.").count(), 4, "{verified}");
     assert!(verified.contains("Clearing topic-level throttles on topic moved"), "{verified}");
     assert_eq!(use_tool(&["--list"]).trim(), "No partition reassignments found.");
     let described = tool("kafka-topics", &cluster.bootstrap(), &["--describe", "--topic", "moved"], "").output;
@@ -308,9 +310,8 @@ fn kafkas_tool_moves_partitions() {
 
     cluster.stop(1);
     let mut wire = Wire::to(&bootstrap);
-    let before = wire.partition("moved").replica_nodes;
     reassign(&mut wire, "moved", vec![vec![1, 3]]);
     let cancelled = use_tool(&[&["--cancel", "--preserve-throttles"], &of_plan[..]].concat());
     assert!(cancelled.contains("Successfully cancelled partition reassignment for: moved-0"), "{cancelled}");
-    cluster.until("it stays where it was", || wire.partition("moved").replica_nodes.len() == before.len());
+    cluster.until("it stays where it was", || matches!(wire.partition("moved").replica_nodes[..], [3, 4] | [4, 3]));
 }

@@ -52,12 +52,7 @@ impl Authorizer for ForbidAll {
 
 #[test]
 fn client_that_may_do_nothing_is_refused_by_every_api_and_shown_nothing() {
-    let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
-    let data = TempDir::new().unwrap();
-    let node = runtime.block_on(start(&data));
-    let (_open, open) = runtime.block_on(port(&node, Arc::new(AllowAll)));
-    let (_closed, closed) = runtime.block_on(port(&node, Arc::new(ForbidAll)));
-    make_secrets(&open);
+    let (_running, [_, closed]) = node_with_secrets(ForbidAll);
 
     let mut refused = BTreeSet::new();
     let mut judge = |api, answer: &str| {
@@ -97,12 +92,7 @@ impl Authorizer for ForbidTopics {
 
 #[test]
 fn a_group_is_no_way_to_its_topics() {
-    let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
-    let data = TempDir::new().unwrap();
-    let node = runtime.block_on(start(&data));
-    let (_open, open) = runtime.block_on(port(&node, Arc::new(AllowAll)));
-    let (_closed, closed) = runtime.block_on(port(&node, Arc::new(ForbidTopics)));
-    make_secrets(&open);
+    let (_running, [open, closed]) = node_with_secrets(ForbidTopics);
     let all = OffsetFetchRequest { group_id: SECRET.into(), topics: None, ..Default::default() };
     assert_eq!([&open, &closed].map(|port| Wire::to(port).ask(7, &all).topics.len()), [1, 0]);
     let mut wire = Wire::to(&closed);
@@ -116,6 +106,17 @@ fn a_group_is_no_way_to_its_topics() {
         let answer = told(&RequestHeader::decode(request).unwrap().0, wire.receive().unwrap());
         assert!(answer.contains("TopicAuthorizationFailed"), "{name}: {answer}");
     }
+}
+
+/// What keeps a node running, and the addresses of a port that allows everything and of one with this authorizer.
+fn node_with_secrets(authorizer: impl Authorizer) -> (impl Sized, [String; 2]) {
+    let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
+    let data = TempDir::new().unwrap();
+    let node = runtime.block_on(start(&data));
+    let (open_port, open) = runtime.block_on(port(&node, Arc::new(AllowAll)));
+    let (closed_port, closed) = runtime.block_on(port(&node, Arc::new(authorizer)));
+    make_secrets(&open);
+    ((closed_port, open_port, node, data, runtime), [open, closed])
 }
 
 async fn start(data: &TempDir) -> Node {

@@ -7,7 +7,7 @@ use dohle::wire::messages::list_config_resources::ListConfigResourcesRequest;
 use dohle::wire::{ErrorCode, Text};
 
 use super::admin::{BROKER, DEFAULT, DELETE, SET, TOPIC, alter, change, create, describe, topic, topic_on, value};
-use super::wire::{Wire, batch, produce_request};
+use super::wire::{Wire, batch};
 use crate::cluster::Cluster;
 
 const CLIENT_METRICS: i8 = 16;
@@ -116,7 +116,7 @@ fn what_is_set_for_one_broker_counts_for_its_partitions() {
     let mut set = |key, value| alter(&mut wire, vec![change(BROKER, "1", &[(key, SET, Some(value))])]);
     assert_eq!(set("message.max.bytes", "100"), [ErrorCode::None]);
     assert_eq!(set("dohle.durability", "fsync"), [ErrorCode::InvalidConfig], "its followers would not know");
-    assert_eq!(produced(&mut wire, &[0; 200]), ErrorCode::MessageTooLarge);
+    assert_eq!(wire.try_produce("t", batch(&[0; 200])), ErrorCode::MessageTooLarge);
 }
 
 #[test]
@@ -131,10 +131,5 @@ fn min_isr_that_comes_into_the_files_later_counts_once_all_have_restarted() {
     let mut wire = Wire::to(cluster.kafka(1));
     cluster.until("both are in sync", || wire.partition("t").isr_nodes.len() == 2);
     cluster.stop(2);
-    cluster.until("one is not enough", || produced(&mut wire, b"alone") == ErrorCode::NotEnoughReplicas);
-}
-
-fn produced(wire: &mut Wire, value: &[u8]) -> ErrorCode {
-    let request = produce_request(wire.topic_id("t"), 0, batch(value));
-    wire.ask_newest(&request).responses[0].partition_responses[0].error_code
+    cluster.until("one is not enough", || wire.try_produce("t", batch(b"alone")) == ErrorCode::NotEnoughReplicas);
 }

@@ -24,7 +24,7 @@ use dohle::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequest
 use dohle::wire::{ErrorCode, Text};
 
 use super::admin::{create, topic};
-use super::wire::{Wire, batch, now, produce_request};
+use super::wire::{Wire, batch, now};
 use crate::cluster::Cluster;
 use crate::process::PATIENCE;
 
@@ -155,13 +155,9 @@ fn a_member_that_leaves_behind_its_waiting_join_and_hangs_up_has_left() {
 fn clients_cannot_go_around_coordinators() {
     let cluster = Cluster::start(1, &[]);
     let mut wire = Wire::to(cluster.kafka(1));
-    let produced = |wire: &mut Wire, topic, batch| {
-        let request = produce_request(wire.topic_id(topic), 0, batch);
-        wire.ask_newest(&request).responses[0].partition_responses[0].error_code
-    };
     for (key_type, name) in [(0, "__consumer_offsets"), (TRANSACTION, "__transaction_state")] {
         coordinator_of(cluster.kafka(1), key_type, GROUP);
-        assert_eq!(produced(&mut wire, name, batch(b"forged")), ErrorCode::InvalidTopicException);
+        assert_eq!(wire.try_produce(name, batch(b"forged")), ErrorCode::InvalidTopicException);
         let topics =
             vec![CreatePartitionsTopic { name: name.into(), count: 99, assignments: None, ..Default::default() }];
         let grown = wire.ask_newest(&CreatePartitionsRequest { topics, timeout_ms: 30_000, ..Default::default() });
@@ -170,7 +166,7 @@ fn clients_cannot_go_around_coordinators() {
     create(&mut wire, vec![topic(TOPIC, 1, 1)], false);
     let of_nobody = BatchBuilder::transactional(ProducerId(1), ProducerEpoch(0), 0).record(now(), None, None, &[]);
     let of_nobody = of_nobody.build().parts().map(|part| &part[..]).concat().into();
-    assert_eq!(produced(&mut wire, TOPIC, of_nobody), ErrorCode::TransactionalIdAuthorizationFailed);
+    assert_eq!(wire.try_produce(TOPIC, of_nobody), ErrorCode::TransactionalIdAuthorizationFailed);
 }
 
 /// The node that coordinates a group, as another one says.

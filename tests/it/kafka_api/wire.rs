@@ -122,6 +122,12 @@ impl Wire {
         topic.clone()
     }
 
+    /// What the first partition of a topic says to a batch.
+    pub fn try_produce(&mut self, topic: &str, batch: Bytes) -> ErrorCode {
+        let request = produce_request(self.topic_id(topic), 0, batch);
+        self.ask_newest(&request).responses[0].partition_responses[0].error_code
+    }
+
     /// Appends a record to a partition.
     pub fn produce(&mut self, topic_id: Uuid, index: i32, value: &[u8]) {
         let response = self.ask_newest(&produce_request(topic_id, index, batch(value)));
