@@ -23,7 +23,7 @@ sources_of() {
 }
 
 # The flags with which the crate compiles for this machine, but for the optimisation: the store of metadata waits for
-# the disk, not for the processor, and each further level makes the first build a minute longer.
+# the disk, not for the processor, and -O1 takes a quarter longer to compile.
 rocksdb_flags() {
     local machine
     case "$(uname -m)" in

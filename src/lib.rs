@@ -66,6 +66,10 @@
 //!   was. For what else a request is refused, its handler says.
 //! - **Partitions move**: `controller/moves.rs` plans, for `cli/admin/moves.rs` or `quorum/auto_rebalance.rs`; the
 //!   change of the ISR that brings the last new replica in completes a move (`controller/reassignments.rs`).
+//!   Until then it copies on a lane of its own (`replication/following.rs`), as fast as `partition/copy_throttle.rs`
+//!   allows.
+//! - **A setting is changed**: `controller/configs.rs` decides, `partition/settings.rs` takes it up. The few that all
+//!   nodes must read alike count only in the metadata (`config/agreed.rs`, `broker/agreed.rs`).
 //! - **Controllers come and go**: `quorum/membership.rs` says who should vote, `quorum/voters.rs` has it become so.
 //! - **A release writes something new**: it gets a `FeatureLevel` (`metadata/record.rs`), which is put in force once
 //!   every node understands it (`controller/upgrades.rs`).

@@ -8,7 +8,7 @@ use super::Broker;
 use super::link::{SubmitError, itself};
 use crate::base::limits::COMMAND_PATIENCE_MS;
 use crate::config::agreed_settings;
-use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget};
+use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget};
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 
@@ -33,7 +33,6 @@ pub(super) async fn tell_of_settings(broker: &Broker, image: &Image) -> Result<(
     if operations.is_empty() {
         return Ok(());
     }
-    let resources = vec![ConfigAlteration { target: ConfigTarget::Cluster, operations, replaces: false }];
-    let request = Command::AlterConfigs(AlterConfigs { resources, validate_only: false });
+    let request = Command::AlterConfigs(AlterConfigs::of(ConfigTarget::Cluster, operations));
     broker.submit(&request, &itself("AlterConfigs"), Duration::from_millis(COMMAND_PATIENCE_MS)).await.map(drop)
 }

@@ -59,6 +59,13 @@ pub struct AlteredConfig {
     pub outcome: Result<(), Refused>,
 }
 
+impl AlterConfigs {
+    /// Changes some keys of one resource, and leaves its others as they are.
+    pub fn of(target: ConfigTarget, operations: Vec<(String, ConfigOperation)>) -> Self {
+        Self { resources: vec![ConfigAlteration { target, operations, replaces: false }], validate_only: false }
+    }
+}
+
 pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterConfigs) -> Vec<AlteredConfig> {
     let mut results = Vec::with_capacity(request.resources.len());
     for resource in &request.resources {

@@ -109,14 +109,15 @@ struct Lookup<'a> {
 
 impl Lookup<'_> {
     fn value(&self, name: &str) -> Value {
-        let set = self.set(name, &[ConfigScope::Node(self.me), ConfigScope::Cluster]);
-        set.unwrap_or_else(|| self.node.inherited(key_of(name)).0)
+        let key = key_of(name);
+        let set = self.set(key, &[ConfigScope::Node(self.me), ConfigScope::Cluster]);
+        set.unwrap_or_else(|| self.node.inherited(key).0)
     }
 
     /// What metadata has for the topic, or else for the first of these scopes that has something.
-    fn set(&self, name: &str, scopes: &[ConfigScope]) -> Option<Value> {
-        let (key, configs) = (key_of(name), self.image.configs());
-        let own = configs.value(&ConfigScope::Topic(self.topic), name);
+    fn set(&self, key: &Key, scopes: &[ConfigScope]) -> Option<Value> {
+        let configs = self.image.configs();
+        let own = configs.value(&ConfigScope::Topic(self.topic), key.name);
         let inherited = |scope| key.synonyms.iter().find_map(|synonym| configs.value(scope, synonym.name));
         // What cannot be read counts as not set: it was checked before it became a fact.
         own.or_else(|| scopes.iter().find_map(inherited)).and_then(|text| key.parse_stored(text))
@@ -196,7 +197,7 @@ impl Lookup<'_> {
     /// `flush.messages=1` is Kafka's way to have every record flushed before it is acknowledged, so it counts as
     /// `fsync`. Nothing of one node alone counts: a leader would wait for flushes that its followers do not make.
     fn durability(&self) -> Durability {
-        let agreed = |name| self.set(name, &[ConfigScope::Cluster]);
+        let agreed = |name| self.set(key_of(name), &[ConfigScope::Cluster]);
         match agreed("durability") {
             _ if agreed("flush.messages") == Some(Value::Whole(1)) => Durability::Fsync,
             Some(Value::Text(text)) if text == "fsync" => Durability::Fsync,

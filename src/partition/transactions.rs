@@ -99,16 +99,15 @@ impl State {
     pub(super) fn check_transactions(&self, batches: &[BatchInfo]) -> Result<(), PartitionError> {
         for (place, batch) in batches.iter().enumerate() {
             let Some(stamp) = batch.stamp else { continue };
-            let is_open = self.producers.is_in_transaction(stamp.id, stamp.epoch);
+            let open_in = self.producers.transaction_epoch(stamp.id);
+            let is_open = open_in == Some(stamp.epoch);
             let is_first = || batches[..place].iter().all(|earlier| earlier.stamp.is_none_or(|it| it.id != stamp.id));
             match batch.is_transactional {
                 true if !is_open && !self.verifications.is_confirmed(stamp.id, stamp.epoch) => {
                     return Err(PartitionError::UnknownTransaction);
                 }
                 true if !is_open && is_first() => self.check_first_sequence(&stamp)?,
-                false if self.producers.transaction_epoch(stamp.id).is_some() => {
-                    return Err(PartitionError::OutsideTransaction);
-                }
+                false if open_in.is_some() => return Err(PartitionError::OutsideTransaction),
                 _ => {}
             }
         }

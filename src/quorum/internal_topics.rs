@@ -13,9 +13,7 @@ use super::controller::Controller;
 use crate::base::limits::{REASSIGNED_AT_ONCE, REBALANCE_MS};
 use crate::config::Resolved;
 use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
-use crate::controller::{
-    AlterConfigs, AlterReassignments, Command, ConfigAlteration, ConfigOperation, ConfigTarget, replicate,
-};
+use crate::controller::{AlterConfigs, AlterReassignments, Command, ConfigOperation, ConfigTarget, replicate};
 use crate::metadata::Image;
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::metadata::topics::Topic;
@@ -74,6 +72,5 @@ fn min_isr(image: &Image, internal: &InternalTopic, topic: &Topic, settings: &Re
     }
     let operations = vec![(MIN_INSYNC_REPLICAS.to_owned(), ConfigOperation::Set(wanted.to_string()))];
     let target = ConfigTarget::Topic(topic.name.to_string());
-    let resources = vec![ConfigAlteration { target, operations, replaces: false }];
-    Some(Command::AlterConfigs(AlterConfigs { resources, validate_only: false }))
+    Some(Command::AlterConfigs(AlterConfigs::of(target, operations)))
 }

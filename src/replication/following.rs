@@ -88,12 +88,12 @@ impl Following {
     /// Does a [`crate::partition::PartitionEffect::Acknowledge`].
     pub fn acknowledge(&self, partition: &Arc<Partition>, ack: &Ack) {
         let Some((leader, _)) = partition.leader() else { return };
+        let outboxes = {
+            let lanes = self.shared.lock();
+            [net::Lane::Live, net::Lane::CatchUp].map(|kind| lanes.get(&Route { leader, kind })?.outbox.clone())
+        };
         // The lane that does not have the stream ignores it.
-        for kind in [net::Lane::Live, net::Lane::CatchUp] {
-            if let Some(outbox) = self.shared.with(Route { leader, kind }, |entry| entry.outbox.clone()).flatten() {
-                outbox.acknowledge(ack);
-            }
-        }
+        outboxes.iter().flatten().for_each(|outbox| outbox.acknowledge(ack));
     }
 
     /// The broker's image has changed: addresses and registrations may be others.

@@ -9,7 +9,7 @@ use super::declined::Declined;
 use super::request_context::RequestContext;
 use crate::base::ids::{DirectoryId, NodeId};
 use crate::base::limits::{KAFKA_COMMAND_PATIENCE_MS_MAX, KAFKA_QUORUM_PATIENCE_MS, VOTERS_REVIEW_MS};
-use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
+use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, Reply};
 use crate::metadata::configs::QUORUM_MEMBER;
 use crate::rpc::controller::Member;
 use crate::wire::ErrorCode;
@@ -43,8 +43,7 @@ impl RaftVoter {
     /// Says whether it is to vote: `always` or `never`.
     pub async fn set_vote(self, context: &RequestContext, vote: &str, authorized: Authorized) -> Result<(), Declined> {
         let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(vote.to_owned()))];
-        let resources = vec![ConfigAlteration { target: ConfigTarget::Node(self.node), operations, replaces: false }];
-        let command = Command::AlterConfigs(AlterConfigs { resources, validate_only: false });
+        let command = Command::AlterConfigs(AlterConfigs::of(ConfigTarget::Node(self.node), operations));
         let patience_ms = i32::try_from(KAFKA_QUORUM_PATIENCE_MS).unwrap_or(i32::MAX);
         let Reply::AlteredConfigs(altered) = context.submit(&command, authorized, patience_ms).await? else {
             unreachable!("AlterConfigs is answered by what was altered");

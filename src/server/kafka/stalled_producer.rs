@@ -18,9 +18,7 @@ use crate::wire::{ApiKey, RequestHeader};
 const PATIENCE: Duration = Duration::from_millis(400);
 
 /// Where the producer on a connection to its transaction coordinator is.
-#[derive(Default)]
 pub enum StalledProducer {
-    #[default]
     No,
     /// It has announced offsets.
     Asking,
