@@ -2,6 +2,7 @@
 //!
 //! Invariants: the process ends with the value that stands for it; nothing waits without a deadline.
 
+use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
@@ -20,6 +21,29 @@ const LINES_SHOWN: usize = 60;
 
 /// How long a wait for a state of the world goes without looking, when the log is silent.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+/// The first success of what may be refused for a while: by a broker that has not heard the news, a leader that is
+/// moving, a machine that is busy. The last refusal is shown if there is none.
+#[track_caller]
+pub fn eventually<T, E: Debug>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "in vain: {what}: {error:?}"),
+        }
+        std::thread::sleep(LOOK_AGAIN);
+    }
+}
+
+/// The first thing that is seen which is as it is wanted.
+#[track_caller]
+pub fn look_until<T: Debug>(what: &str, mut look: impl FnMut() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
+    eventually(what, || {
+        let seen = look();
+        if is_wanted(&seen) { Ok(seen) } else { Err(seen) }
+    })
+}
 
 /// A running server, or what is left of it.
 pub struct Server {

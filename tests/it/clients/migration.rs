@@ -16,7 +16,7 @@ use super::tools::{fetched, is_missing, of_clients};
 use super::transactions::{fill, found};
 use super::{create_topic, partitions, until_all_grow};
 use crate::cluster::Cluster;
-use crate::process::PATIENCE;
+use crate::process::{PATIENCE, eventually};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "readers";
@@ -45,7 +45,6 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
     let mut worker = Worker::start(&new, folder.path(), WORKER);
     worker.configure("topics", "MirrorSourceConnector", &of_topics(&old, &new));
     let observer = member(&new.client());
-    new.until("the topic is here", || has_partitions(&observer));
     for id in 1..=3 {
         until_all_grow(&mut new, &observer, &[TOPIC], (QUIET, RECORDS));
         new.kill(id);
@@ -119,11 +118,6 @@ fn member(client: &ClientConfig) -> BaseConsumer {
     config.set("group.id", GROUP).set("auto.offset.reset", "earliest").create().unwrap()
 }
 
-fn has_partitions(observer: &BaseConsumer) -> bool {
-    let metadata = observer.fetch_metadata(Some(TOPIC), PATIENCE).unwrap();
-    !metadata.topics()[0].partitions().is_empty()
-}
-
 /// Where the partitions of the topic end.
 fn ends(observer: &BaseConsumer) -> KafkaResult<Vec<(i32, i64)>> {
     let end = |partition| Ok((partition, observer.fetch_watermarks(TOPIC, partition, PATIENCE)?.1));
@@ -135,7 +129,7 @@ fn commit_to_the_end(member: &BaseConsumer) {
     for (partition, end) in ends(member).unwrap() {
         offsets.add_partition_offset(TOPIC, partition, Offset::Offset(end)).unwrap();
     }
-    member.commit(&offsets, CommitMode::Sync).unwrap();
+    eventually("Kafka has loaded the coordinator of its first group", || member.commit(&offsets, CommitMode::Sync));
 }
 
 /// Whether nothing is left to read for the group but the marker of the last transaction. Nobody knows while leaders and

@@ -39,7 +39,7 @@ use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 use crate::cluster::Cluster;
-use crate::process::PATIENCE;
+use crate::process::{PATIENCE, eventually};
 use checker::Record;
 
 /// Creates a topic as its owner would.
@@ -93,35 +93,29 @@ fn consumer(client: &ClientConfig, topic: &str) -> BaseConsumer {
     consumer
 }
 
-/// The partitions of a topic that has some.
+/// The partitions of a topic, once the broker that is asked has heard of it.
 fn partitions(consumer: &BaseConsumer, topic: &str) -> Vec<i32> {
-    let metadata = consumer.fetch_metadata(Some(topic), PATIENCE).unwrap();
-    let partitions: Vec<_> = metadata.topics()[0].partitions().iter().map(|partition| partition.id()).collect();
-    assert!(!partitions.is_empty(), "{topic} has no partitions");
-    partitions
+    eventually(&format!("{topic} has partitions"), || {
+        let metadata = consumer.fetch_metadata(Some(topic), PATIENCE)?;
+        match metadata.topics()[0].partitions() {
+            [] => Err(KafkaError::MetadataFetch(RDKafkaErrorCode::UnknownTopicOrPartition)),
+            partitions => Ok(partitions.iter().map(|partition| partition.id()).collect()),
+        }
+    })
 }
 
 /// How many records the brokers say there are in a topic.
 fn count(consumer: &BaseConsumer, topic: &str) -> usize {
-    count_within(PATIENCE, consumer, topic).unwrap()
+    eventually(&format!("{topic} is counted"), || count_within(Duration::from_secs(5), consumer, topic))
 }
 
-/// The same, when a partition may have no leader. One that has died is not heard of before its node is back.
+/// One attempt at that. librdkafka asks the leader that it knows, and hears nothing of one that has died.
 fn count_within(patience: Duration, consumer: &BaseConsumer, topic: &str) -> KafkaResult<usize> {
-    let mut count = 0;
-    for partition in partitions(consumer, topic) {
-        let (start, end) = loop {
-            match consumer.fetch_watermarks(topic, partition, patience) {
-                // librdkafka asks the leader that it knows; by looking at the topic it learns of the next one.
-                Err(KafkaError::MetadataFetch(RDKafkaErrorCode::NotLeaderForPartition)) => {
-                    partitions(consumer, topic);
-                }
-                ends => break ends?,
-            }
-        };
-        count += usize::try_from(end - start).unwrap();
-    }
-    Ok(count)
+    let count = |partition| {
+        let (start, end) = consumer.fetch_watermarks(topic, partition, patience)?;
+        Ok(usize::try_from(end - start).unwrap())
+    };
+    partitions(consumer, topic).into_iter().map(count).sum()
 }
 
 /// Waits until each topic has so many more records than now, or so many in all.
