@@ -1,5 +1,6 @@
 //! The admin port and the commands that use it, over loopback: gRPC and HTTP on one listener, from the first moment on.
 
+use crate::cluster::free_address;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
@@ -219,7 +220,7 @@ async fn services_and_their_documentation_are_found_by_reflection() {
 
 #[tokio::test]
 async fn a_port_where_nobody_listens_is_named() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let free = free_address();
     let (code, said) = complaint(&free, "node list").await;
     assert_eq!(code, Some(3), "{said}");
     let hint = "is a node running there? set --admin or DOHLE_ADMIN";

@@ -18,7 +18,8 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{DOHLE, Server, http_get};
+use crate::health::json_at;
+use crate::process::{DOHLE, Server, http_get, look_until};
 
 pub struct Cluster {
     /// What runs instead of the Dohle that was built with these tests.
@@ -92,11 +93,16 @@ impl Cluster {
         self.node(id).settings = settings.iter().map(ToString::to_string).collect();
     }
 
-    /// Has one more node join, and waits until it serves clients; returns its number.
+    /// Has one more node join, and waits until it serves clients and all who run know it; returns its number.
     pub fn join(&mut self) -> usize {
         self.launch_another(&[]);
-        self.until_ready(self.nodes.len());
-        self.nodes.len()
+        let id = self.nodes.len();
+        self.until_ready(id);
+        for node in self.nodes.iter().filter(|node| node.server.is_some()) {
+            let is_listed = |nodes: &Value| nodes.as_array().into_iter().flatten().any(|it| it["node_id"] == id);
+            look_until("the new node is known", || json_at(&node.admin, "node list"), is_listed);
+        }
+        id
     }
 
     /// Starts one more node with settings of its own, and does not wait for it.
@@ -124,9 +130,8 @@ impl Cluster {
     /// The node whose controller is the active one, as a node that runs says.
     pub fn active(&self) -> usize {
         let asked = self.nodes.iter().find(|node| node.server.is_some()).expect("a node runs");
-        let arguments = ["cluster", "status", "-o", "json", "--admin", &asked.admin];
-        let output = Command::new(DOHLE).args(arguments).output().unwrap();
-        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let status = || json_at(&asked.admin, "cluster status");
+        let status = look_until("a controller is active", status, |status| status["controller"]["node_id"].is_u64());
         usize::try_from(status["controller"]["node_id"].as_u64().unwrap()).unwrap()
     }
 
@@ -267,7 +272,7 @@ pub fn own_host() -> String {
 
 /// An address that nobody listens on, and that nobody else will take while its node is down: its port lies below those
 /// that the system gives to clients, one of which might otherwise hold a dead node's port.
-fn free_address() -> String {
+pub fn free_address() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(20_000);
     let host = own_host();
     loop {

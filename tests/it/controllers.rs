@@ -10,9 +10,9 @@ use dohle::wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at, quorum};
-use crate::kafka_api::{Wire, create, topic};
-use crate::process::{DOHLE, Server};
+use crate::health::{decide, dohle, json, json_at, quorum, until_missed};
+use crate::kafka_api::Wire;
+use crate::process::{DOHLE, look_until};
 
 /// The nodes that vote, as the quorum's status has them.
 fn voters(quorum: &Value) -> Vec<i64> {
@@ -25,11 +25,6 @@ fn until_voters(cluster: &mut Cluster, asked: usize, wanted: &[i64]) {
     cluster.until(&format!("{wanted:?} vote"), || voters(&quorum(&admin)) == wanted);
 }
 
-/// Has something decided, by clients that know this node.
-fn decide(cluster: &Cluster, asked: usize, name: &'static str) {
-    create(&mut Wire::to(cluster.kafka(asked)), vec![topic(name, 1, 1)], false);
-}
-
 #[test]
 fn one_node_becomes_three_and_goes_on_without_the_first() {
     let mut cluster = Cluster::start(1, &[]);
@@ -38,6 +33,7 @@ fn one_node_becomes_three_and_goes_on_without_the_first() {
     assert_eq!(voters(&quorum(cluster.admin(2))), [1], "two are worse than one");
     assert_eq!(cluster.join(), 3);
     until_voters(&mut cluster, 3, &[1, 2, 3]);
+    decide(&cluster, 3, "of-three");
     cluster.kill(1);
     decide(&cluster, 3, "of-two");
     cluster.restart(1);
@@ -54,8 +50,7 @@ fn one_node_becomes_three_and_goes_on_without_the_first() {
 fn the_only_voter_is_replaced() {
     let mut cluster = Cluster::start(1, &[]);
     assert_eq!(cluster.join(), 2);
-    let mut command = Command::new(DOHLE);
-    let _asking = Server::start("operator", command.args(["quorum", "replace", "1", "2", "--admin", cluster.admin(2)]));
+    json(&cluster, 2, "quorum replace 1 2");
     until_voters(&mut cluster, 2, &[2]);
     cluster.stop(1);
     decide(&cluster, 2, "without-the-first");
@@ -88,15 +83,14 @@ fn operators_say_who_votes() {
     assert_eq!(cluster.join(), 4);
     let (code, said) = dohle(&cluster, 1, "quorum replace 1 4");
     assert_eq!(code, Some(0), "{said}");
-    assert_eq!(voters(&quorum(cluster.admin(4))), [2, 3, 4]);
+    until_voters(&mut cluster, 4, &[2, 3, 4]);
     cluster.stop(1);
     decide(&cluster, 4, "without-the-first");
     cluster.restart(1); // it still has its metadata, and learns that it has no vote any more
-    let quorum = quorum(cluster.admin(1));
+    let quorum = look_until("it finds the leader", || quorum(cluster.admin(1)), |quorum| quorum["leader"].is_u64());
     assert_eq!((voters(&quorum), &quorum["learners"][0]["node_id"]), (vec![2, 3, 4], &Value::from(1)));
     cluster.kill(2);
-    let admin = cluster.admin(3).to_owned();
-    cluster.until("node 2 is missed", || self::quorum(&admin)["can_lose"] == 0);
+    until_missed(&cluster, 1, 2);
     let refused = dohle(&cluster, 1, "quorum remove 3");
     assert_eq!(refused.0, Some(5), "{refused:?}");
     assert!(refused.1.contains("which is no majority"), "{refused:?}");
@@ -149,7 +143,7 @@ fn kafkas_requests_add_and_remove_voters() {
     assert_eq!(add(3, directory(&cluster, 3)), ErrorCode::DuplicateVoter);
     assert_eq!(add(4, directory(&cluster, 3)), ErrorCode::InvalidRequest);
     assert_eq!(add(4, directory(&cluster, 4)), ErrorCode::None);
-    assert_eq!(voters(&json(&cluster, 2, "quorum status")), [1, 2, 3, 4]);
+    until_voters(&mut cluster, 2, &[1, 2, 3, 4]);
     let mut remove = |voter_id, voter_directory_id| {
         let request = RemoveRaftVoterRequest { voter_id, voter_directory_id, ..Default::default() };
         wire.ask_newest(&request).error_code

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::kafka_api::{Wire, create, topic};
-use crate::process::{DOHLE, http_get};
+use crate::process::{DOHLE, http_get, look_until};
 
 /// The exit code of a command that asks a node, and what it says.
 pub fn dohle(cluster: &Cluster, node: usize, words: &str) -> (Option<i32>, String) {
@@ -32,6 +32,21 @@ pub fn json_at(admin: &str, words: &str) -> Value {
 /// The quorum, as the node with this admin port tells of it.
 pub fn quorum(admin: &str) -> Value {
     json_at(admin, "quorum status")
+}
+
+/// Waits until a node tells of a quorum that has a leader and misses this voter alone.
+pub fn until_missed(cluster: &Cluster, asked: usize, missed: usize) {
+    let misses = |quorum: &Value| {
+        let mut voters = quorum["voters"].as_array().into_iter().flatten();
+        quorum["leader"].is_u64() && voters.all(|voter| voter["problem"].is_string() == (voter["node_id"] == missed))
+    };
+    assert_eq!(look_until("a voter is missed", || quorum(cluster.admin(asked)), misses)["can_lose"], 0);
+}
+
+/// Has something decided, by clients that know this node.
+pub fn decide(cluster: &Cluster, asked: usize, name: &'static str) {
+    let created = create(&mut Wire::to(cluster.kafka(asked)), vec![topic(name, 1, 1)], false);
+    assert_eq!(created, [(name.to_owned(), ErrorCode::None)]);
 }
 
 /// What keeps a node from being ready, by its own probe; nothing while that does not answer.
@@ -59,16 +74,16 @@ fn a_controller_whose_disk_was_replaced_serves_clients_and_gets_its_vote_again()
     cluster.until("nothing is missed of node 3", || {
         http_get(&own, "/readyz").is_ok_and(|(status, ready)| status == 200 && ready.get("degraded").is_none())
     });
+    decide(&cluster, 3, "of-three");
     cluster.kill(1);
-    create(&mut Wire::to(cluster.kafka(2)), vec![topic("decided", 1, 1)], false);
+    decide(&cluster, 2, "of-two");
 }
 
 #[test]
 fn a_controller_that_is_gone_is_missed() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.kill(3);
-    let asked = cluster.admin(2).to_owned();
-    cluster.until("the quorum can lose no more", || quorum(&asked)["can_lose"] == 0);
+    until_missed(&cluster, 1, 3);
     let (code, said) = dohle(&cluster, 1, "cluster status --wait --timeout 0");
     for why in ["the controller of node 3 does not vote: ", "the quorum can lose none"] {
         assert!(code == Some(1) && said.contains(why), "{said}");

@@ -60,7 +60,8 @@ fn a_rolling_restart_stops_one_node_after_the_other_and_waits_for_every_replica(
     let nodes: BTreeSet<i64> = told.iter().map(|restarted| restarted["node"].as_i64().unwrap()).collect();
     assert_eq!((told.len(), nodes), (3, BTreeSet::from([1, 2, 3])), "{lines}");
 
-    let status = ["cluster", "status", "--wait", "--timeout", "1", "-o", "json", "--admin", admin[2]];
+    let witness = admin[usize::from(told[2]["node"] == 1)]; // whom the command has asked last
+    let status = ["cluster", "status", "--wait", "--timeout", "1", "-o", "json", "--admin", witness];
     let output = Command::new(DOHLE).args(status).output().unwrap();
     assert!(output.status.success(), "nothing is left to wait for: {}", String::from_utf8_lossy(&output.stderr));
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();

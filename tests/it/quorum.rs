@@ -2,6 +2,7 @@
 //!
 //! Each has a runtime of its own, so that dropping it is the death of a process: its sockets close, its port refuses.
 
+use crate::process::look_until;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -101,7 +102,7 @@ impl Process {
         });
     }
 
-    /// Has something committed. A leader_term that has just begun may not take it yet.
+    /// Has something committed. A term that has just begun may not take it yet.
     fn propose(&self) {
         self.run(async {
             loop {
@@ -170,30 +171,21 @@ fn quorum_founded_by(founders: usize, tuning: Tuning) -> Vec<Process> {
     let mut processes: Vec<Process> = parts.into_iter().zip(&members).map(start_one).collect();
     let founding = processes.iter().take(founders).map(|process| process.quorum.found(members.clone()));
     processes[0].run(try_join_all(founding)).unwrap();
-    until_led(&processes);
-    let leader = processes.iter().position(Process::leads).unwrap();
+    let leader = until_led(&processes);
     processes.swap(0, leader);
     processes[0].propose();
     processes.iter().for_each(Process::until_warm);
     processes
 }
 
-/// Waits until all of them know the same leader, who is one of them.
-fn until_led(processes: &[Process]) {
-    for process in processes {
-        process.run(async {
-            loop {
-                let leader_term = process.quorum.leader_term();
-                if leader_term
-                    .leader
-                    .is_some_and(|leader| processes.iter().any(|process| process.quorum.me() == leader))
-                {
-                    return;
-                }
-                assert!(process.quorum.reign_changed(leader_term).await, "Raft runs on");
-            }
-        });
-    }
+/// Waits until all of them know the same leader, who is one of them, and says which. That ends before [`SLOW`] timers.
+fn until_led(processes: &[Process]) -> usize {
+    let agreed = || {
+        let leader = processes.iter().position(Process::leads)?;
+        let leader_term = processes[leader].quorum.leader_term();
+        processes.iter().all(|process| process.quorum.leader_term() == leader_term).then_some(leader)
+    };
+    look_until("all know one leader", agreed, Option::is_some).unwrap()
 }
 
 #[test]
@@ -201,8 +193,7 @@ fn a_leader_that_dies_is_replaced_by_evidence_long_before_any_timer() {
     let mut processes = quorum_of_three();
     let killed = Instant::now();
     drop(processes.remove(0));
-    until_led(&processes);
-    let leader = processes.iter().position(Process::leads).unwrap();
+    let leader = until_led(&processes);
     processes[leader].propose();
     println!("accepted again {} ms after the kill", killed.elapsed().as_millis());
 }
@@ -230,11 +221,14 @@ fn a_follower_that_dies_unseats_nobody() {
 fn a_leader_that_stops_lets_another_lead_first() {
     let processes = quorum_of_three();
     let before = processes[0].quorum.leader_term();
-    processes[0].run(processes[0].quorum.hand_over());
-    assert!(!processes[0].leads());
+    let leads_on = || {
+        processes[0].run(processes[0].quorum.hand_over()); // which gives up soon on an heir whose disk is slow
+        processes[0].leads()
+    };
+    look_until("it has handed over", leads_on, |leads| !leads);
     let quorum = &processes[1].quorum;
     processes[1].run(async {
-        // It may not have heard of the other's leader_term yet.
+        // It may not have heard of the other's term yet.
         let mut leader_term = quorum.leader_term();
         while leader_term.leader.is_none() || leader_term.leader == before.leader {
             assert!(quorum.reign_changed(leader_term).await, "Raft runs on");

@@ -91,8 +91,8 @@ fn a_port_that_is_taken_ends_the_start_before_a_cluster_is_founded() {
     let mut first = start(&data);
     let started = first.event("node.started");
     let (peer, cluster) = (started["peer"].as_str().unwrap(), &started["cluster"]);
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let _taken = std::net::TcpListener::bind(&taken).unwrap();
+    let holder = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = holder.local_addr().unwrap().to_string();
     for port in ["--listen", "--peer-listen", "--admin-listen"] {
         let data = TempDir::new().unwrap();
         let node = |port: &str, seeds: &[&str]| {

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use crate::process::{DOHLE, PATIENCE, Server};
+use crate::cluster::free_address;
+use crate::process::{DOHLE, PATIENCE, Server, look_until};
 use crate::server::server;
 
 /// What a service manager hears of a node: a socket, and the server that was told of it.
@@ -45,8 +46,7 @@ fn a_service_manager_hears_when_the_node_is_ready_and_when_it_stops() {
 #[test]
 fn a_node_that_waits_for_its_cluster_is_not_healthy_and_says_why() {
     let data = TempDir::new().unwrap();
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let admin = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let (nobody, admin) = (free_address(), free_address());
     let mut command = Command::new(DOHLE);
     command.args(["server", "--log", "json", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]);
     command.args(["--seeds", &nobody, "--admin-listen", &admin, "--data-dir"]).arg(data.path());
@@ -73,16 +73,12 @@ fn a_node_whose_seed_is_a_port_for_kafka_clients_says_so_at_once() {
 /// start down; nothing speeds one up.
 #[test]
 fn a_node_is_ready_a_tenth_of_a_second_after_its_process_starts() {
-    let mut quickest = PATIENCE;
-    for _ in 0..20 {
+    let time = || {
         let data = TempDir::new_in("/dev/shm").unwrap();
         let start = Instant::now();
         let (socket, _server) = supervised(&data);
         assert_eq!(heard(&socket), "READY=1");
-        quickest = quickest.min(start.elapsed());
-        if quickest < Duration::from_millis(100) {
-            return;
-        }
-    }
-    panic!("the quickest start took {quickest:?}");
+        start.elapsed()
+    };
+    look_until("a start is quick", time, |took| *took < Duration::from_millis(100));
 }

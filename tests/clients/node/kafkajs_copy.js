@@ -47,7 +47,7 @@ async function copyBatch(producer, committed, { batch, resolveOffset, heartbeat,
 async function copy(kafka) {
   const producer = kafka.producer({ transactionalId: name, idempotent: true, maxInFlightRequests: 1 });
   // With more patience it would look for a coordinator that has died for ten seconds before it asks who is the next.
-  const consumer = kafka.consumer({ groupId: name, retry: { retries: 2 } });
+  const consumer = kafka.consumer({ groupId: name, maxWaitTimeInMs: 100, retry: { retries: 2 } });
   try {
     await producer.connect();
     // Ends what a predecessor left open, and waits for that: only then are the offsets of the group the latest.

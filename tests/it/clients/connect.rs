@@ -2,7 +2,6 @@
 
 use std::fs::OpenOptions;
 use std::io::Write;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
@@ -10,7 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::tools::{fetched, is_missing};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, free_address};
 use crate::process::{Server, http_get, http_put};
 
 /// One worker copies a file to a topic and from there to another file. A second one takes a share of that, and all of
@@ -65,7 +64,7 @@ pub(super) struct Worker {
 impl Worker {
     /// Returns when it answers.
     pub fn start(cluster: &Cluster, folder: &Path, more: &[&str]) -> Self {
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let address = free_address();
         let settings = folder.join(format!("{address}.properties"));
         let bootstrap = cluster.bootstrap();
         let text = format!(

@@ -15,7 +15,7 @@ use super::{consumer, create_topic};
 use crate::cluster::Cluster;
 use crate::kafka_api::{Wire, create, topic_on};
 use crate::mounts;
-use crate::process::DOHLE;
+use crate::process::{DOHLE, look_until};
 
 /// The disk of the node that is filled: the metadata has a part of it, and the rest is filled by the test.
 const DISK_MEBIBYTES: usize = 200;
@@ -78,12 +78,13 @@ fn a_full_disk_leads_nothing_that_others_can_lead_until_there_is_room() {
     let (observer, load, reader) = under_load(&mut cluster);
     assert!(led_by(&observer, 1) > 0, "node 1 leads some");
 
-    let (filled, ballast) = (Instant::now(), cluster.data_directory(1).join("ballast"));
+    let ballast = cluster.data_directory(1).join("ballast");
     mounts::fill(&ballast);
+    let filled = Instant::now();
     load.acks.wait_for_every_partition_past(load.sent());
     cluster.event(1, "log_dir.full");
     cluster.until("others lead all partitions", || led_by(&observer, 1) == 0);
-    let disk = full_disk(&cluster);
+    let disk = look_until("another node names the disk", || full_disk(&cluster), |disk| !disk.is_empty());
     assert!(disk.starts_with(cluster.data_directory(1).to_str().unwrap()), "{disk}");
     load.acks.wait_for_every_partition_past(load.sent());
     let gaps = load.acks.gaps(filled, Instant::now());

@@ -26,7 +26,7 @@ use super::tools::{fetched, is_missing, of_clients};
 use super::{consumer, count, create_topic, numbered};
 use crate::cluster::Cluster;
 use crate::kafka_api::coordinators::coordinator;
-use crate::process::PATIENCE;
+use crate::process::{PATIENCE, eventually};
 
 const MEMBERS: usize = 3;
 
@@ -249,7 +249,7 @@ fn committed(client: &ClientConfig, group: &str) -> i64 {
     let observer: BaseConsumer = config.set("group.id", group).create().unwrap();
     let mut asked = TopicPartitionList::new();
     asked.add_partition_range(TOPIC, 0, PARTITIONS - 1);
-    let told = observer.committed_offsets(asked, PATIENCE).unwrap();
+    let told = eventually("a coordinator answers", || observer.committed_offsets(asked.clone(), PATIENCE));
     told.elements().iter().filter_map(|partition| partition.offset().to_raw()).sum()
 }
 

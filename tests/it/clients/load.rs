@@ -9,12 +9,12 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::DeliveryResult;
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};
+use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, ClientContext};
 
 use super::checker::Record;
@@ -42,7 +42,7 @@ impl Load {
         let mut config = client.clone();
         config.set("enable.idempotence", "true").set("acks", "all");
         let acks = Acks::default();
-        let producer: BaseProducer<Acks> = config.create_with_context(acks.clone()).unwrap();
+        let producer: ThreadedProducer<Acks> = config.create_with_context(acks.clone()).unwrap();
         let (sent, stop) = (Arc::default(), Stop::default());
         let (counter, told) = (Arc::clone(&sent), Arc::clone(&stop.0));
         let thread = std::thread::spawn(move || send_until(&producer, &counter, &told));
@@ -108,17 +108,17 @@ fn take_down(line: &str, acks: &Acks, sent: &AtomicU64) {
     }
 }
 
-fn send_until(producer: &BaseProducer<Acks>, sent: &AtomicU64, told: &AtomicBool) {
+fn send_until(producer: &ThreadedProducer<Acks>, sent: &AtomicU64, told: &AtomicBool) {
     let start = Instant::now();
     while !told.load(Ordering::Relaxed) {
         let number = sent.load(Ordering::Relaxed);
         let due = start + INTERVAL * u32::try_from(number).unwrap();
-        producer.poll(due.saturating_duration_since(Instant::now()));
+        sleep(due.saturating_duration_since(Instant::now()));
         let partition = i32::try_from(number % PARTITIONS as u64).unwrap();
         let payload = format!("{number:<RECORD_BYTES$}");
         match producer.send(BaseRecord::<(), _>::to(TOPIC).partition(partition).payload(&payload)) {
             Ok(()) => sent.store(number + 1, Ordering::Relaxed),
-            Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => producer.poll(INTERVAL),
+            Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => sleep(INTERVAL),
             Err((error, _)) => panic!("{error}"),
         }
     }

@@ -152,8 +152,6 @@ fn files_are_sound(cluster: &Cluster, topic: &str) -> String {
     let sane = dump_log(&["--index-sanity-check", "--files", &indexes.join(",")]);
     let judged = ["passed sanity check", "is empty"].map(|verdict| sane.matches(verdict).count());
     assert_eq!(judged.iter().sum::<usize>(), indexes.len(), "{sane}");
-    for file in [indexes, of_kind(".snapshot")].concat() {
-        dump_log(&["--files", &file]);
-    }
+    dump_log(&["--files", &[indexes, of_kind(".snapshot")].concat().join(",")]);
     dump
 }

@@ -22,7 +22,7 @@ use super::{consumer, create_topic};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{Wire, create, topic, topic_on};
-use crate::process::{DOHLE, http_text};
+use crate::process::{DOHLE, http_text, look_until};
 
 const NODES: usize = 4;
 
@@ -51,7 +51,7 @@ fn partitions_move_from_node_to_node_under_load() {
         load.acks.wait_for_every_partition_past(load.sent());
         let gaps = load.acks.gaps(begun, Instant::now());
         println!("node {leaving} emptied in {took} ms; gaps between acks by partition, in ms: {gaps:?}");
-        assert_eq!(led_by(&observer, leaving), 0);
+        cluster.until("the node leads nothing", || led_by(&observer, leaving) == 0);
         let folder = |partition| cluster.partition_folder(leaving, &format!("{TOPIC}-{partition}"));
         let folders: Vec<_> = (0..PARTITIONS).map(folder).collect();
         cluster.until("the node has deleted what it had", || folders.iter().all(|folder| !folder.exists()));
@@ -144,8 +144,14 @@ fn moves_from_two_leaders_are_together_as_slow_as_their_follower_is_told_to_be()
     moves_slowly(&[1, 2], "follower.replication.throttled.rate", "3");
 }
 
-/// At 4 MB/s, 8 MB take 2 s on their way to node 3.
+/// At 4 MB/s, 8 MB take 2 s on their way to node 3. A busy machine may slow one move down, but speeds none up.
 fn moves_slowly(leaders: &[i32], key: &'static str, node: &'static str) {
+    let seconds = look_until("a move takes its rate", || seconds_to_move(leaders, key, node), |seconds| *seconds < 4.0);
+    // Each leader sends its first megabyte at once.
+    assert!(seconds >= 1.85 - 0.25 * leaders.len() as f64, "8 MB took {seconds} s");
+}
+
+fn seconds_to_move(leaders: &[i32], key: &'static str, node: &'static str) -> f64 {
     const RATE: usize = 4_000_000;
     let mut cluster = Cluster::start(3, &[]);
     let mut wire = Wire::to(cluster.kafka(1));
@@ -180,8 +186,7 @@ fn moves_slowly(leaders: &[i32], key: &'static str, node: &'static str) {
     let seconds = begun.elapsed().as_secs_f64();
     let mut lanes = std::iter::repeat_with(|| cluster.event(3, "replication.connected"));
     assert!(lanes.any(|connected| connected["lane"] == "CatchUp"));
-    // Each leader sends its first megabyte at once.
-    assert!((1.85 - 0.25 * leaders.len() as f64..4.0).contains(&seconds), "8 MB took {seconds} s");
+    seconds
 }
 
 #[test]
@@ -204,7 +209,7 @@ fn a_broker_gets_its_share_and_gives_it_back() {
     assert_eq!(json(&cluster, 1, "rebalance plan")["moves"], json!([]));
 
     let said = "node 2 can stop; then the quorum can lose 0 more\n";
-    assert_eq!(dohle(&cluster, 1, "node can-stop 2"), (Some(0), said.to_owned()));
+    look_until("all voters are heard", || dohle(&cluster, 1, "node can-stop 2"), |it| *it == (Some(0), said.into()));
     json(&cluster, 1, "node drain 4");
     assert_eq!(held(&cluster), [8, 8, 8, 0]);
     json(&cluster, 1, "node drain 3");
@@ -297,11 +302,8 @@ fn kafkas_tool_moves_partitions() {
     let of_plan = ["--reassignment-json-file", &plan];
     let executed = use_tool(&[&["--execute", "--throttle", "50000000"], &of_plan[..]].concat());
     assert!(executed.contains("Successfully started partition reassignments"), "{executed}");
-    let mut verified = String::new();
-    while verified.matches("is completed.").count() < 4 {
-        verified = use_tool(&[&["--verify"], &of_plan[..]].concat());
-    }
-    assert_eq!(verified.matches("is completed.").count(), 4, "{verified}");
+    let verify = || use_tool(&[&["--verify"], &of_plan[..]].concat());
+    let verified = look_until("all have moved", verify, |said| said.matches("is completed.").count() == 4);
     assert!(verified.contains("Clearing topic-level throttles on topic moved"), "{verified}");
     assert_eq!(use_tool(&["--list"]).trim(), "No partition reassignments found.");
     let described = tool("kafka-topics", &cluster.bootstrap(), &["--describe", "--topic", "moved"], "").output;

@@ -12,6 +12,7 @@ use tempfile::NamedTempFile;
 
 use super::create_topic;
 use crate::cluster::Cluster;
+use crate::process::look_until;
 
 /// What a program said that did what it was asked for.
 pub(super) struct Said {
@@ -103,8 +104,9 @@ fn groups_read_and_are_tended(cluster: &Cluster) {
         assert_eq!(place(), "0 7 1000 993");
         let kept = ["--topic", "__consumer_offsets", "--from-beginning", "--timeout-ms", "2000", "--formatter"];
         let formatter = "org.apache.kafka.tools.consumer.OffsetsMessageFormatter";
-        let shown = use_tool("kafka-console-consumer", &[&kept[..], &[formatter]].concat());
-        assert!(shown.contains(&format!(r#""group":"{protocol}","topic":"lines","partition":0"#)), "{shown}");
+        let commit = format!(r#""group":"{protocol}","topic":"lines","partition":0"#);
+        let show = || use_tool("kafka-console-consumer", &[&kept[..], &[formatter]].concat());
+        look_until("the commit is read before the tool's time is up", show, |shown| shown.contains(&commit));
         let deleted = groups(&["--delete"]);
         assert!(deleted.contains("was successful"), "{deleted}");
     }
@@ -221,9 +223,7 @@ fn log_files_are_sound(cluster: &Cluster) {
         let dump = dump_log(&[&["--deep-iteration", "--print-data-log"], &["--files", &logs.join(",")][..]].concat());
         assert_eq!(dump.matches("| offset: ").count(), records, "{dump}");
         assert!(dump.contains("isvalid: true") && !dump.contains("isvalid: false"), "{dump}");
-        for file in [of_kind(".index"), of_kind(".timeindex"), of_kind(".snapshot")].concat() {
-            dump_log(&["--files", &file]);
-        }
+        dump_log(&["--files", &[".index", ".timeindex", ".snapshot"].map(of_kind).concat().join(",")]);
     }
 }
 

@@ -1,7 +1,7 @@
 //! librdkafka's transactions: read, process, write, and count every input once, while the nodes that coordinate them
 //! end one after the other; what readers of committed records see; and what our own commands say.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::ManuallyDrop;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,8 +28,8 @@ const INPUT: &str = "orders";
 const OUTPUT: &str = "bills";
 const PARTITIONS: i32 = 3;
 
-/// How many inputs are counted, and how many of them one transaction takes at most.
-const INPUTS: usize = 20_000;
+/// How many inputs come for each node that ends, and how many one transaction takes at most.
+const INPUTS: usize = 4_000;
 const TOGETHER: usize = 50;
 
 /// How many outputs are seen between a node's end and the next.
@@ -60,14 +60,15 @@ pub(super) fn found(client: &ClientConfig, topic: &str, isolation: &str) -> BTre
         assigned.add_partition_offset(topic, *partition, Offset::Beginning).unwrap();
     });
     consumer.assign(&assigned).unwrap();
-    let (mut found, mut ends) = (BTreeMap::new(), 0);
-    while ends < all.len() {
+    let (mut found, mut ends) = (BTreeMap::new(), BTreeSet::new());
+    while ends.len() < all.len() {
         match consumer.poll(PATIENCE).expect("the end of each partition is found") {
             Ok(record) => {
                 let payload = String::from_utf8(record.payload().unwrap().to_vec()).unwrap();
                 *found.entry(payload).or_default() += 1;
             }
-            Err(KafkaError::PartitionEOF(_)) => ends += 1,
+            Err(KafkaError::PartitionEOF(partition)) => drop(ends.insert(partition)),
+            Err(KafkaError::MessageConsumption(error)) if is_passing(error) => {}
             Err(error) => panic!("{topic} cannot be read: {error}"),
         }
     }
@@ -216,27 +217,34 @@ fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<String> {
     for topic in [INPUT, OUTPUT] {
         create_topic(&client, topic, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     }
-    fill(&client, INPUT, 0..INPUTS);
     // On a busy machine the offsets topic may take longer to be made than a request waits for it.
     let observer = super::consumer(&client, INPUT);
     cluster.until("groups are coordinated", || observer.committed(PATIENCE).is_ok());
     drop(observer);
     let copier = Copier::start(&client);
+    let mut inputs = 0;
+    let mut feed = |more| {
+        fill(&client, INPUT, inputs..inputs + more);
+        inputs += more;
+    };
     for id in 1..=3 {
         let before = copier.copied();
+        feed(INPUTS);
         cluster.until("it goes on", || copier.copied() >= before + QUIET);
         let ended = Instant::now();
         end(&mut cluster, id);
         let before = copier.copied();
+        feed(2 * TOGETHER); // however long the end took, something is left to do
         cluster.until("it goes on without the node", || copier.copied() > before + TOGETHER);
         println!("node {id} ended: transactions went on after {:?}", ended.elapsed());
         cluster.restart(id);
     }
-    cluster.until("all is copied", || copier.copied() >= INPUTS);
+    cluster.until("all is copied", || copier.copied() >= inputs);
     let errors = copier.finish();
+    transactional(&client, "copier").unwrap(); // which waits for the markers of the last transaction
     let found = found(&client, OUTPUT, "read_committed");
     let wrong: Vec<_> = found.iter().filter(|(_, count)| **count != 1).collect();
-    assert_eq!((found.len(), wrong), (INPUTS, vec![]));
+    assert_eq!((found.len(), wrong), (inputs, vec![]));
     errors
 }
 

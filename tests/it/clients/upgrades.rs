@@ -13,7 +13,7 @@ use super::transactions::{fill, found};
 use super::{consumer, create_topic};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
-use crate::process::http_text;
+use crate::process::{http_text, look_until};
 
 const HELD: &str = "dohle.feature.level.max=1";
 
@@ -100,13 +100,13 @@ fn data_directories_of_all_releases_stay_readable() {
 #[test]
 fn metrics_tell_of_groups_and_transactions() {
     let cluster = of_release(1);
-    let (_, text) = http_text(cluster.admin(1), "/metrics").unwrap();
+    let scrape = || http_text(cluster.admin(1), "/metrics").unwrap().1;
     for line in [
         r#"kafka_consumergroup_current_offset{consumergroup="readers",topic="orders",partition="0"} 42"#,
         r#"kafka_server_group_coordinator_metrics_group_count{protocol="classic",state="Empty"} 1"#,
         r#"dohle_transactions{state="CompleteCommit"} 1"#,
     ] {
-        assert!(text.contains(line), "{line} is not in {text}");
+        look_until(line, scrape, |text| text.contains(line));
     }
 }
 

@@ -26,7 +26,7 @@ use dohle::wire::{ErrorCode, Text};
 use super::admin::{create, topic};
 use super::wire::{Wire, batch, now};
 use crate::cluster::Cluster;
-use crate::process::PATIENCE;
+use crate::process::{PATIENCE, look_until};
 
 const GROUP: &str = "readers";
 const TOPIC: &str = "orders";
@@ -119,7 +119,7 @@ fn commits_fail_below_min_isr_while_heartbeats_go_on() {
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
-    beat.member_epoch = wire.ask(1, &beat).member_epoch;
+    beat.member_epoch = look_until("it joins", || wire.ask(1, &beat), |told| !told.error_code.is_error()).member_epoch;
     cluster.stop(coordinator % 3 + 1);
     let member_id = beat.member_id.clone();
     let commit = OffsetCommitRequest { member_id, generation_id_or_member_epoch: beat.member_epoch, ..commit(1) };

@@ -17,6 +17,7 @@ use flate2::write::GzEncoder;
 use super::admin::{SET, TOPIC, alter, change};
 use super::wire::{Wire, batch, produce_request};
 use crate::cluster::Cluster;
+use crate::process::look_until;
 use crate::wire_filler::Random;
 use crate::wire_frames::{mutate, recorded_requests};
 
@@ -42,10 +43,15 @@ fn memory(process: u32, what: &str) -> usize {
 
 /// Waits until the server has read everything that was sent to it before: it answers in turn on each reactor.
 fn settle(cluster: &Cluster) {
+    drop(greeted(cluster));
+}
+
+/// Connections to every reactor, each of which has been answered.
+fn greeted(cluster: &Cluster) -> Vec<Wire> {
     const REACTORS_MAX: usize = 64;
-    for _ in 0..REACTORS_MAX {
-        greet(&mut Wire::to(&cluster.bootstrap()));
-    }
+    let mut wires: Vec<_> = (0..REACTORS_MAX).map(|_| Wire::to(&cluster.bootstrap())).collect();
+    wires.iter_mut().for_each(greet);
+    wires
 }
 
 pub fn greet(wire: &mut Wire) {
@@ -208,13 +214,17 @@ fn a_batch_that_expands_to_gigabytes_costs_little_memory_and_stops_no_other_clie
     let mut request = produce_request(topic_id, 0, sound_bomb(4 << 30));
     let bombs = &mut request.topic_data[0].partition_data;
     *bombs = (0..BOMBS).map(|index| PartitionProduceData { index, ..bombs[0].clone() }).collect();
-    wire.send(13, &request);
-    settle(&cluster);
-    assert!(!wire.has_answer(), "every reactor has answered others before");
-    let response = wire.answer::<ProduceRequest>(13);
-    for told in &response.responses[0].partition_responses {
-        assert_eq!(told.error_code, ErrorCode::MessageTooLarge, "{told:?}");
-    }
+    let mut others = greeted(&cluster);
+    let is_overtaken = || {
+        wire.send(13, &request);
+        (0..2).for_each(|_| others.iter_mut().for_each(greet)); // the first round may come before the bombs
+        let is_overtaken = !wire.has_answer();
+        for told in &wire.answer::<ProduceRequest>(13).responses[0].partition_responses {
+            assert_eq!(told.error_code, ErrorCode::MessageTooLarge, "{told:?}");
+        }
+        is_overtaken
+    };
+    look_until("every reactor answers others before", is_overtaken, |is_overtaken| *is_overtaken);
     let peak = memory(cluster.process(1), "VmHWM:").saturating_sub(before) / MIB;
     println!("{BOMBS} batches of 4 GiB behind some kilobytes cost {peak} MiB");
     assert!(peak <= 64, "{peak} MiB");

@@ -74,11 +74,11 @@ fn metrics_of_the_survivors_tell_of_a_killed_node() {
             && sum("kafka_server_replicamanager_underreplicatedpartitions") == 6.0
     });
     cluster.until("that is counted", || sum("kafka_server_replicamanager_isrshrinks_total") == 6.0);
-    assert_eq!(sum("kafka_controller_kafkacontroller_activecontrollercount"), 1.0);
+    cluster.until("one is active", || sum("kafka_controller_kafkacontroller_activecontrollercount") == 1.0);
     let refused = |name: &str| -> f64 {
         survivors.iter().filter_map(|admin| sample(admin, &format!("{name}{{reason=\"connection_refused\"}}"))).sum()
     };
-    assert_eq!(refused("dohle_failovers_total"), 1.0);
+    cluster.until("the failover is counted", || refused("dohle_failovers_total") == 1.0);
     let seconds = refused("dohle_failover_seconds_total");
     assert!(seconds > 0.0 && seconds < 60.0, "others led after {seconds} s");
 }

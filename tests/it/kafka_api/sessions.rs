@@ -165,7 +165,9 @@ fn an_idle_session_of_many_partitions_costs_no_more_than_one_of_few() {
         }
         start.elapsed()
     };
-    let (few, many) = (time(1), time(MANY));
+    // Other work of the machine slows some rounds down; the quickest ones tell the cost.
+    let rounds = (0..5).map(|_| (time(1), time(MANY)));
+    let (few, many) = rounds.reduce(|best, round| (best.0.min(round.0), best.1.min(round.1))).unwrap();
     println!("{REQUESTS} requests: {few:?} with one partition, {many:?} with {MANY}");
     assert!(many < 5 * few + Duration::from_millis(200), "{many:?} for {MANY} partitions, {few:?} for one");
 }
