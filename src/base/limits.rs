@@ -76,7 +76,7 @@ pub const CATCH_UP_MS_MAX: u64 = 1_000;
 
 /// Pause after a Raft leader failed to become the active controller, or to write an entry as such, before it tries
 /// again.
-pub const REIGN_RETRY_MS: u64 = 20;
+pub const ACTIVATION_RETRY_MS: u64 = 20;
 
 /// How long a voter waits for each one before it to be elected in a dead leader's place: some round trips.
 pub const ELECTION_STAGGER_MS: u64 = 25;

@@ -5,7 +5,7 @@ use super::{Refusal, Refused, upgrades};
 use crate::base::ids::{ClusterId, ControllerEpoch, DirectoryId, NodeId};
 use crate::metadata::Fact;
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::record::Reign;
+use crate::metadata::record::Activation;
 
 /// Creates the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub(super) fn found(draft: &mut Draft<'_>, request: &CreateCluster) -> Result<()
 }
 
 pub(super) fn activate(draft: &mut Draft<'_>, node: NodeId) {
-    let reign = draft.image().cluster().controller.map_or(Reign(1), |before| before.reign.next());
+    let activation = draft.image().cluster().controller.map_or(Activation(1), |before| before.activation.next());
     let epoch = ControllerEpoch(draft.env.index.0 as i64);
-    draft.record(Fact::ControllerActivated { node, epoch, reign });
+    draft.record(Fact::ControllerActivated { node, epoch, activation });
 }

@@ -74,10 +74,13 @@ impl Image {
                 self.change_cluster(|it| it.features.set(feature, *level));
                 Ok(())
             }
-            Fact::ControllerActivated { node, epoch, reign } => {
+            Fact::ControllerActivated { node, epoch, activation } => {
                 let before = self.cluster.controller;
-                require(before.is_none_or(|it| it.epoch < *epoch && it.reign < *reign), "a later reign has begun")?;
-                let now = ActiveController { node: *node, epoch: *epoch, reign: *reign };
+                require(
+                    before.is_none_or(|it| it.epoch < *epoch && it.activation < *activation),
+                    "a later one is active",
+                )?;
+                let now = ActiveController { node: *node, epoch: *epoch, activation: *activation };
                 self.change_cluster(|it| it.controller = Some(now));
                 Ok(())
             }

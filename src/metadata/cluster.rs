@@ -3,7 +3,7 @@
 
 use super::features::Features;
 use super::hash::{Digest, Noun};
-use super::record::{FeatureLevel, Reign};
+use super::record::{Activation, FeatureLevel};
 use crate::base::ids::{ClusterId, ControllerEpoch, NodeId, ProducerId};
 
 /// What exists once.
@@ -23,7 +23,7 @@ pub struct Cluster {
 pub struct ActiveController {
     pub node: NodeId,
     pub epoch: ControllerEpoch,
-    pub reign: Reign,
+    pub activation: Activation,
 }
 
 impl Cluster {
@@ -33,8 +33,8 @@ impl Cluster {
         let digest = self.features.digest(digest.word(self.next_producer_id.0 as u64));
         match self.controller {
             None => digest,
-            Some(ActiveController { node, epoch, reign }) => {
-                digest.pair(node.0 as u32, reign.0 as u32).word(epoch.0 as u64)
+            Some(ActiveController { node, epoch, activation }) => {
+                digest.pair(node.0 as u32, activation.0 as u32).word(epoch.0 as u64)
             }
         }
     }

@@ -10,7 +10,7 @@ use super::columns;
 use super::configs::ConfigScope;
 use super::features::Feature;
 use super::nodes::{Boot, Listener, Registration};
-use super::record::{Batch, Fact, FeatureLevel, Header, Origin, Reign};
+use super::record::{Activation, Batch, Fact, FeatureLevel, Header, Origin};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId, PartitionIndex,
@@ -133,11 +133,13 @@ fn encode_fact(fact: &Fact) -> proto::Fact {
         Fact::FeatureSet { feature, level } => {
             Kind::FeatureSet(proto::FeatureSet { feature: (*feature).to_owned(), level: (*level).into() })
         }
-        Fact::ControllerActivated { node, epoch, reign } => Kind::ControllerActivated(proto::ControllerActivated {
-            node_id: node.0,
-            controller_epoch: epoch.0,
-            reign: reign.0,
-        }),
+        Fact::ControllerActivated { node, epoch, activation } => {
+            Kind::ControllerActivated(proto::ControllerActivated {
+                node_id: node.0,
+                controller_epoch: epoch.0,
+                activation: activation.0,
+            })
+        }
         Fact::NodeIdAllocated { node, directory } => {
             Kind::NodeIdAllocated(proto::NodeIdAllocated { node_id: node.0, directory_id: id(directory.0) })
         }
@@ -205,7 +207,7 @@ fn decode_fact(fact: proto::Fact) -> Result<Fact, Malformed> {
         Kind::ControllerActivated(it) => Fact::ControllerActivated {
             node: NodeId(it.node_id),
             epoch: ControllerEpoch(it.controller_epoch),
-            reign: Reign(it.reign),
+            activation: Activation(it.activation),
         },
         Kind::NodeIdAllocated(it) => Fact::NodeIdAllocated {
             node: NodeId(it.node_id),

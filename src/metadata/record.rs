@@ -20,7 +20,7 @@ pub enum Fact {
     ClusterFounded { cluster: ClusterId },
     FeatureLevelSet { level: FeatureLevel },
     FeatureSet { feature: &'static str, level: i16 },
-    ControllerActivated { node: NodeId, epoch: ControllerEpoch, reign: Reign },
+    ControllerActivated { node: NodeId, epoch: ControllerEpoch, activation: Activation },
 
     NodeIdAllocated { node: NodeId, directory: DirectoryId },
     NodeRegistered { node: NodeId, epoch: BrokerEpoch, at: WallMillis, registration: Box<Registration> },
@@ -117,9 +117,9 @@ impl fmt::Display for FeatureLevel {
 
 /// How many active controllers there have been: the controller epoch in Kafka's own 32 bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Reign(pub i32);
+pub struct Activation(pub i32);
 
-impl Reign {
+impl Activation {
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }

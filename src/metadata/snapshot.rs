@@ -44,8 +44,11 @@ fn cluster(image: &Image) -> impl Iterator<Item = Fact> + '_ {
     let next = cluster.next_producer_id;
     let founded = cluster.id.map(|cluster| Fact::ClusterFounded { cluster });
     let levelled = (level != Default::default()).then_some(Fact::FeatureLevelSet { level });
-    let activated =
-        cluster.controller.map(|it| Fact::ControllerActivated { node: it.node, epoch: it.epoch, reign: it.reign });
+    let activated = cluster.controller.map(|it| Fact::ControllerActivated {
+        node: it.node,
+        epoch: it.epoch,
+        activation: it.activation,
+    });
     // Who got the last producer ids is history, not state.
     let (node, epoch) = (NodeId(0), BrokerEpoch(0));
     let producers = (next != ProducerId(0)).then_some(Fact::ProducerIdsAllocated { node, epoch, next });

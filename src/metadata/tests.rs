@@ -4,7 +4,7 @@ use super::codec::{self, Malformed, MetadataError};
 use super::configs::ConfigScope;
 use super::nodes::{Boot, Registration};
 use super::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
-use super::record::{FeatureLevel, Header, Origin, PartitionChange, Reign};
+use super::record::{Activation, FeatureLevel, Header, Origin, PartitionChange};
 use super::{Batch, Delta, Fact, Image, StateHash, snapshot};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
@@ -53,7 +53,7 @@ fn history_of_cluster() -> Vec<Fact> {
     let mut facts = vec![
         Fact::ClusterFounded { cluster: ClusterId(Uuid([9; 16])) },
         Fact::FeatureLevelSet { level: FeatureLevel::MAX },
-        Fact::ControllerActivated { node: NodeId(1), epoch: ControllerEpoch(2), reign: Reign(1) },
+        Fact::ControllerActivated { node: NodeId(1), epoch: ControllerEpoch(2), activation: Activation(1) },
         Fact::FeatureSet { feature: "transaction.version", level: 1 },
         Fact::FeatureSet { feature: "group.version", level: 0 },
         Fact::FeatureSet { feature: "group.version", level: 1 },

@@ -30,8 +30,8 @@ use super::voters::Voters;
 use crate::base::World;
 use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
 use crate::base::limits::{
-    CATCH_UP_MS_MAX, COMMAND_BYTES_MAX, COMMANDS_PER_ENTRY_MAX, ENTRY_BYTES_MAX, REIGN_RETRY_MS, VOTER_SILENCE_MS_MAX,
-    VOTERS_REVIEW_MS,
+    ACTIVATION_RETRY_MS, CATCH_UP_MS_MAX, COMMAND_BYTES_MAX, COMMANDS_PER_ENTRY_MAX, ENTRY_BYTES_MAX,
+    VOTER_SILENCE_MS_MAX, VOTERS_REVIEW_MS,
 };
 use crate::config::Resolved;
 use crate::controller::{Command, CreateCluster, Defaults, Env, Refusal, Refused, Reply, decide};
@@ -150,7 +150,7 @@ impl Active {
         loop {
             tokio::select! {
                 biased;
-                alive = self.quorum.reign_changed(leader_term) => return alive,
+                alive = self.quorum.leader_term_changed(leader_term) => return alive,
                 asked = self.commands.recv() => match asked {
                     Some(asked) => asked.answer(Err(self.not_active())),
                     None => return false,
@@ -164,11 +164,11 @@ impl Active {
         match self.rule(leader_term).await {
             Ok(goes_on) => goes_on,
             Err(error) => {
-                warn!(event = "controller.stumbled", term = leader_term.term, %error, "a reign did not go on");
+                warn!(event = "controller.stumbled", term = leader_term.term, %error, "a term did not go on");
                 while let Ok(asked) = self.commands.try_recv() {
                     asked.answer(Err(self.not_active()));
                 }
-                sleep(Duration::from_millis(REIGN_RETRY_MS)).await;
+                sleep(Duration::from_millis(ACTIVATION_RETRY_MS)).await;
                 true
             }
         }
@@ -218,7 +218,7 @@ impl Active {
         while waiting.is_empty() {
             tokio::select! {
                 biased;
-                _ = self.quorum.reign_changed(leader_term) => return false,
+                _ = self.quorum.leader_term_changed(leader_term) => return false,
                 _ = reviews.tick() => self.voters.review().await,
                 asked = self.commands.recv() => match asked {
                     Some(asked) => waiting.push_back(asked),
@@ -290,7 +290,7 @@ impl Active {
     }
 
     async fn catch_up(&self, leader_term: LeaderTerm) -> Result<(), ProposeError> {
-        let late = |_| ProposeError::Unknown("no quorum confirms the reign".to_owned());
+        let late = |_| ProposeError::Unknown("no quorum confirms the term".to_owned());
         timeout(Duration::from_millis(CATCH_UP_MS_MAX), self.quorum.catch_up(leader_term)).await.map_err(late)?
     }
 

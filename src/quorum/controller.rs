@@ -153,7 +153,7 @@ impl Controller {
         tokio::select! {
             biased;
             newer = image.wait_for(|image| image.applied() > since.0) => newer.is_ok(),
-            alive = self.quorum.reign_changed(since.1) => alive,
+            alive = self.quorum.leader_term_changed(since.1) => alive,
         }
     }
 

@@ -100,7 +100,7 @@ impl Subscriber {
         tokio::select! {
             biased;
             changed = self.image.changed() => changed.is_ok(),
-            waited = timeout(quiet, self.quorum.reign_changed(leader_term)) => {
+            waited = timeout(quiet, self.quorum.leader_term_changed(leader_term)) => {
                 self.is_told = false;
                 waited != Ok(false)
             }

@@ -159,7 +159,7 @@ impl Quorum {
         match committed.await.map_err(|_| unknown("this controller stops".to_owned()))? {
             Ok(committed) => Ok(MetadataIndex(committed.log_id.index())),
             Err(ClientWriteError::ForwardToLeader(_)) if Mutant::StaleProposal.lives() => {
-                Box::pin(self.propose(self.next_reign(leader_term).await, facts)).await
+                Box::pin(self.propose(self.next_own_term(leader_term).await, facts)).await
             }
             Err(ClientWriteError::ForwardToLeader(_)) => Err(self.not_leader()),
             Err(error) => Err(unknown(error.to_string())),
@@ -167,9 +167,9 @@ impl Quorum {
     }
 
     /// The next term that this node leads, whoever leads before it; for a planted bug.
-    async fn next_reign(&self, last: LeaderTerm) -> LeaderTerm {
+    async fn next_own_term(&self, last: LeaderTerm) -> LeaderTerm {
         let mut leader_term = self.leader_term();
-        while !(leader_term.is_ours && leader_term.term > last.term) && self.reign_changed(leader_term).await {
+        while !(leader_term.is_ours && leader_term.term > last.term) && self.leader_term_changed(leader_term).await {
             leader_term = self.leader_term();
         }
         leader_term
@@ -295,7 +295,7 @@ impl Quorum {
     }
 
     /// Waits until the leader term is another than `since`; false once Raft has ended.
-    pub async fn reign_changed(&self, since: LeaderTerm) -> bool {
+    pub async fn leader_term_changed(&self, since: LeaderTerm) -> bool {
         let mut seen = self.raft.server_metrics();
         while self.leader_term() == since {
             if seen.changed().await.is_err() {
@@ -385,7 +385,7 @@ impl Quorum {
         let Some(heir) = heir(self.me, &members).filter(|_| leader_term.is_ours) else { return false };
         // It fails only if Raft has ended already.
         let _ = self.raft.trigger().transfer_leader(heir).await;
-        let _ = timeout(Duration::from_millis(HAND_OVER_MS_MAX), self.reign_changed(leader_term)).await;
+        let _ = timeout(Duration::from_millis(HAND_OVER_MS_MAX), self.leader_term_changed(leader_term)).await;
         true
     }
 

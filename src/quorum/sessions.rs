@@ -121,7 +121,7 @@ impl Sessions {
                 }
                 Some(node) = fences.next(), if !fences.is_empty() => drop(table.fencing.remove(&node)),
                 // A new leader acts at once on what it saw in the term before.
-                goes_on = self.quorum.reign_changed(leader_term) => {
+                goes_on = self.quorum.leader_term_changed(leader_term) => {
                     if !goes_on {
                         return;
                     }

@@ -85,7 +85,7 @@ impl Alone {
         Self::start(&Arc::new(TempDir::new().unwrap()), Tuning::default(), session_timeout).await
     }
 
-    /// Has a command done, once there is a leader_term.
+    /// Has a command done, once there is a leader.
     pub async fn must(&self, command: Command) -> (Reply, MetadataIndex) {
         let submit = async {
             loop {
@@ -260,7 +260,7 @@ async fn the_feed_gives_the_same_image_from_the_log_from_the_middle_and_from_a_s
 }
 
 #[tokio::test]
-async fn a_controller_that_starts_again_knows_what_was_committed_and_begins_a_new_reign() {
+async fn a_controller_that_starts_again_knows_what_was_committed_and_begins_a_new_term() {
     let folder = Arc::new(TempDir::new().unwrap());
     let alone = Alone::start(&folder, Tuning::default(), FOR_EVER).await;
     alone.live_node(1).await;
@@ -277,7 +277,7 @@ async fn a_controller_that_starts_again_knows_what_was_committed_and_begins_a_ne
 }
 
 #[tokio::test]
-async fn facts_of_another_reign_are_not_committed() {
+async fn facts_of_another_term_are_not_committed() {
     let alone = Alone::fresh().await;
     alone.live_node(1).await;
     let before = alone.controller.image();

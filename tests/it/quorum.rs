@@ -231,7 +231,7 @@ fn a_leader_that_stops_lets_another_lead_first() {
         // It may not have heard of the other's term yet.
         let mut leader_term = quorum.leader_term();
         while leader_term.leader.is_none() || leader_term.leader == before.leader {
-            assert!(quorum.reign_changed(leader_term).await, "Raft runs on");
+            assert!(quorum.leader_term_changed(leader_term).await, "Raft runs on");
             leader_term = quorum.leader_term();
         }
     });

@@ -82,7 +82,7 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Report {
     let history = cluster.history();
     let figures = [
         ("acknowledged", history.acknowledged.len()),
-        ("leader changes", history.reigns.len().saturating_sub(1)),
+        ("leader changes", history.leader_terms.len().saturating_sub(1)),
         ("machine crashes", machine_crashes),
     ];
     let figures = figures.map(|(name, count)| (name.to_owned(), count as u64)).into();
@@ -147,7 +147,7 @@ struct History {
     applied: BTreeMap<MetadataIndex, u64>,
     /// How far each node has applied since it last started.
     ends: BTreeMap<usize, BTreeMap<MetadataIndex, u64>>,
-    reigns: BTreeMap<(u64, u64), ()>,
+    leader_terms: BTreeMap<(u64, u64), ()>,
     /// The latest term in which each node has voted.
     terms: BTreeMap<usize, u64>,
     /// Who puts a snapshot away.
@@ -277,14 +277,14 @@ async fn serve(cluster: &Arc<Cluster>, place: usize, world: &World, trace: &Trac
     loop {
         tokio::select! {
             biased;
-            alive = quorum.reign_changed(leader_term) => {
+            alive = quorum.leader_term_changed(leader_term) => {
                 if !alive {
                     return Err(io::Error::other("Raft ended"));
                 }
                 leader_term = quorum.leader_term();
                 trace.event(format_args!("sees {leader_term:?}"));
                 if let (true, Some(leader)) = (leader_term.is_ours, leader_term.leader) {
-                    cluster.history().reigns.insert((leader_term.term, leader.0), ());
+                    cluster.history().leader_terms.insert((leader_term.term, leader.0), ());
                 }
             }
             accepted = clients.accept() => {

@@ -130,7 +130,7 @@ pub(super) enum Happening {
     Endured {
         fenced: usize,
         silences: usize,
-        reigns: usize,
+        activations: usize,
     },
     LoadEnded,
 }
@@ -299,8 +299,8 @@ impl Happening {
                 let nodes: Vec<String> = nodes.iter().map(i32::to_string).collect();
                 format!("the controllers of nodes {} decide, and all are there", nodes.join(", "))
             }
-            Self::Endured { fenced, silences, reigns } => format!(
-                "nodes were fenced {fenced} times, looked for {silences} times; {reigns} new active controllers"
+            Self::Endured { fenced, silences, activations } => format!(
+                "nodes were fenced {fenced} times, looked for {silences} times; {activations} new active controllers"
             ),
             Self::LoadEnded => "the load ends, and all that was sent is settled".to_owned(),
         }

@@ -416,8 +416,8 @@ impl Teller<'_> {
             Fact::ClusterFounded { .. } => "ClusterFounded".to_owned(),
             Fact::FeatureLevelSet { level } => format!("FeatureLevelSet {level}"),
             Fact::FeatureSet { feature, level } => format!("FeatureSet {feature}={level}"),
-            Fact::ControllerActivated { node, epoch, reign } => {
-                format!("ControllerActivated {node} epoch={epoch} reign={}", reign.0)
+            Fact::ControllerActivated { node, epoch, activation } => {
+                format!("ControllerActivated {node} epoch={epoch} activation={}", activation.0)
             }
             Fact::NodeIdAllocated { node, .. } => format!("NodeIdAllocated {node}"),
             Fact::NodeRegistered { node, epoch, registration, .. } => {

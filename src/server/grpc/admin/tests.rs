@@ -12,7 +12,7 @@ use crate::controller::{
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Registration;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
-use crate::metadata::record::{FeatureLevel, PartitionChange, Reign};
+use crate::metadata::record::{Activation, FeatureLevel, PartitionChange};
 use crate::metadata::{Delta, Fact, Image};
 use crate::rpc::admin as proto;
 use crate::rpc::controller::{Member, MemberState, QuorumState};
@@ -51,7 +51,7 @@ fn before() -> Image {
     let mut facts = vec![
         Fact::ClusterFounded { cluster: CLUSTER },
         Fact::FeatureLevelSet { level: FeatureLevel(1) },
-        Fact::ControllerActivated { node: NodeId(1), epoch: ControllerEpoch(2), reign: Reign(1) },
+        Fact::ControllerActivated { node: NodeId(1), epoch: ControllerEpoch(2), activation: Activation(1) },
         Fact::ConfigSet { scope: ConfigScope::Cluster, key: "min.insync.replicas".into(), value: "2".into() },
     ];
     facts.extend([1, 2, 3].into_iter().flat_map(joined));
@@ -289,7 +289,8 @@ fn a_topic_that_comes_grows_or_goes_is_one_event() {
 
 #[test]
 fn another_controller_and_a_node_that_is_new_are_told() {
-    let activated = Fact::ControllerActivated { node: NodeId(2), epoch: ControllerEpoch(60), reign: Reign(2) };
+    let activated =
+        Fact::ControllerActivated { node: NodeId(2), epoch: ControllerEpoch(60), activation: Activation(2) };
     let [allocated, registered, _] = joined(4);
     let new = with(before(), vec![activated, allocated, registered]);
     let expected = [
