@@ -38,7 +38,7 @@ COPY LICENSE ${BINARY}* /opt/dohle/
 FROM ${RUST} AS build
 WORKDIR /dohle
 COPY . .
-RUN bash -c 'source deploy/setup.sh' && cargo build --release --bins
+RUN cargo_profile=release bash deploy/setup.sh && cargo build --release --bins
 
 FROM runtime AS dohle
 COPY --from=build /dohle/LICENSE /dohle/target/release/dohle /opt/dohle/

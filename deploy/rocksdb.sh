@@ -57,9 +57,14 @@ write_rocksdb_parts() {
     printf '#include "%s"\n' lz4hc.c >"$folder/lz4hc.cc"
 }
 
-# For how many compilers there is memory.
+# For how many compilers there is memory. A container sees the machine's, and its own limit in one of two files.
 compilers_fitting() {
-    echo $(($(awk '/^MemAvailable/ { print $2 }' /proc/meminfo) / 1024 / rocksdb_part_mib))
+    local bytes
+    bytes=$({
+        echo $(($(awk '/^MemAvailable/ { print $2 }' /proc/meminfo) * 1024))
+        grep -hs '^[0-9]' /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes || true
+    } | sort -n | sed -n 1p)
+    echo $((bytes / 1024 / 1024 / rocksdb_part_mib))
 }
 
 # As many compilers at once as there are processors, and memory for them.
@@ -98,7 +103,8 @@ build_rocksdb() {
     if [ ! -e "$folder/librocksdb.a" ]; then
         rm -f target/native/cargo.toml
         # Only the linker needs the library, and Cargo by itself leaves a processor idle for a good part of its time.
-        [ "$(compilers_fitting)" -lt $(($(nproc) + 2)) ] || ROCKSDB_LIB_DIR=$folder cargo build --lib &
+        [ "$(compilers_fitting)" -lt $(($(nproc) + 2)) ] ||
+            ROCKSDB_LIB_DIR=$folder cargo build --lib --profile "${cargo_profile:-dev}" &
         compile_rocksdb "$crate" "$lz4" "$folder" "$flags" || rm -rf "$folder"
         wait
     fi
