@@ -10,7 +10,7 @@ spec:
   ports:
     - {name: kafka, port: 9092}
 ---
-# A name for each node, from before it is ready: that is when they look for each other.
+# All pods, ready or not.
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,6 +24,38 @@ spec:
     - {name: kafka, port: 9092}
     - {name: peer, port: 9093}
     - {name: admin, port: 9094}
+---
+# An address for each node that stays, from before it is ready: that is when they look for each other. A pod's own name
+# leads to the pod before it for up to 30 s, in which nobody reaches the node.
+apiVersion: v1
+kind: Service
+metadata:
+  name: dohle-0
+  labels: {app.kubernetes.io/name: dohle}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: dohle-0}
+  ports: [{name: kafka, port: 9092}, {name: peer, port: 9093}, {name: admin, port: 9094}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: dohle-1
+  labels: {app.kubernetes.io/name: dohle}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: dohle-1}
+  ports: [{name: kafka, port: 9092}, {name: peer, port: 9093}, {name: admin, port: 9094}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: dohle-2
+  labels: {app.kubernetes.io/name: dohle}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: dohle-2}
+  ports: [{name: kafka, port: 9092}, {name: peer, port: 9093}, {name: admin, port: 9094}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -42,9 +74,12 @@ metadata:
   labels: {app.kubernetes.io/name: dohle}
 spec:
   serviceName: dohle-nodes
+  # Each further one needs a Service like dohle-2 first.
   replicas: 3
   # No node is ready before most of them are there.
   podManagementPolicy: Parallel
+  # In an update, a node leads again, and clients have found it, before the next one stops.
+  minReadySeconds: 25
   selector:
     matchLabels: {app.kubernetes.io/name: dohle}
   template:
@@ -78,11 +113,11 @@ spec:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: DOHLE_SEEDS
-              value: dohle-0.dohle-nodes:9093,dohle-1.dohle-nodes:9093,dohle-2.dohle-nodes:9093
+              value: dohle-0:9093,dohle-1:9093,dohle-2:9093
             - name: DOHLE_PEER_ADVERTISED
-              value: $(POD).dohle-nodes:9093
+              value: $(POD):9093
             - name: DOHLE_ADVERTISED_LISTENERS
-              value: PLAINTEXT://$(POD).dohle-nodes.$(NAMESPACE).svc:9092
+              value: PLAINTEXT://$(POD).$(NAMESPACE).svc:9092
             - name: DOHLE_DEFAULT_REPLICATION_FACTOR
               value: "3"
             - name: DOHLE_MIN_INSYNC_REPLICAS
