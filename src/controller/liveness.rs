@@ -172,11 +172,10 @@ impl Liveness {
         self.sessions.insert(node, Session::new(now));
     }
 
-    /// Its stream ended: with a goodbye, or broken off.
+    /// Its stream ended: with a goodbye, or broken off. That counts also if it was unfenced only a moment ago.
     pub fn on_stream_closed(&mut self, node: NodeId, graceful: bool, now: Millis) {
-        if let Some(session) = self.sessions.get_mut(&node) {
-            session.stream = if graceful { Stream::Goodbye } else { Stream::Broken { since: now, refusals: 0 } };
-        }
+        let session = self.sessions.entry(node).or_insert_with(|| Session::new(now));
+        session.stream = if graceful { Stream::Goodbye } else { Stream::Broken { since: now, refusals: 0 } };
     }
 
     /// Its peer port refused a connection.
