@@ -7,8 +7,8 @@
 //! right thing is tested in `tests/it/kafka_api/access.rs`.
 //!
 //! There is no authorizer yet: every client may do everything, and a node does not start with a listener or setting
-//! that promises otherwise. Unlike in Kafka, a request about a group is refused as a whole for one topic, and which
-//! topics match a member's pattern is not judged.
+//! that promises otherwise. Unlike in Kafka, a request about a group is refused as a whole for one topic, and a topic
+//! that a member's pattern matches but that it may not see is left out of its answer, not of the group's assignment.
 
 use std::net::SocketAddr;
 use std::rc::Rc;

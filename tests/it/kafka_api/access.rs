@@ -32,6 +32,7 @@ use tokio::runtime::Builder;
 use super::admin::{create, topic};
 use super::coordinators::{TRANSACTION, coordinator, coordinator_of};
 use super::wire::Wire;
+use crate::process::look_until;
 use crate::wire_frames::{recorded_frame, recorded_requests, told};
 
 /// The name of everything that there is to be seen.
@@ -106,6 +107,22 @@ fn a_group_is_no_way_to_its_topics() {
         let answer = told(&RequestHeader::decode(request).unwrap().0, wire.receive().unwrap());
         assert!(answer.contains("TopicAuthorizationFailed"), "{name}: {answer}");
     }
+}
+
+#[test]
+fn a_pattern_is_no_way_to_topics() {
+    let (_running, [open, closed]) = node_with_secrets(ForbidTopics);
+    let join = ConsumerGroupHeartbeatRequest {
+        group_id: SECRET.into(),
+        member_id: "a member".into(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_regex: Some(".*cret".into()),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    let assigned = |port: &str| Wire::to(port).ask(1, &join).assignment.map(|it| it.topic_partitions.len());
+    look_until("the pattern matches", || assigned(&open), |topics| *topics == Some(1));
+    assert_eq!([assigned(&closed), assigned(&open)], [Some(0), Some(1)]);
 }
 
 /// What keeps a node running, and the addresses of a port that allows everything and of one with this authorizer.

@@ -1,6 +1,6 @@
 //! Which topics a group is subscribed to, and when a change of them calls for a new assignment.
 //!
-//! Absent on purpose: who may see which topic. Patterns match all of them.
+//! Absent on purpose: who may see which topic. Patterns match all of them, and the API hides some from a member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use futures_util::TryFutureExt;
 
+use crate::base::ids::TopicId;
 use crate::coordinator::group::Client;
 use crate::metadata::features::Feature;
 use crate::server::kafka::access::{Needs, Operation, Resource};
@@ -35,7 +36,19 @@ pub fn answer(
         })
     });
     let refused = |error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() };
-    async { heard?.await }.unwrap_or_else(refused)
+    async { heard?.await }.map_ok_or_else(refused, move |response| without_hidden_topics(&context, response))
+}
+
+/// A pattern matches the same topics for all members; each hears only of those that it may see.
+fn without_hidden_topics(
+    context: &RequestContext,
+    mut response: ConsumerGroupHeartbeatResponse,
+) -> ConsumerGroupHeartbeatResponse {
+    let may_see = |id| context.authorize_one_by(Needs::topic(Operation::Describe), Resource::TopicId(id)).is_ok();
+    if let Some(assignment) = &mut response.assignment {
+        assignment.topic_partitions.retain(|topic| may_see(TopicId(topic.topic_id)));
+    }
+    response
 }
 
 /// Who joins or leaves waits for the coordinator to load. A member does not: its next heartbeat comes soon enough.
