@@ -79,6 +79,7 @@ pub mod leader;
 pub mod follower;
 
 pub mod producers;
+mod sequences;
 mod transactions;
 pub mod verifications;
 pub mod waiters;

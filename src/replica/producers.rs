@@ -25,32 +25,16 @@
 
 use std::collections::BTreeMap;
 
+pub use super::sequences::Sequence;
+use super::sequences::{Mark, Window};
 use super::transactions::Transactions;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::PRODUCER_RETRIES_MS;
 use crate::base::time::Millis;
 use crate::record::{AbortedTransaction, EndTxnMarker, TransactionMarker, TxnOutcome};
 
-/// How many batches of a producer are remembered: as many as Kafka's clients have in flight at most.
-const WINDOW: usize = 5;
-
 /// The limit may be exceeded by this fraction of it, so that many producers are forgotten at once.
 const SURPLUS_PART: usize = 16;
-
-/// A record's number within its producer's epoch; after `i32::MAX` comes 0.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Sequence(pub i32);
-
-impl Sequence {
-    pub fn plus(self, count: i32) -> Self {
-        Self(self.0.wrapping_add(count) & i32::MAX)
-    }
-
-    /// Whether a producer numbers a record so before another, both of them lately.
-    pub fn is_before(self, other: Self) -> bool {
-        (1..i32::MAX / 2).contains(&(other.0.wrapping_sub(self.0) & i32::MAX))
-    }
-}
 
 /// Who sent a batch, and its place among the sender's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -244,7 +228,7 @@ impl Producers {
             return producer.end_transaction(&stamp, batch, &mut self.transactions);
         }
         match stamp.first_sequence.filter(|_| stamp.epoch == producer.epoch) {
-            Some(first_sequence) => producer.window.push(Mark::of(batch, first_sequence)),
+            Some(first_sequence) => producer.window.push(batch.mark(first_sequence)),
             None => producer.last_unnumbered = Some(batch.base_offset),
         }
         if batch.is_transactional && producer.current_txn_first_offset.is_none() {
@@ -484,75 +468,13 @@ impl Producer {
     }
 }
 
-/// One batch of a producer.
-#[derive(Clone, Copy, Debug)]
-struct Mark {
-    last_sequence: Sequence,
-    last_offset: Offset,
-    offset_delta: i32,
-    timestamp: i64,
-}
-
-impl Mark {
-    fn of(batch: &BatchInfo, first_sequence: Sequence) -> Self {
-        Self {
-            last_sequence: first_sequence.plus(batch.last_offset_delta),
-            last_offset: batch.base_offset.plus(i64::from(batch.last_offset_delta)),
-            offset_delta: batch.last_offset_delta,
-            timestamp: batch.max_timestamp,
+impl BatchInfo {
+    fn mark(&self, first_sequence: Sequence) -> Mark {
+        Mark {
+            last_sequence: first_sequence.plus(self.last_offset_delta),
+            last_offset: self.base_offset.plus(i64::from(self.last_offset_delta)),
+            offset_delta: self.last_offset_delta,
+            timestamp: self.max_timestamp,
         }
-    }
-
-    fn base_offset(&self) -> Offset {
-        self.last_offset.plus(-i64::from(self.offset_delta))
-    }
-}
-
-/// The last batches of a producer, oldest first. In place: a partition may have very many producers.
-#[derive(Clone, Debug)]
-struct Window {
-    marks: [Mark; WINDOW],
-    len: u8,
-}
-
-impl Default for Window {
-    fn default() -> Self {
-        let none = Mark { last_sequence: Sequence(-1), last_offset: Offset(-1), offset_delta: 0, timestamp: -1 };
-        Self { marks: [none; WINDOW], len: 0 }
-    }
-}
-
-impl Window {
-    fn marks(&self) -> &[Mark] {
-        &self.marks[..usize::from(self.len)]
-    }
-
-    fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
-    fn last(&self) -> Option<&Mark> {
-        self.marks().last()
-    }
-
-    fn last_sequence(&self) -> Option<Sequence> {
-        self.last().map(|mark| mark.last_sequence)
-    }
-
-    fn push(&mut self, mark: Mark) {
-        if usize::from(self.len) == WINDOW {
-            self.marks.rotate_left(1);
-            self.len -= 1;
-        }
-        self.marks[usize::from(self.len)] = mark;
-        self.len += 1;
-    }
-
-    /// Whether anything was cut.
-    fn truncate_to(&mut self, end: Offset) -> bool {
-        let kept = self.marks().partition_point(|mark| mark.last_offset < end) as u8;
-        let cut = kept < self.len;
-        self.len = kept;
-        cut
     }
 }
