@@ -10,6 +10,10 @@
 //! high watermark has passed the original (R14). Five, because a producer has at most five requests in flight. Leader
 //! and followers record every batch they append, so that the next leader knows what the last one knew.
 //!
+//! That limit is per broker: while an answer of the last leader is late, Java's producer goes on with the next one, and
+//! may then repeat an older batch. Kafka calls it out of order until the producer gives up; here it is acked if it is
+//! known to be committed, without its offset.
+//!
 //! The marker that ends a transaction has no sequence, and neither have offsets that are committed in one: both are
 //! recorded, but not by sequence. A marker is judged by its epochs alone (`check_marker`).
 //!
@@ -70,6 +74,8 @@ pub enum Verdict {
         last_offset: Offset,
         timestamp: i64,
     },
+    /// DUPLICATE_SEQUENCE_NUMBER, which clients take for an ack: it is committed, but its offset is forgotten.
+    DuplicateSequence,
     /// OUT_OF_ORDER_SEQUENCE_NUMBER.
     OutOfOrderSequence {
         expected: Sequence,
@@ -174,6 +180,9 @@ impl Producers {
                     return Verdict::OutOfOrderSequence { expected: stamp.first_sequence.unwrap_or(Sequence(0)) };
                 }
                 (Verdict::Duplicate { .. }, Some(_)) | (Verdict::Append, None) => {}
+                (Verdict::OutOfOrderSequence { .. }, _) if self.is_old_duplicate(batches, high_watermark) => {
+                    return Verdict::DuplicateSequence;
+                }
                 (refusal, _) => return refusal,
             }
             last = verdict;
@@ -352,6 +361,13 @@ impl Producers {
             true => Verdict::Append,
             false => Verdict::OutOfOrderSequence { expected },
         }
+    }
+
+    /// Whether this is one batch, which was committed before those that are remembered.
+    fn is_old_duplicate(&self, batches: &[BatchInfo], high_watermark: Offset) -> bool {
+        let [BatchInfo { stamp: Some(stamp), last_offset_delta, .. }] = batches else { return false };
+        let (Some(producer), Some(first)) = (self.known.get(&stamp.id), stamp.first_sequence) else { return false };
+        producer.epoch == stamp.epoch && producer.window.has_passed(first, *last_offset_delta, high_watermark)
     }
 
     /// A producer of which nothing is known may begin with any sequence, as in Kafka: its state may have expired, or

@@ -14,14 +14,15 @@ pub struct Record {
 
 impl Record {
     /// The offset of an ack that names none. librdkafka may learn from what is said of the records behind it that a
-    /// record was appended, after the answer that said where was lost.
+    /// record was appended, after the answer that said where was lost; Java, from DUPLICATE_SEQUENCE_NUMBER.
     pub const UNTOLD: i64 = -1001;
 
     /// As programs write it: number, partition, offset.
     pub fn said(words: &str) -> Self {
         let words: Vec<_> = words.split(' ').collect();
         let [number, partition, offset] = words[..] else { panic!("no record: {words:?}") };
-        Self { number: number.parse().unwrap(), partition: partition.parse().unwrap(), offset: offset.parse().unwrap() }
+        let offset = if offset == "-1" { Self::UNTOLD } else { offset.parse().unwrap() };
+        Self { number: number.parse().unwrap(), partition: partition.parse().unwrap(), offset }
     }
 
     fn may_be(&self, found: &Self) -> bool {

@@ -163,6 +163,16 @@ fn second_batch_of_a_producer_does_not_overtake_a_first_that_was_refused() {
 }
 
 #[test]
+fn batch_that_is_repeated_after_many_others_is_called_a_duplicate_if_it_is_one() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = Wire::to(&cluster.bootstrap());
+    create(&mut wire, TOPIC, 1);
+    (1..20).for_each(|sequence| assert_eq!(send(&mut wire, sequence), ErrorCode::None));
+    assert_eq!(send(&mut wire, 1), ErrorCode::DuplicateSequenceNumber);
+    assert_eq!(send(&mut wire, 0), ErrorCode::OutOfOrderSequenceNumber, "it was never written");
+}
+
+#[test]
 fn batch_behind_a_refused_one_is_not_called_out_of_order() {
     let mut cluster = Cluster::start(3, &["min.insync.replicas=3"]);
     super::create(&mut Wire::to(cluster.kafka(1)), vec![super::topic(TOPIC, 1, 3)], false);
