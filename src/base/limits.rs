@@ -29,6 +29,9 @@ pub const RAFT_APPEND_BYTES_MAX: usize = 256 * 1024;
 /// Bytes from which on an append takes a connection of its own, so that heartbeats do not wait behind it.
 pub const RAFT_BULK_BYTES_MIN: usize = 32 * 1024;
 
+/// For how long after its last answer a connection whose calls time out counts as slow, and not as dead.
+pub const PEER_SLOW_MS_MAX: u64 = 500;
+
 /// How long another controller may take to store an append ...
 pub const RAFT_APPEND_MS_MAX: u64 = 200;
 /// ... and how fast its bytes must get there.

@@ -14,11 +14,12 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tower::service_fn;
 
 use super::Lane;
+use crate::base::limits::PEER_SLOW_MS_MAX;
 use crate::base::network::{Connection, Network};
 
 /// Another node's peer port, and the connection to it while there is one.
@@ -35,11 +36,17 @@ struct Present {
     channel: Channel,
     /// Closed when the connection has ended, from either side.
     stands: watch::Receiver<()>,
+    /// When it was made, or has last brought an answer.
+    heard_at: Instant,
 }
 
 impl Present {
     fn has_ended(&self) -> bool {
         self.stands.has_changed().is_err()
+    }
+
+    fn was_heard_lately(&self) -> bool {
+        self.heard_at.elapsed() < Duration::from_millis(PEER_SLOW_MS_MAX)
     }
 }
 
@@ -69,8 +76,13 @@ impl Peer {
             call(present.channel).await.map(tonic::Response::into_inner).map_err(|status| self.refused(status))
         };
         let answer = timeout(patience, attempt).await.unwrap_or_else(|_| Err(self.silent(patience)));
-        if answer.is_err() {
-            self.give_up();
+        let mut present = self.present();
+        match (&answer, present.as_mut()) {
+            (Ok(_), Some(present)) => present.heard_at = Instant::now(),
+            // A peer that is only slow would be slower still on a new connection, and so would never be in time again.
+            (Err(PeerError::Silent { .. }), Some(present)) if present.was_heard_lately() => {}
+            (Ok(_), None) => {}
+            (Err(_), _) => *present = None,
         }
         answer
     }
@@ -89,7 +101,7 @@ impl Peer {
     /// other end dies, the operating system closes what it had open.
     pub async fn hold(&self, patience: Duration) -> Result<(), PeerError> {
         let connected = timeout(patience, self.connected()).await;
-        let Present { mut stands, channel } = connected.unwrap_or_else(|_| Err(self.silent(patience)))?;
+        let Present { mut stands, channel, .. } = connected.unwrap_or_else(|_| Err(self.silent(patience)))?;
         // Only the peer's own keeps it up, so that a call that fails still ends it.
         drop(channel);
         // Nothing is ever sent: it ends with the connection.
@@ -107,7 +119,7 @@ impl Peer {
         let (ended, stands) = watch::channel(());
         let connection = Told { connection, _ended: ended };
         let channel = over(connection, self.lane).await.map_err(|error| unreachable(io::Error::other(error)))?;
-        let present = Present { channel, stands };
+        let present = Present { channel, stands, heard_at: Instant::now() };
         *self.present() = Some(present.clone());
         Ok(present)
     }

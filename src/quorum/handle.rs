@@ -47,6 +47,7 @@ pub struct Quorum {
 /// How patient Raft is, and how much of its log it keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tuning {
+    /// Also how long openraft waits for the answer to one: a leader that gets only later ones can decide nothing.
     pub heartbeat_ms: u64,
     pub election_ms_min: u64,
     pub election_ms_max: u64,
@@ -60,7 +61,7 @@ impl Default for Tuning {
     /// For one data centre. Elections are hurried by evidence of a dead leader, not by tighter timers than these.
     fn default() -> Self {
         Self {
-            heartbeat_ms: 60,
+            heartbeat_ms: 100,
             election_ms_min: 200,
             election_ms_max: 400,
             snapshot_after_entries: 100_000,

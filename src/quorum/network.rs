@@ -178,7 +178,7 @@ impl RaftNetworkV2<Types> for Way {
         let bytes = request.encoded_len();
         let peer = if bytes < RAFT_BULK_BYTES_MIN { self.peer() } else { self.bulk() };
         let patience = match is_heartbeat {
-            true => option.soft_ttl(),
+            true => option.hard_ttl() * 19 / 20, // to notice the silence before openraft drops the call
             false => patience(RAFT_APPEND_MS_MAX, bytes, RAFT_BYTES_PER_SECOND_MIN),
         };
         let reply = call(&peer, patience, |mut client| async move { client.append(request).await }).await?;

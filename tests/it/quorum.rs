@@ -13,7 +13,9 @@ use bytes::Bytes;
 use dohle::base::executor::BoxFuture;
 use dohle::base::ids::{DirectoryId, MetadataIndex, NodeId, Uuid};
 use dohle::base::network::{Connection, Listener};
-use dohle::quorum::{Encode, Facts, HardState, Machine, Member, ProposeError, Quorum, RaftLog, SetOnce, State, Tuning};
+use dohle::quorum::{
+    Encode, Facts, HardState, LeaderTerm, Machine, Member, ProposeError, Quorum, RaftLog, SetOnce, State, Tuning,
+};
 use dohle::server::grpc;
 use dohle::server::peer::{PeerPort, PeerServices};
 use futures_util::future::try_join_all;
@@ -182,8 +184,8 @@ fn quorum_founded_by(founders: usize, tuning: Tuning) -> Vec<Process> {
 fn until_led(processes: &[Process]) -> usize {
     let agreed = || {
         let leader = processes.iter().position(Process::leads)?;
-        let leader_term = processes[leader].quorum.leader_term();
-        processes.iter().all(|process| process.quorum.leader_term() == leader_term).then_some(leader)
+        let known = |process: &Process| LeaderTerm { is_ours: false, ..process.quorum.leader_term() };
+        processes.iter().all(|process| known(process) == known(&processes[leader])).then_some(leader)
     };
     look_until("all know one leader", agreed, Option::is_some).unwrap()
 }
@@ -215,6 +217,22 @@ fn a_follower_that_dies_unseats_nobody() {
     drop(processes.remove(2));
     processes[0].propose();
     assert_eq!(processes[0].quorum.leader_term(), leader_term);
+}
+
+#[test]
+fn a_follower_that_answers_late_keeps_its_connection() {
+    let processes = quorum_of_three();
+    let slow = &processes[1];
+    let dialled_anew = || {
+        let before = (*slow.seen.accepted.borrow(), *slow.seen.applied.borrow());
+        // Its only worker stands still for some heartbeats.
+        let stall = async { std::thread::sleep(Duration::from_millis(4 * SLOW.heartbeat_ms)) };
+        slow.run(async { tokio::spawn(stall).await.unwrap() });
+        processes[0].propose();
+        slow.run(async { drop(slow.seen.applied.subscribe().wait_for(|applied| *applied > before.1).await) });
+        *slow.seen.accepted.borrow() - before.0
+    };
+    look_until("the connection outlasts three stalls", || [(); 3].map(|()| dialled_anew()), |new| *new == [0; 3]);
 }
 
 #[test]

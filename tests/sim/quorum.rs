@@ -39,7 +39,7 @@ const PEER_PORT: u16 = 9093;
 const CLIENT_PORT: u16 = 9092;
 /// Snapshots often and a short log, so that some node needs one.
 const TUNING: Tuning = Tuning {
-    heartbeat_ms: 60,
+    heartbeat_ms: 100,
     election_ms_min: 200,
     election_ms_max: 400,
     snapshot_after_entries: 150,
