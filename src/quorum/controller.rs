@@ -229,8 +229,9 @@ impl Controller {
             last: last.map(|index| index.0),
             heard_ms_ago: heard.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         };
+        let settled = self.quorum.settled_voters();
         let (voters, learners): (Vec<_>, Vec<_>) =
-            self.quorum.progress().into_iter().partition(|member| member.is_voter);
+            self.quorum.progress().into_iter().partition(|it| settled.contains(&it.member.raft_id()));
         Ok(proto::QuorumState {
             leader: self.quorum.me().node().0,
             term: leader_term.term,

@@ -150,6 +150,15 @@ impl Quorum {
         while self.levels().iter().any(|(_, level)| level.is_none()) && told.changed().await.is_ok() {}
     }
 
+    /// The voters as people are told of them: the old ones until a change is committed to its end, because until then
+    /// the quorum may still need them.
+    pub(super) fn settled_voters(&self) -> BTreeSet<RaftId> {
+        let seen = self.raft.server_metrics();
+        let seen = seen.borrow_watched();
+        let known = [&seen.committed_membership_config, &seen.membership_config];
+        known.iter().find_map(|it| it.membership().get_joint_config().first()).cloned().unwrap_or_default()
+    }
+
     /// Whether a change of the voters has begun and not ended.
     pub(super) fn is_changing(&self) -> bool {
         self.voter_sets().is_some_and(|voters| voters.sets.len() > 1)

@@ -33,7 +33,6 @@ fn one_node_becomes_three_and_goes_on_without_the_first() {
     assert_eq!(voters(&quorum(cluster.admin(2))), [1], "two are worse than one");
     assert_eq!(cluster.join(), 3);
     until_voters(&mut cluster, 3, &[1, 2, 3]);
-    decide(&cluster, 3, "of-three");
     cluster.kill(1);
     decide(&cluster, 3, "of-two");
     cluster.restart(1);

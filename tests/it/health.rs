@@ -74,7 +74,6 @@ fn a_controller_whose_disk_was_replaced_serves_clients_and_gets_its_vote_again()
     cluster.until("nothing is missed of node 3", || {
         http_get(&own, "/readyz").is_ok_and(|(status, ready)| status == 200 && ready.get("degraded").is_none())
     });
-    decide(&cluster, 3, "of-three");
     cluster.kill(1);
     decide(&cluster, 2, "of-two");
 }

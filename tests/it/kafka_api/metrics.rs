@@ -5,6 +5,7 @@ use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use super::admin::{create, topic};
 use super::wire::{Wire, batch, produce_request};
 use crate::cluster::Cluster;
+use crate::health::{dohle, json_at};
 use crate::process::http_text;
 
 /// A sample's value; none if there is no such line.
@@ -81,4 +82,16 @@ fn metrics_of_the_survivors_tell_of_a_killed_node() {
     cluster.until("the failover is counted", || refused("dohle_failovers_total") == 1.0);
     let seconds = refused("dohle_failover_seconds_total");
     assert!(seconds > 0.0 && seconds < 60.0, "others led after {seconds} s");
+}
+
+#[test]
+fn controller_that_has_lost_its_quorum_is_not_active_and_cannot_be_spared() {
+    let mut cluster = Cluster::start(3, &[]);
+    let last = cluster.active();
+    (1..=3).filter(|id| *id != last).for_each(|id| cluster.kill(id));
+    let admin = cluster.admin(last).to_owned();
+    cluster.until("nobody leads", || json_at(&admin, "quorum status")["leader"].is_null());
+    assert_eq!(dohle(&cluster, last, &format!("node can-stop {last}")).0, Some(5));
+    let active = || sample(&admin, "kafka_controller_kafkacontroller_activecontrollercount");
+    cluster.until("alerts can tell", || active() == Some(0.0));
 }
