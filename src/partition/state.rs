@@ -233,6 +233,12 @@ impl Partition {
         ends_of(&self.lock().log)
     }
 
+    /// How many committed offsets an open transaction keeps from `read_committed` consumers.
+    pub fn last_stable_offset_lag(&self) -> i64 {
+        let state = self.lock();
+        (state.role.high_watermark().0 - state.last_stable_offset().0).max(0)
+    }
+
     pub fn settings(&self) -> TopicSettings {
         self.lock().settings
     }

@@ -22,7 +22,7 @@ use super::{create_topic, partitions};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::kafka_api::coordinators::{TRANSACTION, coordinator, coordinator_of};
-use crate::process::PATIENCE;
+use crate::process::{PATIENCE, http_text, look_until};
 
 const INPUT: &str = "orders";
 const OUTPUT: &str = "bills";
@@ -201,6 +201,22 @@ fn offsets_are_sent_after_the_groups_coordinator_has_died_for_good() {
 }
 
 #[test]
+fn transaction_that_stays_open_shows_in_the_metrics() {
+    let cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), OUTPUT, (1, 1), &[]);
+    let until_lag = |lag: usize| {
+        let line = format!("laststableoffsetlag{{topic=\"{OUTPUT}\",partition=\"0\"}} {lag}\n");
+        look_until(&line, || http_text(cluster.admin(1), "/metrics").unwrap().1, |text| text.contains(&line));
+    };
+    let producer = transactional(&cluster.client(), "till").unwrap();
+    producer.begin_transaction().unwrap();
+    send(&producer, OUTPUT, "open").unwrap();
+    until_lag(1);
+    commit(&producer).unwrap();
+    until_lag(0);
+}
+
+#[test]
 fn every_input_is_counted_once_while_every_node_is_killed() {
     println!("what the copier was told: {:?}", counts_once(Cluster::kill));
 }
@@ -241,7 +257,7 @@ fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<String> {
     }
     cluster.until("all is copied", || copier.copied() >= inputs);
     let errors = copier.finish();
-    transactional(&client, "copier").unwrap(); // which waits for the markers of the last transaction
+    drop(transactional(&client, "copier").unwrap()); // which waits for the markers of the last transaction
     let found = found(&client, OUTPUT, "read_committed");
     let wrong: Vec<_> = found.iter().filter(|(_, count)| **count != 1).collect();
     assert_eq!((found.len(), wrong), (inputs, vec![]));

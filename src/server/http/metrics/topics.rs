@@ -62,4 +62,8 @@ fn logs(partitions: &[Arc<Partition>], image: &Image, to: &mut Exposition) {
         .for_each(|(it, ends, _)| start.sample(&[("topic", &it.name), ("partition", &it.index)], ends.log_start));
     let mut end = to.gauge("kafka_log_log_logendoffset", "The offset that the next record will have.");
     known.iter().for_each(|(it, ends, _)| end.sample(&[("topic", &it.name), ("partition", &it.index)], ends.end));
+    let mut lag = to.gauge("kafka_cluster_partition_laststableoffsetlag", "Offsets behind an open transaction.");
+    for (it, ..) in &known {
+        lag.sample(&[("topic", &it.name), ("partition", &it.index)], it.last_stable_offset_lag());
+    }
 }
