@@ -145,6 +145,7 @@ impl Player<'_> {
             Wish::Remove(_) if self.nodes.ids().len() <= REPLICAS as usize => {
                 format!("every partition needs {REPLICAS} nodes: + adds one")
             }
+            Wish::Remove(_) if !self.errands.is_empty() => "a node is still joining or leaving: later".to_owned(),
             Wish::Remove(node) => {
                 self.begin(Errand::Relieve, node);
                 format!("others take over what is on node {node}")

@@ -33,7 +33,7 @@ impl View {
 }
 
 /// What can be typed.
-const KEYS: &str = "with Enter: 2 kills or revives node 2, -2 removes, w2 wipes, m2 moves it; + adds one; q ends";
+const KEYS: &str = "Enter: 2 kills or revives node 2, -2 removes, w2 wipes, m2 moves; + adds; q ends";
 
 /// The page of a lab that runs.
 pub(super) fn page(nodes: &Nodes, load: &Load, message: &str) -> String {
@@ -47,23 +47,25 @@ pub(super) fn page(nodes: &Nodes, load: &Load, message: &str) -> String {
 
 fn nodes_table(nodes: &Nodes, view: Option<&TopicView>) -> String {
     let partitions = || view.into_iter().flat_map(|view| view.partitions.values());
-    let mut table = "\nnode  state    leads  in sync\n".to_owned();
-    for node in nodes.ids() {
+    let mut table = "\nnode  state    leads  in sync  bootstrap        admin\n".to_owned();
+    for ((node, kafka), admin) in nodes.ids().into_iter().zip(nodes.bootstrap()).zip(nodes.admin()) {
         let state = if nodes.is_running(node) { "running" } else { "killed" };
         let leads = partitions().filter(|partition| partition.leader == Some(node)).count();
         let in_sync = partitions().filter(|partition| partition.in_sync.contains(&node)).count();
-        table += &format!("{:>4}  {state:<7}  {leads:>5}  {in_sync:>7}\n", node.0);
+        table += &format!("{:>4}  {state:<7}  {leads:>5}  {in_sync:>7}  {kafka}  {admin}\n", node.0);
     }
     table
 }
 
+/// In two columns, so that the page fits a terminal of 80 by 24.
 fn partitions_table(view: Option<&TopicView>) -> String {
-    let mut table = "\npartition  leader  epoch  in sync\n".to_owned();
+    let mut cells = vec!["partition leader epoch in sync".to_owned(); 2];
     for (index, partition) in view.into_iter().flat_map(|view| &view.partitions) {
         let leader = partition.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
-        table += &format!("{:>9}  {leader:>6}  {:>5}  {}\n", index.0, partition.epoch.0, in_sync(partition));
+        cells.push(format!("{:>9} {leader:>6} {:>5} {}", index.0, partition.epoch.0, in_sync(partition)));
     }
-    table
+    let rows = cells.chunks(2).map(|row| format!("{:<40}{}\n", row[0], row[1..].concat()));
+    format!("\n{}", rows.collect::<String>())
 }
 
 /// Who is in sync, and what that means for writing.
@@ -71,8 +73,8 @@ fn in_sync(partition: &PartitionView) -> String {
     let nodes: BTreeSet<NodeId> = partition.in_sync.iter().copied().collect();
     let nodes: Vec<String> = nodes.into_iter().map(|node| node.to_string()).collect();
     let remark = match nodes.len() {
-        few if few < MIN_IN_SYNC as usize => "  too few to write",
-        some if some < REPLICAS as usize => "  one is missing",
+        few if few < MIN_IN_SYNC as usize => ", no writes",
+        some if some < REPLICAS as usize => ", one missing",
         _ => "",
     };
     nodes.join(" ") + remark
@@ -82,7 +84,7 @@ fn numbers(load: &Load) -> String {
     let marks = load.board().marks();
     let (live, timeline) = (&marks.live, &marks.timeline);
     let gap = match (timeline.is_in_outage(), timeline.gaps().last()) {
-        (true, _) => "under way".to_owned(),
+        (true, _) => "under way: it takes two of the three voters, with their disks".to_owned(),
         (false, Some(gap)) => seconds(*gap),
         (false, None) => "none yet".to_owned(),
     };
