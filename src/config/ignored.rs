@@ -95,6 +95,7 @@ const VARIABLES: &[Ignored] = &[
 ];
 
 const KEYS: &[Ignored] = &[
+    loud(&["zookeeper.connect"], "nodes find each other by dohle.seeds instead"),
     quiet(&["zookeeper.*"], "Dohle needs no ZooKeeper; remove the line"),
     quiet(&["controller.quorum.auto.join.enable"], "the nodes that found a cluster are its controllers"),
     quiet(

@@ -12,8 +12,9 @@ const DIALABLE: Allowed = Allowed::Form("HOST:PORT or HOST", is_dialable);
 const SERVER: Allowed = Allowed::Form("HOST:PORT", is_dialable);
 const VOTER: Allowed =
     Allowed::Form("ID@HOST:PORT", |text| text.split_once('@').is_some_and(|(_, address)| is_dialable(address)));
-const CLUSTER_ID: Allowed =
-    Allowed::Form("22 characters of A-Z a-z 0-9 - _ as Kafka prints them", |text| text.parse::<ClusterId>().is_ok());
+const CLUSTER_ID: Allowed = Allowed::Form("22 characters of A-Z a-z 0-9 - _, the last one A, Q, g or w", |text| {
+    text.parse::<ClusterId>().is_ok()
+});
 const OVERRIDES: Allowed = Allowed::Form("ADDRESS:COUNT with commas between them", |text| {
     let is_pair = |(host, count): (&str, &str)| !host.is_empty() && count.parse::<u32>().is_ok();
     text.is_empty() || text.split(',').all(|item| item.trim().rsplit_once(':').is_some_and(is_pair))

@@ -160,7 +160,7 @@ fn all_problems_of_a_file_are_reported_with_their_lines() {
         "\
 server.properties:2: num.partitions = \"0\": expected a whole number, at least 1
 server.properties:3: unknown key \"log.retension.hours\": did you mean log.retention.hours?
-server.properties:4: note: zookeeper.connect is ignored: Dohle needs no ZooKeeper; remove the line
+server.properties:4: warning: zookeeper.connect is ignored: nodes find each other by dohle.seeds instead
 server.properties:5: \"retention.ms\" is a key of topics: here it is log.retention.ms
 server.properties:6: compression.type = \"brotli\": expected uncompressed, zstd, lz4, snappy, gzip or producer
 server.properties:7: auto.create.topics.enable = \"yes\": expected true or false
@@ -326,7 +326,7 @@ KAFKA_HEAP_OPTS: note: KAFKA_HEAP_OPTS is ignored: there is no JVM to tune
 KAFKA_KAFKA_METRICS_REPORTERS: warning: kafka.metrics.reporters is ignored: Dohle runs no Java classes; Prometheus \
 finds its metrics at /metrics on the admin port
 KAFKA_MANAGER_COLOUR: warning: unknown key \"manager.colour\"; dohle config list shows all keys
-KAFKA_ZOOKEEPER_CONNECT: note: zookeeper.connect is ignored: Dohle needs no ZooKeeper; remove the line
+KAFKA_ZOOKEEPER_CONNECT: warning: zookeeper.connect is ignored: nodes find each other by dohle.seeds instead
 "
     );
     let own = settings.setting("listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config");
@@ -642,7 +642,10 @@ retention.ms
         told("sasl.jaas.config")
     );
     assert!(told("min.insync.replicas").contains("\n\nmin.insync.replicas\n"), "one for servers, one for topics");
-    assert_eq!(told("zookeeper.connect"), "zookeeper.connect is ignored: Dohle needs no ZooKeeper; remove the line\n");
+    assert_eq!(
+        told("zookeeper.connect"),
+        "zookeeper.connect is ignored: nodes find each other by dohle.seeds instead\n"
+    );
 
     let unknown = explain("retention.m", &settings, Format::Text);
     assert!(unknown.has_errors, "{}", unknown.output);

@@ -107,7 +107,7 @@ mod tests {
             Ok(()),
             "Kafka has it, nobody reads it"
         );
-        assert!(check(node, "zookeeper.connect", "localhost").unwrap_err().contains("needs no ZooKeeper"));
+        assert!(check(node, "zookeeper.connect", "localhost").unwrap_err().contains("dohle.seeds"));
         assert_eq!(check(node, "listener.name.outside.max.connections", "1"), Ok(()));
         assert!(check(node, "listener.name.outside.max.connections", "0").unwrap_err().contains("at least 1"));
         assert!(check(node, "node.id", "1").unwrap_err().contains("nodes read it when they start"));

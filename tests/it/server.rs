@@ -125,7 +125,7 @@ fn checking_a_file_tells_the_three_kinds_of_trouble_apart() {
         [
             "FILE:1: unknown key \"log.retension.hours\": did you mean log.retention.hours?",
             "FILE:2: num.partitions = \"many\": expected a whole number, at least 1",
-            "FILE:3: note: zookeeper.connect is ignored: Dohle needs no ZooKeeper; remove the line",
+            "FILE:3: warning: zookeeper.connect is ignored: nodes find each other by dohle.seeds instead",
         ]
     );
 }

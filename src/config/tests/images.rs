@@ -104,7 +104,7 @@ fn bitnamis_variables_work_and_a_listener_keeps_the_port_of_our_admin() {
     let expected = "\
 KAFKA_CFG_LISTENERS: warning: listeners takes port 9094, so dohle.admin.listen is :9095
 KAFKA_KRAFT_CLUSTER_ID: warning: it does not count: dohle.cluster.id = \"abcdefghijklmnopqrstuv\": expected 22 \
-characters of A-Z a-z 0-9 - _ as Kafka prints them
+characters of A-Z a-z 0-9 - _, the last one A, Q, g or w
 node Some(0) of any, Alone
 PLAINTEXT://:9092 (PLAINTEXT); EXTERNAL://:9094 (PLAINTEXT), advertised as localhost:9094
 peer :9093 (None), admin :9095
