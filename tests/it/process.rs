@@ -165,7 +165,8 @@ impl Log {
     }
 
     fn tail(&self) -> String {
-        let lines = &self.written.lock().unwrap().lines;
+        let mut lines = self.written.lock().unwrap().lines.clone();
+        lines.dedup();
         lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n")
     }
 }

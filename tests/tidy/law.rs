@@ -122,6 +122,9 @@ pub struct Excuse {
 
 const EXCUSES: &[Excuse] = &[
     Excuse { path: "tests/sim/", word: "sleep(", why: "simulated time: the clock is paused, and moves by events" },
+    Excuse { path: "tests/it/process.rs", word: "sleep(", why: "the pause between two looks at a condition" },
+    Excuse { path: "tests/it/clients/load.rs", word: "sleep(", why: "a producer's pace; librdkafka's poll would spin" },
+    Excuse { path: "tests/it/quorum.rs", word: "sleep(", why: "the fault itself: a thread that stands still" },
     Excuse { path: "src/log/model.rs", word: "std::env", why: "a test: DOHLE_SEED replays one seed" },
 ];
 

@@ -79,6 +79,7 @@ fn a_container_of_confluents_image_listens_where_it_advertises() {
         ("KAFKA_ZOOKEEPER_CONNECT", "zookeeper:2181"),
     ];
     let expected = "\
+KAFKA_ZOOKEEPER_CONNECT: warning: zookeeper.connect is ignored: nodes find each other by dohle.seeds instead
 node Some(1) of any, Alone
 PLAINTEXT://:29092 (PLAINTEXT), advertised as broker:29092; \
 PLAINTEXT_HOST://:9092 (PLAINTEXT), advertised as localhost:9092
@@ -151,8 +152,8 @@ fn what_images_need_and_we_do_not_is_noted_and_what_kubernetes_says_of_services_
     assert_eq!(
         lines(&problems),
         "\
-CLUSTER_ID: warning: it does not count: dohle.cluster.id = \"production\": expected 22 characters of A-Z a-z 0-9 - _ \
-as Kafka prints them
+CLUSTER_ID: warning: it does not count: dohle.cluster.id = \"production\": expected 22 characters of A-Z a-z 0-9 - _, \
+the last one A, Q, g or w
 KAFKA_CLIENT_USERS: warning: KAFKA_CLIENT_USERS is ignored: nobody is asked for a password yet
 KAFKA_CREATE_TOPICS: warning: KAFKA_CREATE_TOPICS is ignored: a topic comes with its first record \
 (auto.create.topics.enable) or by `dohle topic create`

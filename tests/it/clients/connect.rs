@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::tools::{fetched, is_missing};
 use crate::cluster::{Cluster, free_address};
-use crate::process::{Server, http_get, http_put};
+use crate::process::{Server, http_get, http_put, look_until};
 
 /// One worker copies a file to a topic and from there to another file. A second one takes a share of that, and all of
 /// it when the first one stops.
@@ -32,10 +32,8 @@ fn connect_workers_copy_a_file_and_take_over_from_each_other() {
     first.until_equal(&source, &sink);
 
     let mut second = Worker::start(&cluster, folder.path(), &[]);
-    let (address, theirs) = (second.address.clone(), second.address.clone());
-    second.process.until("the second worker has a share", || {
-        ["source", "sink"].iter().any(|name| worker_of(&address, name).as_deref() == Some(&theirs))
-    });
+    let workers = || ["source", "sink"].map(|name| second.status(name)["tasks"][0]["worker_id"].take());
+    look_until("the second worker has a share", workers, |workers| workers.iter().any(|it| *it == second.address));
     write_lines(&source, 100..200);
     second.until_equal(&source, &sink);
 
@@ -48,12 +46,6 @@ fn write_lines(path: &Path, numbers: std::ops::Range<u32>) {
     let mut file = OpenOptions::new().create(true).append(true).open(path).unwrap();
     let lines: String = numbers.map(|number| format!("line {number}\n")).collect();
     file.write_all(lines.as_bytes()).unwrap();
-}
-
-/// The address of the worker that runs a connector's only task.
-fn worker_of(address: &str, connector: &str) -> Option<String> {
-    let (_, status) = http_get(address, &format!("/connectors/{connector}/status")).ok()?;
-    status["tasks"][0]["worker_id"].as_str().map(str::to_owned)
 }
 
 pub(super) struct Worker {
@@ -94,6 +86,11 @@ impl Worker {
         self.process.until("the connector is configured", || {
             http_put(&self.address, &path, &config).is_ok_and(|status| status == 200 || status == 201)
         });
+    }
+
+    /// How a connector and its tasks are doing; null if that is not told.
+    pub fn status(&self, connector: &str) -> Value {
+        http_get(&self.address, &format!("/connectors/{connector}/status")).unwrap_or_default().1
     }
 
     fn until_equal(&mut self, source: &Path, sink: &Path) {

@@ -60,14 +60,14 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
     }
     let outputs: Vec<_> = programs.iter().map(|program| program.output).collect();
     for id in 1..=3 {
-        until_all_grow(&mut cluster, &observer, &outputs, (QUIET, INPUTS));
+        until_all_grow(&observer, &outputs, (QUIET, INPUTS));
         cluster.kill(id);
         if id == 2 {
             // Its successor has to restore what was counted from the changelog.
             programs[0].process.kill();
             programs[0] = streams(&cluster, folders[1].path());
         }
-        until_all_grow(&mut cluster, &observer, &outputs, (1, INPUTS));
+        until_all_grow(&observer, &outputs, (1, INPUTS));
         cluster.restart(id);
     }
     for program in programs {

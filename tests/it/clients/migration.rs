@@ -16,6 +16,7 @@ use super::tools::{fetched, is_missing, of_clients};
 use super::transactions::{fill, found};
 use super::{create_topic, partitions, until_all_grow};
 use crate::cluster::Cluster;
+use crate::health::json_at;
 use crate::process::{PATIENCE, eventually};
 
 const TOPIC: &str = "orders";
@@ -46,7 +47,7 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
     worker.configure("topics", "MirrorSourceConnector", &of_topics(&old, &new));
     let observer = member(&new.client());
     for id in 1..=3 {
-        until_all_grow(&mut new, &observer, &[TOPIC], (QUIET, RECORDS));
+        until_all_grow(&observer, &[TOPIC], (QUIET, RECORDS));
         new.kill(id);
         if id == 2 {
             let successor = Worker::start(&new, folder.path(), WORKER);
@@ -63,11 +64,13 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
     worker.configure("groups", "MirrorCheckpointConnector", &of_groups(&old, &new));
     worker.process.until("the group is here", || is_at_the_end(&observer) == Ok(true));
     fill(&old.client(), TOPIC, RECORDS..RECORDS + LATER);
+    let observer = member(&new.client()); // an application that moves here starts anew
     observer.subscribe(&[TOPIC]).unwrap();
     let mut read = Vec::new();
-    worker.process.until("the group reads on", || {
-        read.extend(number(&observer));
-        read.len() >= LATER
+    eventually("the group reads on", || {
+        read.extend(std::iter::from_fn(|| number(&observer)));
+        let why = || (read.len(), ends(&observer), worker.status("topics"), json_at(new.admin(1), "transaction list"));
+        if read.len() >= LATER { Ok(()) } else { Err(why()) }
     });
     read.sort_unstable();
     assert!(read.into_iter().eq(RECORDS..RECORDS + LATER), "the group reads what it had not read in the other cluster");

@@ -38,8 +38,7 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
-use crate::cluster::Cluster;
-use crate::process::{PATIENCE, eventually};
+use crate::process::{PATIENCE, eventually, look_until};
 use checker::Record;
 
 /// Creates a topic as its owner would.
@@ -119,16 +118,18 @@ fn count_within(patience: Duration, consumer: &BaseConsumer, topic: &str) -> Kaf
 }
 
 /// Waits until each topic has so many more records than now, or so many in all.
-fn until_all_grow(cluster: &mut Cluster, observer: &BaseConsumer, topics: &[&str], (more, all): (usize, usize)) {
+fn until_all_grow(observer: &BaseConsumer, topics: &[&str], (more, all): (usize, usize)) {
     let mut goals = vec![None; topics.len()];
-    cluster.until(&format!("{topics:?} grow"), || {
-        let has_grown = |(topic, goal): (&&str, &mut Option<usize>)| {
+    let behind = || {
+        let is_behind = |(topic, goal): (&&str, &mut Option<usize>)| {
             let now = count_within(Duration::from_secs(1), observer, topic);
-            now.is_ok_and(|now| now >= *goal.get_or_insert(all.min(now + more)))
+            let has_grown = now.as_ref().is_ok_and(|now| *now >= *goal.get_or_insert(all.min(now + more)));
+            (!has_grown).then(|| format!("{topic} has {now:?} of {goal:?}"))
         };
         // All are looked at, so that all begin to grow now.
-        topics.iter().zip(&mut goals).map(has_grown).fold(true, |all, one| all & one)
-    });
+        topics.iter().zip(&mut goals).filter_map(is_behind).collect()
+    };
+    look_until("all topics grow", behind, Vec::is_empty);
 }
 
 /// What a record says of itself, and where it is.
