@@ -21,7 +21,7 @@
 //! - *self-distrust*: after a tick that came too late, silence and inquiries count only from now: it was not listening;
 //! - *storm*: when more than half of the nodes (and more than one) fall silent at the same time, the network near the
 //!   controller is the likelier cause. Verdicts by time wait until a quorum has confirmed this controller as leader,
-//!   twice in a row;
+//!   twice since then;
 //! - *one at a time*: a verdict is only a wish to fence; each is decided on the draft that holds the one before.
 //!
 //! Invariants: time is what the caller says; nothing here is replicated. Every controller keeps such a table, so that
@@ -37,7 +37,7 @@ use std::time::Duration;
 const REFUSALS_ENOUGH: u32 = 2;
 /// How many other nodes must have lost a silent one.
 const WITNESSES_ENOUGH: usize = 2;
-/// How many confirmed ticks in a row end a storm.
+/// How many confirmed ticks end a storm. Not in a row: ticks come more often than Raft's heartbeats.
 const CONFIRMATIONS_ENOUGH: u32 = 2;
 
 /// How long evidence must last.
@@ -128,7 +128,7 @@ pub struct Liveness {
     last_tick: Option<Millis>,
     /// Silence before this does not count.
     trusted_since: Millis,
-    /// In a storm: the ticks in a row at which a quorum has confirmed this controller as leader.
+    /// In a storm: the ticks at which a quorum has confirmed this controller as leader.
     storm: Option<u32>,
 }
 
@@ -286,7 +286,7 @@ impl Liveness {
         self.storm = match (too_many, self.storm) {
             (false, _) => None,
             (true, None) => Some(0),
-            (true, Some(confirmations)) => Some(if confirmed { confirmations + 1 } else { 0 }),
+            (true, Some(confirmations)) => Some(confirmations + u32::from(confirmed)),
         };
     }
 

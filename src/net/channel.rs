@@ -1,7 +1,8 @@
 //! A gRPC channel to one peer, over the connections of `base::network`.
 //!
-//! Absent on purpose: waiting and retrying. A call that fails drops the connection, and the next call dials again: a
-//! connection that has lost bytes to a partition would otherwise stay wedged, and the caller knows best when to retry.
+//! Absent on purpose: waiting and retrying. A call that fails drops the connection, unless that is only slow, and the
+//! next call dials again: a connection that has lost bytes to a partition would otherwise stay wedged, and the caller
+//! knows best when to retry.
 
 use std::future::Future;
 use std::io;
