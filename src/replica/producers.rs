@@ -365,9 +365,12 @@ impl Producers {
 
     /// Whether this is one batch, which was committed before those that are remembered.
     fn is_old_duplicate(&self, batches: &[BatchInfo], high_watermark: Offset) -> bool {
-        let [BatchInfo { stamp: Some(stamp), last_offset_delta, .. }] = batches else { return false };
+        let [batch @ BatchInfo { stamp: Some(stamp), .. }] = batches else { return false };
+        if stamp.epoch.0 > 0 && !batch.is_transactional {
+            return false; // Sarama, once it has raised its own epoch, may give new records the numbers of older ones
+        }
         let (Some(producer), Some(first)) = (self.known.get(&stamp.id), stamp.first_sequence) else { return false };
-        producer.epoch == stamp.epoch && producer.window.has_passed(first, *last_offset_delta, high_watermark)
+        producer.epoch == stamp.epoch && producer.window.has_passed(first, batch.last_offset_delta, high_watermark)
     }
 
     /// A producer of which nothing is known may begin with any sequence, as in Kafka: its state may have expired, or
