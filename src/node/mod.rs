@@ -213,7 +213,7 @@ fn watch_controllers(
     let (executor, is_controller) = (&world.executor, quorum.get().is_ok());
     let roster = relocation::keep_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
     let mut tasks = vec![executor.spawn_essential("node.roster", Box::pin(roster))];
-    if let Some(data) = data.filter(|_| !is_controller) {
+    if let Some(data) = data {
         let broker = data.broker().clone();
         let follow = relocation::follow_controllers(world.clone(), bootstrap.clone(), broker, quorum.clone());
         tasks.push(executor.spawn_essential("node.controllers", Box::pin(follow)));

@@ -12,20 +12,22 @@ use crate::broker::Broker;
 use crate::config::NodeConfig;
 use crate::quorum::{Bootstrap, Member, Quorum, SetOnce};
 
-/// Keeps track of the controllers on a node that is none. Where the seeds say that they are, as long as none of those
-/// that the broker knows is heard.
+/// Keeps a broker in touch with the controllers. While it hears none of those that it knows, it is told of others: by
+/// this node's own controller if there is one, or else by the seeds.
 pub(super) async fn follow_controllers(world: World, bootstrap: Bootstrap, broker: Broker, quorum: SetOnce<Quorum>) {
-    // Once it is a controller, `quorum::follow_controllers` does it.
-    while quorum.get().is_err() {
-        if broker.hears_controller() {
-            bootstrap.note_controllers(broker.controllers().iter().filter_map(Member::read).collect());
-        } else {
-            let found = bootstrap.controllers_among_seeds(&world).await;
+    loop {
+        if !broker.hears_controller() {
+            let found = match quorum.get() {
+                Ok(quorum) => quorum.leader().into_iter().collect(),
+                Err(_) => bootstrap.controllers_among_seeds(&world).await,
+            };
             found.into_iter().for_each(|controller| broker.look_for_controller_at(controller.address));
+        } else if quorum.get().is_err() {
+            // On a controller, `quorum::follow_controllers` does this.
+            bootstrap.note_controllers(broker.controllers().iter().filter_map(Member::read).collect());
         }
         sleep(Duration::from_millis(SEEDS_ASKED_AGAIN_MS)).await;
     }
-    std::future::pending().await
 }
 
 /// Writes down who the controllers are, whenever that changes.
