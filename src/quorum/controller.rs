@@ -236,6 +236,7 @@ impl Controller {
             leader: self.quorum.me().node().0,
             term: leader_term.term,
             committed: self.image.borrow().applied().0,
+            is_changing: voters.iter().any(|it| !it.is_voter) || learners.iter().any(|it| it.is_voter),
             voters: voters.into_iter().map(state).collect(),
             learners: learners.into_iter().map(state).collect(),
         })

@@ -99,7 +99,7 @@ fn quorum() -> QuorumState {
     let directory_id = DIRECTORY.0.0.to_vec().into();
     let member = Some(Member { node_id: NODE.0, directory_id, address: "node-1:9093".into() });
     let voters = vec![MemberState { member, last: Some(1), heard_ms_ago: Some(0), feature_level_max: None }];
-    QuorumState { leader: NODE.0, term: 7, committed: 1, voters, learners: Vec::new() }
+    QuorumState { leader: NODE.0, term: 7, committed: 1, voters, ..Default::default() }
 }
 
 /// What the program says, run with these words against this address.

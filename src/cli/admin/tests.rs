@@ -188,6 +188,7 @@ fn a_quorum_as_text() {
         problem: problem.map(str::to_owned),
     };
     let status = proto::QuorumStatus {
+        is_changing: false,
         leader: Some(2),
         term: 7,
         voters: vec![

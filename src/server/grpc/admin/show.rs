@@ -104,7 +104,7 @@ pub(super) fn removed(image: &Image, id: NodeId) -> proto::RemovedNode {
 /// What would suffer without a node that does not suffer now.
 pub(super) fn stopped(image: &Image, id: NodeId, quorum: &proto::QuorumStatus) -> proto::StopForecast {
     let votes = quorum.voters.iter().any(|voter| voter.node_id == id.0 && voter.problem.is_none());
-    let keeps_quorum = quorum.leader.is_some() && (!votes || quorum.can_lose > 0);
+    let keeps_quorum = quorum.leader.is_some() && !quorum.is_changing && (!votes || quorum.can_lose > 0);
     let can_lose = quorum.can_lose.saturating_sub(votes.into());
     let mut forecast = proto::StopForecast { node_id: id.0, keeps_quorum, can_lose, ..Default::default() };
     for (topic, _, partition) in image.topics().hosted_by(id) {
@@ -141,7 +141,8 @@ pub(super) fn quorum(image: &Image, state: Option<&QuorumState>) -> proto::Quoru
         voters,
         learners: state.learners.iter().map(|it| learner(image, it)).collect(),
         applied,
-        can_lose: present.saturating_sub(majority) as u32,
+        can_lose: if state.is_changing { 0 } else { present.saturating_sub(majority) as u32 },
+        is_changing: state.is_changing,
     }
 }
 

@@ -199,7 +199,7 @@ fn described(voters: &[(i32, Option<u64>, i32, &str)]) -> QuorumState {
         heard_ms_ago: *heard_ms_ago,
     };
     let voters = voters.iter().map(voter).collect();
-    QuorumState { leader: 1, term: 7, committed: 50, voters, learners: Vec::new() }
+    QuorumState { leader: 1, term: 7, committed: 50, voters, ..Default::default() }
 }
 
 #[test]
@@ -213,9 +213,10 @@ fn the_quorum_is_shown_by_node_ids_with_how_many_may_fail() {
         problem: None,
     };
     let voters = [1, 2, 3].map(voter).to_vec();
-    let learners = Vec::new();
-    assert_eq!(status, proto::QuorumStatus { leader: Some(1), term: 7, voters, applied: 0, can_lose: 1, learners });
+    assert_eq!(status, proto::QuorumStatus { leader: Some(1), term: 7, voters, can_lose: 1, ..Default::default() });
     assert_eq!(show::quorum(&before(), None).leader, None);
+    let changing = show::quorum(&before(), Some(&QuorumState { is_changing: true, ..described(&all) }));
+    assert_eq!((changing.can_lose, show::stopped(&before(), NodeId(4), &changing).keeps_quorum), (0, false));
 }
 
 #[test]

@@ -142,6 +142,7 @@ mod tests {
         };
         let voters = vec![voter(1, Some(9), Some(0)), voter(2, Some(9), Some(5)), voter(3, Some(7), Some(5))];
         let state = QuorumState {
+            is_changing: false,
             leader: 1,
             term: 4,
             committed: 9,
