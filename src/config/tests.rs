@@ -172,7 +172,7 @@ server.properties:13: warning: principal.builder.class is ignored: Dohle runs no
 server.properties:14: log.cleaner.min.cleanable.ratio = \"1.5\": expected a number from 0 to 1
 server.properties:15: log.cleanup.policy = \"compact,forget\": expected a list with commas of delete or compact
 server.properties:16: compression.gzip.level = \"0\": expected a whole number from 1 to 9, or -1
-server.properties: no node starts with it (11 errors, 3 warnings)
+server.properties: no node starts with it (11 errors, 3 warnings, 0 notes)
 "
     );
 }

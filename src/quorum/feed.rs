@@ -95,11 +95,15 @@ impl Subscriber {
 
     /// Waits for news of any kind, or until it is time to say that there is none; false when nothing can come.
     async fn wait(&mut self) -> bool {
-        let leader_term = self.quorum.leader_term();
+        let (leader_term, fellows) = (self.quorum.leader_term(), self.quorum.fellows());
         let quiet = Duration::from_millis(FEED_QUIET_MS_MAX);
         tokio::select! {
             biased;
             changed = self.image.changed() => changed.is_ok(),
+            goes_on = self.quorum.fellows_changed(&fellows) => {
+                self.is_told = false;
+                goes_on
+            }
             waited = timeout(quiet, self.quorum.leader_term_changed(leader_term)) => {
                 self.is_told = false;
                 waited != Ok(false)
