@@ -73,11 +73,11 @@ fn in_sync(partition: &PartitionView) -> String {
     let nodes: BTreeSet<NodeId> = partition.in_sync.iter().copied().collect();
     let nodes: Vec<String> = nodes.into_iter().map(|node| node.to_string()).collect();
     let remark = match nodes.len() {
-        few if few < MIN_IN_SYNC as usize => ", no writes",
-        some if some < REPLICAS as usize => ", one missing",
+        few if few < MIN_IN_SYNC as usize => "  no writes",
+        some if some < REPLICAS as usize => "  one missing",
         _ => "",
     };
-    nodes.join(" ") + remark
+    nodes.join(",") + remark
 }
 
 fn numbers(load: &Load) -> String {
