@@ -70,7 +70,7 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
     eventually("the group reads on", || {
         read.extend(std::iter::from_fn(|| number(&observer)));
         let why = || (read.len(), ends(&observer), worker.status("topics"), json_at(new.admin(1), "transaction list"));
-        if read.len() >= LATER { Ok(()) } else { Err(why()) }
+        if read.len() >= LATER { Ok(()) } else { Err(format!("{:?}", why())) }
     });
     read.sort_unstable();
     assert!(read.into_iter().eq(RECORDS..RECORDS + LATER), "the group reads what it had not read in the other cluster");
