@@ -150,10 +150,13 @@ fn voter(image: &Image, state: &MemberState) -> proto::Voter {
     let member = state.member.clone().unwrap_or_default();
     let directory = <[u8; 16]>::try_from(&member.directory_id[..]).map(Uuid).map(DirectoryId).unwrap_or_default();
     let is_heard = state.heard_ms_ago.is_some_and(|ago| ago <= VOTER_SILENCE_MS_MAX);
+    // A node can be back with another disk before its old self is missed.
+    let node = image.nodes().get(NodeId(member.node_id));
+    let is_replaced = node.is_some_and(|node| !node.is_fenced() && !node.registration.directories.contains(&directory));
     proto::Voter {
         node_id: member.node_id,
         directory_id: directory.to_string(),
-        problem: (!is_heard).then(|| why_silent(image, &member, directory)),
+        problem: (!is_heard || is_replaced).then(|| why_silent(image, &member, directory)),
         peer_address: member.address,
     }
 }

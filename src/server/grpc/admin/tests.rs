@@ -229,6 +229,7 @@ fn a_voter_that_is_not_heard_is_shown_with_what_is_known_of_it() {
     let at_home = "node-3:9093";
     let replaced = problem(&before(), (3, None, 9, at_home));
     assert!(replaced.starts_with("its disk was replaced, and its vote was on the old one: "), "{replaced}");
+    assert_eq!(problem(&before(), (3, Some(300), 9, at_home)), replaced, "however lately it was heard");
     assert_eq!(problem(&after(), (3, Some(60_000), 3, at_home)), "it is down");
     assert_eq!(problem(&before(), (3, Some(60_000), 3, at_home)), "the active controller does not hear it");
 }
