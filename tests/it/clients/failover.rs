@@ -217,7 +217,7 @@ pub(super) fn until_all_are_in_sync(cluster: &mut Cluster, observer: &BaseConsum
 }
 
 pub(super) fn led_by(observer: &BaseConsumer, id: usize) -> usize {
-    let metadata = observer.fetch_metadata(Some(TOPIC), PATIENCE).unwrap();
+    let metadata = super::metadata(observer, TOPIC);
     let partitions = metadata.topics()[0].partitions().iter();
     partitions.filter(|partition| usize::try_from(partition.leader()) == Ok(id)).count()
 }

@@ -36,6 +36,7 @@ use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Message};
+use rdkafka::metadata::Metadata;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 use crate::process::{PATIENCE, eventually, look_until};
@@ -92,15 +93,20 @@ fn consumer(client: &ClientConfig, topic: &str) -> BaseConsumer {
     consumer
 }
 
-/// The partitions of a topic, once the broker that is asked has heard of it.
-fn partitions(consumer: &BaseConsumer, topic: &str) -> Vec<i32> {
+/// What is told of a topic, once the broker that is asked has heard of it. Attempts are short: librdkafka keeps a
+/// request for a broker that has just died until that is back.
+fn metadata(consumer: &BaseConsumer, topic: &str) -> Metadata {
     eventually(&format!("{topic} has partitions"), || {
-        let metadata = consumer.fetch_metadata(Some(topic), PATIENCE)?;
+        let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(2))?;
         match metadata.topics()[0].partitions() {
             [] => Err(KafkaError::MetadataFetch(RDKafkaErrorCode::UnknownTopicOrPartition)),
-            partitions => Ok(partitions.iter().map(|partition| partition.id()).collect()),
+            _ => Ok(metadata),
         }
     })
+}
+
+fn partitions(consumer: &BaseConsumer, topic: &str) -> Vec<i32> {
+    metadata(consumer, topic).topics()[0].partitions().iter().map(|partition| partition.id()).collect()
 }
 
 /// How many records the brokers say there are in a topic.
