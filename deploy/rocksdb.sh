@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Builds RocksDB's library instead of Cargo, in minutes instead of a quarter of an hour. Sourced by setup.sh.
 #
-# RocksDB is 342 C++ files that parse the same headers again and again. Compiled as a few large ones, they take a sixth
+# RocksDB is 342 C++ files that parse the same headers again and again. Compiled as one, or as a few, they take a tenth
 # of the time. Its crate uses a finished library where `ROCKSDB_LIB_DIR` names one: `target/native/cargo.toml`, which
 # `.cargo/config.toml` includes where it exists, does that for every later `cargo` in this checkout. Where none of this
 # has run, or it fails, the crate builds RocksDB by itself: slower, with the same outcome.
 set -euo pipefail
 
-rocksdb_parts=4
-rocksdb_part_mib=2600 # the most memory that a compiler took for one of them, with some room
+# The most memory that was taken, with some room: for all of RocksDB at once, for a quarter of it, and by Cargo.
+whole_mib=4600 quarter_mib=2600 cargo_mib=3600
 
 # Tools and other kinds of databases, which the linker would throw away. Should one be needed, it names what it misses.
 rocksdb_unused='^tools/|transaction_test_util|db/repair|table/sst_file_(dumper|reader)|table/external_table'
@@ -39,10 +39,10 @@ rocksdb_flags() {
 
 # Writes part-0.cc and so on, each of which includes its share of RocksDB's sources: by size, in their order.
 write_rocksdb_parts() {
-    local crate=$1 folder=$2
+    local crate=$1 folder=$2 parts=$3
     grep -Ev -e '^ *$' -e util/build_version.cc -e "$rocksdb_unused" "$crate/rocksdb_lib_sources.txt" |
         (cd "$crate/rocksdb" && xargs wc -c) | grep -v ' total$' |
-        awk -v parts=$rocksdb_parts -v folder="$folder" '
+        awk -v parts="$parts" -v folder="$folder" '
             { size[NR] = $1; name[NR] = $2; total += $1 }
             END {
                 for (at = 1; at <= NR; at++) {
@@ -57,35 +57,41 @@ write_rocksdb_parts() {
     printf '#include "%s"\n' lz4hc.c >"$folder/lz4hc.cc"
 }
 
-# For how many compilers there is memory. A container sees the machine's, and its own limit in one of two files.
-compilers_fitting() {
+# How much memory there is. A container sees the machine's, and its own limit in one of two files.
+memory_mib() {
     local bytes
     bytes=$({
         echo $(($(awk '/^MemAvailable/ { print $2 }' /proc/meminfo) * 1024))
         grep -hs '^[0-9]' /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes || true
     } | sort -n | sed -n 1p)
-    echo $((bytes / 1024 / 1024 / rocksdb_part_mib))
+    echo $((bytes / 1024 / 1024))
 }
 
-# As many compilers at once as there are processors, and memory for them.
-rocksdb_jobs() {
-    local fitting
-    fitting=$(compilers_fitting)
-    local jobs=$((fitting < $(nproc) ? fitting : $(nproc)))
-    echo $((jobs < 1 ? 1 : jobs))
+# Says in how many parts RocksDB is compiled, how many at a time, and whether there is memory for Cargo beside them.
+# Quarters are twice the work of the whole: they are for machines with little memory, or with processors to spare.
+rocksdb_plan() {
+    local mib=$1 processors=$2
+    if [ "$processors" -ge 6 ] && [ "$mib" -ge $((4 * quarter_mib + cargo_mib)) ]; then
+        echo 4 4 true
+    elif [ "$mib" -ge $((whole_mib + cargo_mib)) ]; then
+        echo 1 1 true
+    elif [ "$mib" -ge $whole_mib ]; then
+        echo 1 1 false
+    else
+        echo 4 1 false
+    fi
 }
 
 compile_rocksdb() {
-    local crate=$1 lz4=$2 folder=$3 flags=$4
-    local jobs
-    jobs=$(rocksdb_jobs)
-    write_rocksdb_parts "$crate" "$folder"
-    echo "RocksDB (C++) is compiled once, $rocksdb_parts parts, $jobs at a time:"
+    local crate=$1 lz4=$2 folder=$3 flags=$4 parts=$5 jobs=$6
+    rm -f "$folder"/*.cc "$folder"/*.o # of a build that was interrupted, and may have had other parts
+    write_rocksdb_parts "$crate" "$folder" "$parts"
+    echo "RocksDB (C++) is compiled once, which takes some minutes. Parts: $parts, at a time: $jobs."
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
     flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB: below that, gcc does not stop to collect its garbage
     # shellcheck disable=SC2016 # the inner shell expands them
     (cd "$folder" && printf '%s\n' *.cc |
-        flags=$flags nice -n 5 xargs -P "$jobs" -I{} \
+        flags=$flags nice -n 2 xargs -P "$jobs" -I{} \
             sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
         return 1
     (cd "$folder" && ar crs librocksdb.part *.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
@@ -93,7 +99,7 @@ compile_rocksdb() {
 
 build_rocksdb() {
     [ "$(uname -s)" = Linux ] && [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
-    local cargo_packages crate lz4 flags target folder
+    local cargo_packages crate lz4 flags target folder parts jobs is_cargo_beside
     flags=$(rocksdb_flags) || return 0
     cargo_packages=$(cargo metadata --format-version 1 --locked)
     crate=$(sources_of librocksdb-sys) lz4=$(sources_of lz4-sys)
@@ -102,10 +108,10 @@ build_rocksdb() {
     mkdir -p target/native "$folder"
     if [ ! -e "$folder/librocksdb.a" ]; then
         rm -f target/native/cargo.toml
+        read -r parts jobs is_cargo_beside <<<"$(rocksdb_plan "$(memory_mib)" "$(nproc)")"
         # Only the linker needs the library, and Cargo by itself leaves a processor idle for a good part of its time.
-        [ "$(compilers_fitting)" -lt $(($(nproc) + 2)) ] ||
-            ROCKSDB_LIB_DIR=$folder cargo build --lib --profile "${cargo_profile:-dev}" &
-        compile_rocksdb "$crate" "$lz4" "$folder" "$flags" || rm -rf "$folder"
+        if $is_cargo_beside; then ROCKSDB_LIB_DIR=$folder build --lib & fi
+        compile_rocksdb "$crate" "$lz4" "$folder" "$flags" "$parts" "$jobs" || rm -rf "$folder"
         wait
     fi
     if [ -e "$folder/librocksdb.a" ]; then

@@ -4,6 +4,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source deploy/setup.sh
 
-cargo build --bins
+build --bins
 [ $# -gt 0 ] || set -- lab
 exec "${CARGO_TARGET_DIR:-target}/debug/dohle" "$@"

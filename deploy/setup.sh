@@ -28,6 +28,16 @@ check_rust() {
     exit 1
 }
 
+# There are no examples. To ask for them gives dependencies the features that they have in tests, which then find them
+# built, and our library too. A release is built without those features.
+build() {
+    if [ "${cargo_profile:-dev}" = dev ]; then
+        cargo build --examples "$@"
+    else
+        cargo build --profile "$cargo_profile" "$@"
+    fi
+}
+
 say_how_long_it_takes() {
     local target=${CARGO_TARGET_DIR:-target}
     [ -d "$target/debug" ] && return
