@@ -363,13 +363,16 @@ impl Producers {
         }
     }
 
-    /// Whether this is one batch, which was committed before those that are remembered.
+    /// Whether this is one batch, which was committed before those that are remembered. A wrong yes loses records, and
+    /// Sarama gives old numbers to new ones: 0 to those that waited during a retry, any once it has raised its epoch.
     fn is_old_duplicate(&self, batches: &[BatchInfo], high_watermark: Offset) -> bool {
         let [batch @ BatchInfo { stamp: Some(stamp), .. }] = batches else { return false };
-        if stamp.epoch.0 > 0 && !batch.is_transactional {
-            return false; // Sarama, once it has raised its own epoch, may give new records the numbers of older ones
-        }
         let (Some(producer), Some(first)) = (self.known.get(&stamp.id), stamp.first_sequence) else { return false };
+        let has_raised_epoch = stamp.epoch.0 > 0 && !batch.is_transactional;
+        let is_younger = producer.window.marks().iter().any(|later| later.timestamp < batch.max_timestamp);
+        if first == Sequence(0) || has_raised_epoch || is_younger {
+            return false;
+        }
         producer.epoch == stamp.epoch && producer.window.has_passed(first, batch.last_offset_delta, high_watermark)
     }
 
