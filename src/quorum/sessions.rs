@@ -82,7 +82,8 @@ struct Table {
     present: BTreeMap<NodeId, Speaker>,
     /// Nodes that are being fenced at the moment.
     fencing: BTreeSet<NodeId>,
-    judged_at: Instant,
+    /// The next confirmation is of a heartbeat that is sent after this, however many ticks its answer takes.
+    confirmed_at: Instant,
 }
 
 impl Sessions {
@@ -92,7 +93,7 @@ impl Sessions {
             liveness: Liveness::new(self.patience),
             present: BTreeMap::new(),
             fencing: BTreeSet::new(),
-            judged_at: Instant::now(),
+            confirmed_at: Instant::now(),
         };
         let mut leader_term = self.quorum.leader_term();
         let mut probes: FuturesUnordered<Look> = FuturesUnordered::new();
@@ -213,8 +214,10 @@ impl Sessions {
 
     /// Has those fenced of whom there is evidence enough, if this controller leads.
     fn judge(&self, table: &mut Table) -> Vec<BoxFuture<'static, NodeId>> {
-        let confirmed = self.quorum.confirmed_since(table.judged_at);
-        table.judged_at = Instant::now();
+        let confirmed = self.quorum.confirmed_since(table.confirmed_at);
+        if confirmed {
+            table.confirmed_at = Instant::now();
+        }
         let verdicts = table.liveness.tick(table.now(), confirmed);
         if !self.quorum.leader_term().is_ours {
             return Vec::new();

@@ -26,7 +26,8 @@ use crate::world::dice::Dice;
 use crate::world::logs;
 use crate::world::trace::Trace;
 
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const NAMES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];
+const FOUNDER_COUNT: usize = 3;
 const FOUNDERS: &str = "--seeds n1:9093,n2:9093,n3:9093";
 /// What may come to pass, comes to pass within this time.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -59,16 +60,17 @@ struct Death {
 
 type Story = fn(&mut Hosts<'_>) -> Result<(), String>;
 
-const STORIES: [(&str, Story); 6] = [
+const STORIES: [(&str, Story); 7] = [
     ("a founder is gone for good once all know the plan", a_founder_is_gone),
     ("a cluster of one grows", a_cluster_of_one_grows),
     ("a newcomer names itself first among its seeds", a_newcomer_names_itself_first),
     ("two nodes are started with one id", two_nodes_have_one_id),
     ("a node of one cluster is given seeds of another", seeds_are_of_another_cluster),
     ("a founder is started anew with other seeds", a_founder_changes_its_mind),
+    ("most brokers of controllers that are far apart fall silent", most_brokers_fall_silent),
 ];
 
-const DEATHS: u64 = (NAMES.len() * STAGES.len() * NAMES.len() * HARMS.len()) as u64;
+const DEATHS: u64 = (FOUNDER_COUNT * STAGES.len() * FOUNDER_COUNT * HARMS.len()) as u64;
 
 /// How many seeds have a story of their own.
 pub const COUNT: u64 = DEATHS + STORIES.len() as u64;
@@ -94,13 +96,13 @@ pub fn run(seed: u64) -> Report {
 
 fn death(number: usize) -> Death {
     let (harm, rest) = (HARMS[number % HARMS.len()], number / HARMS.len());
-    let (victim, rest) = (rest % NAMES.len(), rest / NAMES.len());
-    Death { seen: rest % NAMES.len(), stage: STAGES[rest / NAMES.len()], victim, harm }
+    let (victim, rest) = (rest % FOUNDER_COUNT, rest / FOUNDER_COUNT);
+    Death { seen: rest % FOUNDER_COUNT, stage: STAGES[rest / FOUNDER_COUNT], victim, harm }
 }
 
 fn a_founder_dies(hosts: &mut Hosts<'_>, death: Death) -> Result<(), String> {
     let Death { seen, stage, victim, harm } = death;
-    (0..NAMES.len()).for_each(|at| hosts.start(at, FOUNDERS));
+    (0..FOUNDER_COUNT).for_each(|at| hosts.start(at, FOUNDERS));
     hosts.until("that stage", |all| all[seen].stage().as_deref() == Some(stage))?;
     hosts.kill(victim);
     match harm {
@@ -114,9 +116,9 @@ fn a_founder_dies(hosts: &mut Hosts<'_>, death: Death) -> Result<(), String> {
 }
 
 fn a_founder_is_gone(hosts: &mut Hosts<'_>) -> Result<(), String> {
-    (0..NAMES.len()).for_each(|at| hosts.start(at, FOUNDERS));
+    (0..FOUNDER_COUNT).for_each(|at| hosts.start(at, FOUNDERS));
     let keeps_plan = |host: &Arc<Host>| host.stage().is_some_and(|stage| stage != STAGES[0]);
-    hosts.until("all know the plan", |all| all.iter().all(keeps_plan))?;
+    hosts.until("all know the plan", |all| all[..FOUNDER_COUNT].iter().all(keeps_plan))?;
     hosts.kill(0);
     hosts.until("the others serve", |all| serve(all, &[(1, 2), (2, 3)]))
 }
@@ -185,7 +187,7 @@ fn seeds_are_of_another_cluster(hosts: &mut Hosts<'_>) -> Result<(), String> {
 
 /// Its directory id is in a plan that the others follow; in another cluster it must not answer to that.
 fn a_founder_changes_its_mind(hosts: &mut Hosts<'_>) -> Result<(), String> {
-    (0..NAMES.len()).for_each(|at| hosts.start(at, &format!("{FOUNDERS} --node-id {}", at + 1)));
+    (0..FOUNDER_COUNT).for_each(|at| hosts.start(at, &format!("{FOUNDERS} --node-id {}", at + 1)));
     hosts.until("there is a plan", |all| all[0].stage().as_deref() == Some(STAGES[1]))?;
     hosts.start(2, "--node-id 3");
     let is_apart = |all: &[Arc<Host>]| all[2].cluster().is_some() && all[2].cluster() != all[0].cluster();
@@ -196,6 +198,22 @@ fn a_founder_changes_its_mind(hosts: &mut Hosts<'_>) -> Result<(), String> {
         true => Ok(()),
         false => Err("one has meddled with the other".to_owned()),
     }
+}
+
+/// The active controller suspects its own network first. That it is heard takes longer to learn than one of its ticks.
+fn most_brokers_fall_silent(hosts: &mut Hosts<'_>) -> Result<(), String> {
+    for at in 0..NAMES.len() {
+        let role = if at < FOUNDER_COUNT { "controller" } else { "broker" };
+        hosts.start(at, &format!("{FOUNDERS} --roles {role} --node-id {}", at + 1));
+    }
+    hosts.until("the brokers serve", |all| serve(all, &[(3, 4), (4, 5), (5, 6)]))?;
+    for (one, other) in [("n1", "n2"), ("n1", "n3"), ("n2", "n3")] {
+        hosts.sim.set_link_latency(one, other, Duration::from_millis(35));
+    }
+    hosts.pass(Duration::from_secs(1))?;
+    let (heard, silent) = NAMES.split_at(4);
+    heard.iter().for_each(|one| silent.iter().for_each(|other| hosts.sim.hold(*one, *other)));
+    hosts.until("both are fenced", |all| [5, 6].into_iter().all(|id| !all[3].image().nodes().is_active(NodeId(id))))
 }
 
 /// Whether these hosts run these nodes, all in one cluster in which all of them are active.
