@@ -259,7 +259,7 @@ impl ControllerLink {
     }
 
     /// Takes it from elsewhere that a controller is at this address.
-    pub(super) fn add(&self, address: String) {
+    pub fn add(&self, address: String) {
         let mut known = self.known();
         if !known.addresses.contains(&address) {
             known.addresses.push(address);

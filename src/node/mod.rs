@@ -36,7 +36,7 @@ use crate::base::executor::Task;
 use crate::base::limits::QUORUM_STATUS_MS_MAX;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::NodeConfig;
-use crate::quorum::{Controller, SetOnce};
+use crate::quorum::{Controller, Quorum, SetOnce};
 use crate::server::admin::{AdminPort, AskQuorum, NodeServices};
 use crate::server::grpc;
 use crate::server::peer::{PeerPort, PeerServices};
@@ -245,7 +245,12 @@ fn node_services(
         None => {
             let controllers = place.controllers.iter().map(|member| member.address.clone());
             let link = Arc::new(ControllerLink::new(world.clone(), place.cluster, controllers.collect()));
+            let own = control.quorum.clone();
             Box::new(move || {
+                // Those that it knew at its start may all be gone.
+                if let Some(leader) = own.get().ok().and_then(Quorum::leader) {
+                    link.add(leader.address);
+                }
                 let link = Arc::clone(&link);
                 Box::pin(async move { link.describe_quorum(patience).await.ok() })
             })

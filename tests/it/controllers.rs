@@ -46,6 +46,29 @@ fn one_node_becomes_three_and_goes_on_without_the_first() {
 }
 
 #[test]
+fn a_controller_that_is_no_broker_describes_the_quorum_without_those_it_first_knew() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.launch_another(&["process.roles=controller", "node.id=2"]);
+    cluster.event(2, "node.started");
+    assert_eq!(cluster.join(), 3);
+    until_voters(&mut cluster, 3, &[1, 2, 3]);
+    cluster.kill(1);
+    until_missed(&cluster, 2, 1);
+}
+
+#[test]
+fn a_broker_finds_the_leader_that_its_own_controller_knows() {
+    let mut cluster = Cluster::start(1, &[]);
+    assert_eq!(cluster.join(), 2);
+    let learner = || quorum(cluster.admin(2))["learners"][0].clone();
+    look_until("it learns", learner, |learner| learner["node_id"] == 2 && learner["problem"].is_null());
+    cluster.kill(1);
+    cluster.move_peer_port(1);
+    cluster.restart(1);
+    look_until("it finds the leader", || quorum(cluster.admin(2)), |quorum| quorum["leader"] == 1);
+}
+
+#[test]
 fn the_only_voter_is_replaced() {
     let mut cluster = Cluster::start(1, &[]);
     assert_eq!(cluster.join(), 2);
