@@ -132,6 +132,11 @@ impl Controller {
         active.is_some() && active == self.leader_term().leader.map(RaftId::node)
     }
 
+    /// Whether this controller leads, and a quorum has heard so a moment ago.
+    pub fn rules(&self) -> bool {
+        self.quorum.rules()
+    }
+
     /// Whether this controller leads the quorum or is led, and not only remembers it.
     pub fn takes_part(&self) -> bool {
         self.quorum.takes_part()

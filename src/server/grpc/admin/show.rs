@@ -11,7 +11,7 @@ use crate::metadata::partitions::Partition;
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
 use crate::rpc::admin as proto;
-use crate::rpc::controller::{Member, MemberState, QuorumState};
+use crate::rpc::controller::{MemberState, QuorumState};
 
 pub(super) fn cluster(
     image: &Image,
@@ -150,13 +150,10 @@ fn voter(image: &Image, state: &MemberState) -> proto::Voter {
     let member = state.member.clone().unwrap_or_default();
     let directory = <[u8; 16]>::try_from(&member.directory_id[..]).map(Uuid).map(DirectoryId).unwrap_or_default();
     let is_heard = state.heard_ms_ago.is_some_and(|ago| ago <= VOTER_SILENCE_MS_MAX);
-    // A node can be back with another disk before its old self is missed.
-    let node = image.nodes().get(NodeId(member.node_id));
-    let is_replaced = node.is_some_and(|node| !node.is_fenced() && !node.registration.directories.contains(&directory));
     proto::Voter {
         node_id: member.node_id,
         directory_id: directory.to_string(),
-        problem: (!is_heard || is_replaced).then(|| why_silent(image, &member, directory)),
+        problem: voter_problem(image.nodes().get(NodeId(member.node_id)), directory, is_heard).map(str::to_owned),
         peer_address: member.address,
     }
 }
@@ -170,15 +167,19 @@ fn learner(image: &Image, state: &MemberState) -> proto::Voter {
     learner
 }
 
-/// Why a voter may not be responding, as far as its node's registration tells.
-fn why_silent(image: &Image, member: &Member, directory: DirectoryId) -> String {
-    match image.nodes().get(NodeId(member.node_id)) {
-        Some(node) if !node.registration.directories.contains(&directory) => {
-            "its disk was replaced, and its vote was on the old one: a node with the controller role takes its place"
-                .to_owned()
-        }
-        Some(node) if node.is_fenced() => "it is down".to_owned(),
-        _ => "the active controller does not hear it".to_owned(),
+/// Why a voter does not count, as far as its node's registration tells.
+fn voter_problem(node: Option<&Node>, directory: DirectoryId, is_heard: bool) -> Option<&'static str> {
+    let is_fenced = node.is_some_and(Node::is_fenced);
+    let has_other_disk = node.is_some_and(|node| !node.registration.directories.contains(&directory));
+    // A node can be back with another disk before its old self is missed.
+    if is_heard && (is_fenced || !has_other_disk) {
+        None
+    } else if has_other_disk {
+        Some("its disk was replaced, and its vote was on the old one: a node with the controller role takes its place")
+    } else if is_fenced {
+        Some("it is down")
+    } else {
+        Some("the active controller does not hear it")
     }
 }
 

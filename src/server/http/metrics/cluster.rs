@@ -136,7 +136,7 @@ fn controller(image: &Image, of_quorum: &Controller, to: &mut Exposition) {
     tell(
         "kafka_controller_kafkacontroller_activecontrollercount",
         "1 on the active controller.",
-        (of_quorum.leader_term().is_ours && of_quorum.takes_part()).into(),
+        of_quorum.rules().into(),
     );
     tell("kafka_controller_kafkacontroller_offlinepartitionscount", "Partitions that nobody leads.", leaderless);
     tell(
