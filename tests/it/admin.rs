@@ -1,6 +1,5 @@
 //! The admin port and the commands that use it, over loopback: gRPC and HTTP on one listener, from the first moment on.
 
-use crate::cluster::free_address;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
@@ -32,6 +31,8 @@ use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+
+use crate::cluster::free_address;
 
 const NODE: NodeId = NodeId(1);
 const EPOCH: BrokerEpoch = BrokerEpoch(3);

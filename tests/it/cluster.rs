@@ -173,7 +173,7 @@ impl Cluster {
         assert!(code == Some(0) || other_server().is_some() && code == Some(143), "node {id} stopped with {status}");
     }
 
-    /// Waits until `what` holds, and looks again whenever a node has said something.
+    /// Waits until `what` holds, for which a node has to run.
     pub fn until(&mut self, what: &str, holds: impl FnMut() -> bool) {
         let mut servers = self.nodes.iter_mut().filter_map(|node| node.server.as_mut());
         servers.next().expect("a node of the cluster runs").until(what, holds);

@@ -20,6 +20,11 @@ fn voters(quorum: &Value) -> Vec<i64> {
     voters.map(|voter| voter["node_id"].as_i64().unwrap()).collect()
 }
 
+/// The voters in the first answer that an active controller gives.
+fn voters_now(cluster: &Cluster, asked: usize) -> Vec<i64> {
+    voters(&look_until("a leader answers", || quorum(cluster.admin(asked)), |quorum| quorum["leader"].is_u64()))
+}
+
 fn until_voters(cluster: &mut Cluster, asked: usize, wanted: &[i64]) {
     let admin = cluster.admin(asked).to_owned();
     cluster.until(&format!("{wanted:?} vote"), || voters(&quorum(&admin)) == wanted);
@@ -105,7 +110,7 @@ fn operators_say_who_votes() {
     assert_eq!(cluster.join(), 4);
     let (code, said) = dohle(&cluster, 1, "quorum replace 1 4");
     assert_eq!(code, Some(0), "{said}");
-    until_voters(&mut cluster, 4, &[2, 3, 4]);
+    assert_eq!(voters_now(&cluster, 4), [2, 3, 4]);
     cluster.stop(1);
     decide(&cluster, 4, "without-the-first");
     cluster.restart(1); // it still has its metadata, and learns that it has no vote any more
@@ -165,7 +170,7 @@ fn kafkas_requests_add_and_remove_voters() {
     assert_eq!(add(3, directory(&cluster, 3)), ErrorCode::DuplicateVoter);
     assert_eq!(add(4, directory(&cluster, 3)), ErrorCode::InvalidRequest);
     assert_eq!(add(4, directory(&cluster, 4)), ErrorCode::None);
-    until_voters(&mut cluster, 2, &[1, 2, 3, 4]);
+    assert_eq!(voters_now(&cluster, 2), [1, 2, 3, 4]);
     let mut remove = |voter_id, voter_directory_id| {
         let request = RemoveRaftVoterRequest { voter_id, voter_directory_id, ..Default::default() };
         wire.ask_newest(&request).error_code

@@ -19,7 +19,7 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 /// How many lines of a log are shown when a test fails.
 const LINES_SHOWN: usize = 60;
 
-/// How long a wait for a state of the world goes without looking, when the log is silent.
+/// How long a wait for a state of the world goes without looking.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// The first success of what may be refused for a while: by a broker that has not heard the news, a leader that is
@@ -81,15 +81,15 @@ impl Server {
         events
     }
 
-    /// Waits until `what` holds, and looks again whenever the server has said something.
+    /// Waits until `what` holds, for which the server has to run.
     pub fn until(&mut self, what: &str, mut holds: impl FnMut() -> bool) {
-        let deadline = Instant::now() + PATIENCE;
-        while !holds() {
-            assert!(Instant::now() < deadline, "in vain: {what}");
-            let ended = self.process.try_wait().unwrap();
-            assert!(ended.is_none(), "{} ended before this was true: {what}", self.name);
-            self.log.wait_for_more(LOOK_AGAIN);
-        }
+        eventually(what, || {
+            if holds() {
+                return Ok(());
+            }
+            assert!(self.process.try_wait().unwrap().is_none(), "{} ended before this was true: {what}", self.name);
+            Err("not yet")
+        });
     }
 
     pub fn id(&self) -> u32 {
@@ -158,10 +158,6 @@ impl Log {
         let left = deadline.saturating_duration_since(Instant::now());
         let waits = |written: &mut Written| !written.ended;
         self.more.wait_timeout_while(self.written.lock().unwrap(), left, waits).unwrap().0.ended
-    }
-
-    fn wait_for_more(&self, at_most: Duration) {
-        drop(self.more.wait_timeout(self.written.lock().unwrap(), at_most));
     }
 
     fn tail(&self) -> String {

@@ -2,7 +2,6 @@
 //!
 //! Each has a runtime of its own, so that dropping it is the death of a process: its sockets close, its port refuses.
 
-use crate::process::look_until;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dohle::base::executor::BoxFuture;
 use dohle::base::ids::{DirectoryId, MetadataIndex, NodeId, Uuid};
+use dohle::base::limits::HAND_OVER_MS_MAX;
 use dohle::base::network::{Connection, Listener};
 use dohle::quorum::{
     Encode, Facts, HardState, LeaderTerm, Machine, Member, ProposeError, Quorum, RaftLog, SetOnce, State, Tuning,
@@ -24,6 +24,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::transport::Server;
+
+use crate::process::look_until;
 
 /// Far beyond [`SOON`].
 const SLOW: Tuning = Tuning {
@@ -180,9 +182,11 @@ fn quorum_founded_by(founders: usize, tuning: Tuning) -> Vec<Process> {
     processes
 }
 
-/// Waits until all of them know the same leader, who is one of them, and says which. That ends before [`SLOW`] timers.
+/// Waits until all of them know the same leader, who is one of them, and says which.
 fn until_led(processes: &[Process]) -> usize {
+    let begun = Instant::now();
     let agreed = || {
+        assert!(begun.elapsed() < SOON, "they do not agree on a leader");
         let leader = processes.iter().position(Process::leads)?;
         let known = |process: &Process| LeaderTerm { is_ours: false, ..process.quorum.leader_term() };
         processes.iter().all(|process| known(process) == known(&processes[leader])).then_some(leader)
@@ -239,11 +243,10 @@ fn a_follower_that_answers_late_keeps_its_connection() {
 fn a_leader_that_stops_lets_another_lead_first() {
     let processes = quorum_of_three();
     let before = processes[0].quorum.leader_term();
-    let leads_on = || {
-        processes[0].run(processes[0].quorum.hand_over()); // which gives up soon on an heir whose disk is slow
-        processes[0].leads()
-    };
-    look_until("it has handed over", leads_on, |leads| !leads);
+    let asked = Instant::now();
+    processes[0].run(processes[0].quorum.hand_over());
+    // It does not wait long for an heir whose disk is slow, who takes over all the same.
+    assert!(!processes[0].leads() || asked.elapsed() >= Duration::from_millis(HAND_OVER_MS_MAX));
     let quorum = &processes[1].quorum;
     processes[1].run(async {
         // It may not have heard of the other's term yet.

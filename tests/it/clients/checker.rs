@@ -21,7 +21,7 @@ impl Record {
     pub fn said(words: &str) -> Self {
         let words: Vec<_> = words.split(' ').collect();
         let [number, partition, offset] = words[..] else { panic!("no record: {words:?}") };
-        let offset = if offset == "-1" { Self::UNTOLD } else { offset.parse().unwrap() };
+        let offset = if offset == "untold" { Self::UNTOLD } else { offset.parse().unwrap() };
         Self { number: number.parse().unwrap(), partition: partition.parse().unwrap(), offset }
     }
 

@@ -29,7 +29,7 @@ const OUTPUT: &str = "bills";
 const PARTITIONS: i32 = 3;
 
 /// How many inputs come for each node that ends, and how many one transaction takes at most.
-const INPUTS: usize = 4_000;
+const INPUTS: usize = 6_600;
 const TOGETHER: usize = 50;
 
 /// How many outputs are seen between a node's end and the next.
