@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, judge, led_by, until_all_are_in_sync};
 use super::load::Load;
-use super::{consumer, create_topic};
+use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::kafka_api::{Wire, create, topic_on};
 use crate::mounts;
@@ -28,7 +28,7 @@ const GAP_MAX_MS: u128 = 2_000;
 fn under_load(cluster: &mut Cluster) -> (BaseConsumer, Load, Reader) {
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
-    let observer = consumer(&client, TOPIC);
+    let observer = observer(&client);
     until_all_are_in_sync(cluster, &observer);
     let load = Load::of_librdkafka(&client);
     let reader = Reader::start(consumer(&client, TOPIC));

@@ -16,7 +16,7 @@ use super::languages::is_left_out;
 use super::load::Load;
 use super::tools::{fetched, is_missing, of_clients};
 use super::transactions::{fill, found};
-use super::{consumer, create_topic, until_all_grow};
+use super::{consumer, create_topic, observer, until_all_grow};
 use crate::cluster::Cluster;
 use crate::health::json_at;
 use crate::process::Server;
@@ -48,7 +48,7 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
         create_topic(&client, topic, (3, 3), &[]);
     }
     fill(&client, INPUT, 0..INPUTS);
-    let observer = consumer(&client, INPUT);
+    let observer = observer(&client);
     let folders = [TempDir::new().unwrap(), TempDir::new().unwrap()];
     let mut programs = vec![streams(&cluster, folders[0].path()), copier_of_kafka(&cluster)];
     programs.push(copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]));
@@ -100,7 +100,7 @@ fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_kil
     let programs = [of_java, of_librdkafka];
     // librdkafka reads only what is committed, unless it is told otherwise.
     let readers = programs.each_ref().map(|program| Reader::start(consumer(&client, program.output)));
-    let (load, observer) = (Load::of_librdkafka(&client), consumer(&client, INPUT));
+    let (load, observer) = (Load::of_librdkafka(&client), observer(&client));
     let mut times = [Vec::new(), Vec::new()];
     for id in (1..=NODES).cycle().take(kills()) {
         until_copied(&mut cluster, &readers, load.sent() + 100);

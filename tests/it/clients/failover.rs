@@ -19,7 +19,7 @@ use super::checker::{Record, faults};
 use super::languages::is_left_out;
 use super::load::{Load, Stop};
 use super::tools::{dump_log, fetched, files, is_missing, of_clients};
-use super::{consumer, count, create_topic, numbered};
+use super::{consumer, count, create_topic, numbered, observer};
 use crate::cluster::Cluster;
 use crate::process::PATIENCE;
 
@@ -85,7 +85,7 @@ fn survives(end: fn(&mut Cluster, usize), producer: impl FnOnce(&Cluster) -> Loa
     let client = cluster.client();
     let settings = [("min.insync.replicas", "2"), ("segment.bytes", SEGMENT_BYTES)];
     create_topic(&client, TOPIC, (PARTITIONS, 3), &settings);
-    let observer = consumer(&client, TOPIC);
+    let observer = observer(&client);
     until_all_are_in_sync(&mut cluster, &observer);
 
     let quiet = if std::env::var("DOHLE_KILLS").is_ok() { QUIET_WHEN_MEASURED } else { QUIET };
@@ -129,7 +129,7 @@ pub(super) fn spread(mut times: Vec<u128>) -> String {
 /// Holds what a producer was acked against what a reader found meanwhile, and what another one finds now.
 pub(super) fn judge(load: Load, reader: Reader, client: &ClientConfig) {
     let (sent, acks) = load.finish();
-    let observer = consumer(client, TOPIC);
+    let observer = observer(client);
     let live = reader.finish(count(&observer, TOPIC));
     let acked = acks.records();
     let untold = acked.iter().filter(|record| record.offset == Record::UNTOLD).count();

@@ -3,7 +3,7 @@
 
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, judge, until_all_are_in_sync};
 use super::load::Load;
-use super::{consumer, create_topic};
+use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::mounts;
 
@@ -32,7 +32,7 @@ fn what_is_only_in_files_is_copied_and_read_and_survives_a_leader() {
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
-    let observer = consumer(&client, TOPIC);
+    let observer = observer(&client);
     until_all_are_in_sync(&mut cluster, &observer);
     let load = Load::of_librdkafka(&client);
     load.acks.wait_for(200);

@@ -23,7 +23,7 @@ use super::checker::Record;
 use super::failover::{NODES, PARTITIONS, TOPIC, is_passing, kills, led_by, spread, until_all_are_in_sync};
 use super::load::{Load, Program, Stop};
 use super::tools::{fetched, is_missing, of_clients};
-use super::{consumer, count, create_topic, numbered};
+use super::{consumer, count, create_topic, numbered, observer};
 use crate::cluster::Cluster;
 use crate::kafka_api::coordinators::coordinator;
 use crate::process::{PATIENCE, eventually};
@@ -59,7 +59,7 @@ fn groups_hear_no_error_while_every_node_is_stopped() {
 fn read_on(cluster: &mut Cluster, end: fn(&mut Cluster, usize), assignor: &str) -> Vec<String> {
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
-    let observer = consumer(&client, TOPIC);
+    let observer = observer(&client);
     until_all_are_in_sync(cluster, &observer);
 
     let mut groups = vec![Group::of_librdkafka(&client, assignor)];

@@ -85,7 +85,10 @@ pub struct Program {
 
 impl Program {
     pub fn start(command: &mut Command, mut take_down: impl FnMut(&str) + Send + 'static) -> Self {
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        // As the test's own output, which is shown only if it fails.
+        let errors = BufReader::new(process.stderr.take().unwrap());
+        std::thread::spawn(|| errors.lines().map_while(Result::ok).for_each(|line| eprintln!("{line}")));
         let output = BufReader::new(process.stdout.take().unwrap());
         let reader = std::thread::spawn(move || output.lines().map_while(Result::ok).for_each(|line| take_down(&line)));
         Self { process, reader }

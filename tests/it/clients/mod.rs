@@ -79,6 +79,12 @@ where
     answers.remove(0)
 }
 
+/// A client that only asks. A consumer's questions would each wait behind a fetch, for half a second.
+fn observer(client: &ClientConfig) -> BaseConsumer {
+    let mut config = client.clone();
+    config.set("enable.sparse.connections", "false").set("reconnect.backoff.max.ms", "200").create().unwrap()
+}
+
 /// A consumer of every partition of a topic from its beginning, without a group's help.
 fn consumer(client: &ClientConfig, topic: &str) -> BaseConsumer {
     let mut config = client.clone();

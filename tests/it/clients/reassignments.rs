@@ -18,7 +18,7 @@ use super::failover::{PARTITIONS, Reader, TOPIC, judge, led_by, load_of_java};
 use super::load::Load;
 use super::tools::{is_missing, tool};
 use super::transactions::{fill, found};
-use super::{consumer, create_topic};
+use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{Wire, create, topic, topic_on};
@@ -38,7 +38,7 @@ fn partitions_move_from_node_to_node_under_load() {
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     let mut wire = Wire::to(cluster.bootstrap().split(',').next().unwrap());
-    let observer = consumer(&client, TOPIC);
+    let observer = observer(&client);
     let load = Load::of_librdkafka(&client);
     let reader = Reader::start(consumer(&client, TOPIC));
     for leaving in 1..=NODES {

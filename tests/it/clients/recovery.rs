@@ -12,7 +12,7 @@ use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
-use super::{consumer, count, create_topic};
+use super::{count, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::process::PATIENCE;
 
@@ -54,7 +54,7 @@ fn a_node_that_was_killed_serves_all_that_was_never_flushed() {
         listening.as_millis(),
         serving.as_millis()
     );
-    let found = count(&consumer(&cluster.client(), TOPIC), TOPIC);
+    let found = count(&observer(&cluster.client()), TOPIC);
     assert_eq!(found, (per_partition + 1) * PARTITIONS as usize, "what was acknowledged is there");
     assert!(asked.is_none() || serving <= SERVING_MAX, "it served after {serving:?}");
 }
@@ -68,7 +68,7 @@ fn a_cluster_that_has_moved_as_a_whole_finds_itself_by_its_seeds_and_has_what_it
     (1..=3).for_each(|id| cluster.move_peer_port(id));
     (1..=3).for_each(|id| cluster.launch(id));
     (1..=3).for_each(|id| cluster.until_ready(id));
-    let found = count(&consumer(&cluster.client(), TOPIC), TOPIC);
+    let found = count(&observer(&cluster.client()), TOPIC);
     assert_eq!(found, PARTITIONS as usize, "what was written before the move");
 }
 

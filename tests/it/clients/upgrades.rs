@@ -10,7 +10,7 @@ use super::failover::{PARTITIONS, Reader, TOPIC, judge, until_all_are_in_sync};
 use super::load::Load;
 use super::tools::{is_missing, tool};
 use super::transactions::{fill, found};
-use super::{consumer, create_topic};
+use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::process::{http_text, look_until};
@@ -34,7 +34,7 @@ fn upgrade_waits_for_every_node_while_clients_go_on() {
     (1..=3).for_each(|id| cluster.until_ready(id));
     let (client, admin) = (cluster.client(), cluster.admin(1).to_owned());
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[]);
-    let observer = consumer(&client, TOPIC);
+    let observer = observer(&client);
     let (load, reader) = (Load::of_librdkafka(&client), Reader::start(consumer(&client, TOPIC)));
     for behind in 2..=3 {
         load.acks.wait_for_every_partition_past(load.sent());
