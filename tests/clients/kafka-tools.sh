@@ -38,6 +38,19 @@ fetch() {
     mv -T "$unfinished" "$home" 2>/dev/null || rm -rf "$unfinished"
 }
 
+# Half of what a tool costs is to load its classes. Those of one that finds no broker are kept as the JVM has them in
+# memory. Where that fails, or another JVM comes, all works without.
+archive_classes() {
+    mkdir "$home/classes" 2>/dev/null || return 0 # whoever has made the folder sees to it
+    local at=$home/classes
+    printf '%s\n' request.timeout.ms=500 default.api.timeout.ms=500 >"$at/settings"
+    java -XX:DumpLoadedClassList="$at/list" -cp "$home/*" "$(main_class kafka-topics)" --list \
+        --bootstrap-server 127.0.0.1:1 --command-config "$at/settings" &>/dev/null || true
+    java -Xshare:dump -XX:SharedClassListFile="$at/list" -XX:SharedArchiveFile="$at/new" -cp "$home/*" &>/dev/null ||
+        return 0
+    mv "$at/new" "$at/archive"
+}
+
 main_class() {
     local tools=org.apache.kafka.tools
     case $1 in
@@ -70,10 +83,12 @@ main_class() {
 
 [ $# -gt 0 ] || { echo "usage: kafka-tools.sh fetch | PROGRAM ARGS…" >&2 && exit 2; }
 fetch
+archive_classes
 [ "$1" != fetch ] || { echo "$home" && exit 0; }
 class=$(main_class "$1")
 shift
 # A program that lives for a second is not worth an optimising compiler or a concurrent collector.
 read -ra options <<<"${KAFKA_TOOLS_JVM:--Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1}"
 options+=(-Dorg.slf4j.simpleLogger.defaultLogLevel="${KAFKA_TOOLS_LOG:-warn}")
+[ ! -e "$home/classes/archive" ] || options+=(-XX:SharedArchiveFile="$home/classes/archive" -Xlog:disable)
 exec java "${options[@]}" -cp "$home/*" "$class" "$@"
