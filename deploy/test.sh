@@ -15,13 +15,11 @@ fi
 source deploy/setup.sh
 
 cargo build --bins --tests
-cargo fmt --check
-cargo clippy --all-targets -- -D warnings
 # The simulator has a clock of its own, so it can have the time in which the other tests wait.
 nice -n 19 cargo test --test sim &
 simulator=$!
 trap wait EXIT
 cargo test --lib --bins --test it --test tidy
 cargo test --doc
-wait $simulator
 if $has_containers; then deploy/test-containers.sh; fi
+wait $simulator

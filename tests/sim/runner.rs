@@ -328,7 +328,8 @@ fn verdict(failed: u64) -> ExitCode {
 /// A planted source of chaos must make two runs differ; otherwise comparing traces proves nothing.
 fn is_caught(plant: Plant) -> bool {
     let run = || child(Scene::Quorum, 1, &["--plant".to_owned(), format!("{plant:?}")]).trace;
-    let caught = run() != run();
+    let runs = thread::scope(|scope| [scope.spawn(run), scope.spawn(run)].map(|it| it.join().expect("none panics")));
+    let caught = runs[0] != runs[1];
     println!("sim: planted {plant:?}: {}", if caught { "caught" } else { "NOT CAUGHT" });
     caught
 }
