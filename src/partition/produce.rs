@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::post_unlock::PostUnlock;
 use super::producers::info_of;
 use super::state::{Partition, State};
-use super::{Moment, NotLeaderReason, PartitionError, Produced, TrafficKind};
+use super::{Moment, NotLeaderReason, PartitionError, Produced};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
@@ -22,11 +22,10 @@ impl Partition {
     /// What comes back waits for the high watermark without a deadline: how long a client waits is for the API handler
     /// to decide.
     pub fn produce(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<Produced, PartitionError> {
-        let produced = self.within(|state, after| {
+        self.within(|state, after| {
             state.append_held(self, after);
             state.produce(self, &mut batches, acks, after)
-        });
-        produced.inspect_err(|_| self.traffic.add(TrafficKind::FailedProduceRequests, 1))
+        })
     }
 
     /// Like `produce`, for batches of several requests that came together: each has an outcome of its own, in their
@@ -36,13 +35,10 @@ impl Partition {
         mut batches: Vec<Batch>,
         acks: Acks,
     ) -> Vec<Result<Produced, PartitionError>> {
-        let produced = self.within(|state, after| {
+        self.within(|state, after| {
             state.append_held(self, after);
             state.produce_each(self, &mut batches, acks, after)
-        });
-        let failed = produced.iter().filter(|outcome| outcome.is_err()).count();
-        self.traffic.add(TrafficKind::FailedProduceRequests, failed as u64);
-        produced
+        })
     }
 }
 

@@ -1,4 +1,5 @@
-//! What clients write to a partition and read from it, counted for the metrics of its topic.
+//! What clients write to a partition and read from it, counted for the metrics of its topic: Kafka's
+//! `BrokerTopicMetrics`, such as `BytesInPerSec`. `server/http/metrics/topics.rs` gives them their names.
 //!
 //! The counts lie in the partition itself, which one reactor at a time works on: adding to them costs nothing that
 //! could be measured, where counts of a whole topic would pass from one processor's cache to another's.
@@ -15,14 +16,16 @@ pub enum TrafficKind {
     MessagesIn,
     BytesIn,
     BytesOut,
+    /// Counted by the handler (`server/kafka/api/produce.rs`), which refuses some before the partition sees them.
     ProduceRequests,
+    /// Counted where the handler answers. As in Kafka, a client that is sent to another leader has not failed.
     FailedProduceRequests,
     FetchRequests,
     FailedFetchRequests,
 }
 
 impl TrafficKind {
-    /// In the order of their declaration. A kind that is missing here could not be counted.
+    /// In the order of their declaration. A new kind belongs here too: to count one that is missing panics.
     pub const ALL: [Self; 7] = [
         Self::MessagesIn,
         Self::BytesIn,
@@ -47,12 +50,10 @@ impl Traffic {
         self.0[kind as usize].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Each batch is one client's request to this partition.
     pub(super) fn on_append(&self, batches: &[Batch]) {
         let records: i64 = batches.iter().map(|batch| i64::from(batch.header().count)).sum();
         self.add(TrafficKind::MessagesIn, records as u64);
         self.add(TrafficKind::BytesIn, batches.iter().map(Batch::size).sum::<usize>() as u64);
-        self.add(TrafficKind::ProduceRequests, batches.len() as u64);
     }
 
     pub fn counts(&self) -> TrafficCounts {

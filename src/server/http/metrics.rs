@@ -7,8 +7,9 @@
 //! - in `ChangeCounts`, for what can be seen in metadata as it changes: `server/grpc/admin/change_counts.rs`.
 //!
 //! To add a metric, find its subject among the modules below, or add one. Names are those that the JMX exporter makes
-//! of Kafka's; what Kafka has no name for begins with `dohle_`. A scrape runs on Raft's thread and must not block it.
-//! Tests are in `tests/it/kafka_api/metrics.rs`.
+//! of Kafka's: `kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec` is
+//! `kafka_server_brokertopicmetrics_bytesin_total`. What Kafka has no name for begins with `dohle_`. A scrape runs on
+//! Raft's thread and must not block it. Tests are in `tests/it/kafka_api/metrics.rs`.
 //!
 //! As in Kafka, each broker reports the partitions that it leads, so that sums over all brokers are right.
 

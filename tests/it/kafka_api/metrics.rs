@@ -61,6 +61,19 @@ fn metrics_count_what_clients_write_and_read_and_how_long_they_wait() {
 }
 
 #[test]
+fn metrics_count_a_batch_that_is_refused_before_its_partition_sees_it() {
+    let cluster = Cluster::start(1, &["message.max.bytes=1000"]);
+    let mut wire = Wire::to(&cluster.bootstrap());
+    create(&mut wire, vec![topic("counted", 1, 1)], false);
+    let topic_id = wire.topic_id("counted");
+    for sent in [batch(b"sound"), batch(&[0; 2000]), b"no batch".as_slice().into()] {
+        wire.ask_newest(&produce_request(topic_id, 0, sent));
+    }
+    let count = |of| sample(cluster.admin(1), &format!("kafka_server_brokertopicmetrics_{of}producerequests_total"));
+    assert_eq!((count("total"), count("failed")), (Some(3.0), Some(2.0)));
+}
+
+#[test]
 fn metrics_of_the_survivors_tell_of_a_killed_node() {
     let mut cluster = Cluster::start(3, &[]);
     let mut wire = Wire::to(cluster.bootstrap().split(',').next().unwrap());

@@ -37,11 +37,12 @@ fn metric(kind: TrafficKind) -> (&'static str, &'static str) {
         TrafficKind::BytesIn => ("kafka_server_brokertopicmetrics_bytesin_total", "Bytes that clients wrote."),
         TrafficKind::BytesOut => ("kafka_server_brokertopicmetrics_bytesout_total", "Bytes that clients were sent."),
         TrafficKind::ProduceRequests => {
-            ("kafka_server_brokertopicmetrics_totalproducerequests_total", "Batches that clients had appended.")
+            ("kafka_server_brokertopicmetrics_totalproducerequests_total", "Batches that clients sent.")
         }
-        TrafficKind::FailedProduceRequests => {
-            ("kafka_server_brokertopicmetrics_failedproducerequests_total", "Batches that were not appended.")
-        }
+        TrafficKind::FailedProduceRequests => (
+            "kafka_server_brokertopicmetrics_failedproducerequests_total",
+            "Those that were answered with an error, other than that another broker leads.",
+        ),
         TrafficKind::FetchRequests => {
             ("kafka_server_brokertopicmetrics_totalfetchrequests_total", "How often partitions were read for clients.")
         }

@@ -9,10 +9,10 @@
 //! Topics by name up to 12, by id from 13 on.
 //!
 //! Answers: INVALID_REQUIRED_ACKS; UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; INVALID_TOPIC_EXCEPTION to internal
-//! topics; NOT_LEADER_OR_FOLLOWER, from 10 on with the leader, and held for a moment where that one may just have died
-//! (`partition/park.rs`) or comes after this one (`broker/passing.rs`; then a success names it); what `record/check.rs`
-//! finds wrong with a batch, from 8 on with the records to blame; what the partition says (sequences,
-//! NOT_ENOUGH_REPLICAS); what the coordinator says of a transaction, as this version of clients knows it;
+//! topics; NOT_LEADER_OR_FOLLOWER for a `NotLeaderReason`, from 10 on with the leader, and held for a moment where that
+//! one may just have died (`partition/park.rs`) or comes after this one (`broker/passing.rs`; then a success names it);
+//! what `record/check.rs` finds wrong with a batch, from 8 on with the records to blame; what the partition says
+//! (sequences, NOT_ENOUGH_REPLICAS); what the coordinator says of a transaction, as this version of clients knows it;
 //! TRANSACTIONAL_ID_AUTHORIZATION_FAILED to transactional batches in a request without a transactional id. Absent on
 //! purpose: versions 0-2, which are advertised for the sake of old clients that look for them, but close the connection
 //! when used, as in Kafka.
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::topics::Topic;
-use crate::partition::{Partition, PartitionError, Produced};
+use crate::partition::{Partition, PartitionError, Produced, TrafficKind};
 use crate::record::check::{self, Checked};
 use crate::record::{BatchHeader, RecordError};
 use crate::replica::leader::Acks;
@@ -193,11 +193,15 @@ fn checked(
     acks: Result<Acks, ErrorCode>,
     now: WallMillis,
 ) -> Result<(Arc<Partition>, Checked, Acks), Failure> {
+    let partition = partitions::partition(context, topic, data.index);
+    if let Ok(partition) = &partition {
+        partition.traffic.add(TrafficKind::ProduceRequests, 1);
+    }
     let acks = acks.map_err(Failure::Code)?;
     if topic.is_internal() {
         return Err(Failure::Code(ErrorCode::InvalidTopicException)); // a coordinator could not load what clients write
     }
-    let partition = partitions::partition(context, topic, data.index)?;
+    let partition = partition?;
     let rules = partition.settings().rules(now);
     let batch = check::from_client(records(data), &rules).map_err(PartitionError::Record)?;
     Ok((partition, batch, acks))
@@ -274,6 +278,14 @@ fn failed(
         record_errors,
         current_leader: named(leader),
         ..response
+    }
+}
+
+fn count_failure(context: &RequestContext, topic: &Topic, response: &PartitionProduceResponse) {
+    if !matches!(response.error_code, ErrorCode::NotLeaderOrFollower | ErrorCode::DuplicateSequenceNumber)
+        && let Ok(partition) = partitions::partition(context, topic, response.index)
+    {
+        partition.traffic.add(TrafficKind::FailedProduceRequests, 1);
     }
 }
 
@@ -358,8 +370,11 @@ fn tell(
                 PartitionProduceResponse { current_leader, ..succeeded(index, &produced) }
             }
             Err(failure) => {
-                let name = view.topic_of(topic).map_or("", |topic| &topic.name);
-                failed(context, (topic, name, index), failure, &mut hints)
+                let found = view.topic_of(topic);
+                let name = found.map_or("", |topic| &topic.name);
+                let response = failed(context, (topic, name, index), failure, &mut hints);
+                found.inspect(|topic| count_failure(context, topic, &response));
+                response
             }
         };
     }
