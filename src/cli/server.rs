@@ -51,7 +51,7 @@ pub(super) struct ServerArguments {
     /// How log lines are written to standard error
     #[arg(long, value_enum, default_value_t = Lines::Text)]
     log: Lines,
-    /// The least important log lines that are written
+    /// The least important log lines that are written; `kafka-configs --entity-type broker-loggers` changes it later
     #[arg(long, value_enum, default_value_t = Least::Info, value_name = "LEVEL")]
     log_level: Least,
     /// Be killed when this process, our parent, ends: `dohle lab` leaves nobody behind

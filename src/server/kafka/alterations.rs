@@ -2,15 +2,16 @@
 //!
 //! A topic or a group is given by its name, a broker by its id, and all brokers by an empty name. A group need not
 //! exist: what is set for it applies once it does. Any broker takes a change; the active controller validates it
-//! against the table of keys and writes it to the metadata log.
+//! against the table of keys and writes it to the metadata log. Only a log level stays here (`loggers.rs`).
 //!
 //! Answers per resource: INVALID_REQUEST to one that is named twice, to an invalid name, and to what a broker cannot be
 //! set to; INVALID_CONFIG to what a topic or a group cannot be set to; UNKNOWN_TOPIC_OR_PARTITION,
 //! BROKER_ID_NOT_REGISTERED; REQUEST_TIMED_OUT when no controller is active.
-//! Absent on purpose: loggers, of which a broker has none; client metrics, whose configuration is not stored.
+//! Absent on purpose: client metrics, whose configuration is not stored.
 
 use super::access::Resource;
 use super::declined::{self, Declined, told};
+use super::loggers;
 use super::repeated::repeated;
 use super::request_context::RequestContext;
 use super::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, word};
@@ -52,11 +53,26 @@ pub async fn alter(
 async fn outcomes(context: &RequestContext, wanted: &[Alteration], validate_only: bool) -> Vec<Result<(), Declined>> {
     let name = |one: &Alteration| (one.resource_type, one.resource_name.clone());
     let again = repeated(wanted.iter().map(name));
-    let parse = |one: &Alteration| match again.contains(&name(one)) {
+    let once = |one: &Alteration| match again.contains(&name(one)) {
         true => Err(invalid("Each resource must appear at most once.")),
-        false => parse(context, one),
+        false => Ok(()),
     };
-    let (parsed, authorized) = context.authorize(wanted.iter().map(parse).collect(), resource);
+    let stored = wanted.iter().filter(|one| one.resource_type != BROKER_LOGGER);
+    let parsed = stored.map(|one| once(one).and_then(|()| parse(one))).collect();
+    let mut submitted = submit(context, parsed, validate_only).await.into_iter();
+    let outcome = |one: &Alteration| match one.resource_type {
+        BROKER_LOGGER => once(one).and_then(|()| loggers::alter(context, one, validate_only)),
+        _ => submitted.next().expect("each change that was submitted has an outcome"),
+    };
+    wanted.iter().map(outcome).collect()
+}
+
+async fn submit(
+    context: &RequestContext,
+    parsed: Vec<Result<ConfigAlteration, Declined>>,
+    validate_only: bool,
+) -> Vec<Result<(), Declined>> {
+    let (parsed, authorized) = context.authorize(parsed, resource);
     let resources: Vec<ConfigAlteration> = parsed.iter().flatten().cloned().collect();
     let decided = if resources.is_empty() {
         Ok(Vec::new())
@@ -81,12 +97,12 @@ fn resource(alteration: &ConfigAlteration) -> Resource<'_> {
     }
 }
 
-fn parse(context: &RequestContext, wanted: &Alteration) -> Result<ConfigAlteration, Declined> {
-    let target = target(context, wanted.resource_type, &wanted.resource_name)?;
+fn parse(wanted: &Alteration) -> Result<ConfigAlteration, Declined> {
+    let target = target(wanted.resource_type, &wanted.resource_name)?;
     Ok(ConfigAlteration { target, operations: wanted.operations.clone()?, replaces: wanted.replaces })
 }
 
-fn target(context: &RequestContext, resource_type: i8, name: &Text) -> Result<ConfigTarget, Declined> {
+fn target(resource_type: i8, name: &Text) -> Result<ConfigTarget, Declined> {
     match resource_type {
         TOPIC if name.is_empty() => Err(invalid("Default topic resources are not allowed.")),
         TOPIC => Ok(ConfigTarget::Topic(name.to_string())),
@@ -95,13 +111,6 @@ fn target(context: &RequestContext, resource_type: i8, name: &Text) -> Result<Co
             let number =
                 name.parse::<i32>().map_err(|_| invalid(format!("Node id must be an integer, but it is: {name}")))?;
             Ok(ConfigTarget::Node(NodeId(number)))
-        }
-        BROKER_LOGGER if **name == *context.listener_context().node().to_string() => {
-            Err(Declined::new(ErrorCode::InvalidConfig, "this broker has no loggers"))
-        }
-        BROKER_LOGGER => {
-            let here = context.listener_context().node();
-            Err(invalid(format!("Unexpected node id. Expected {here}, but received {name}")))
         }
         GROUP if name.is_empty() => Err(invalid("Default group resources are not allowed.")),
         GROUP => Ok(ConfigTarget::Group(name.to_string())),

@@ -37,6 +37,7 @@ mod groups;
 mod hints;
 mod listener_context;
 mod listing;
+mod loggers;
 mod numbers;
 mod operations;
 mod partitions;

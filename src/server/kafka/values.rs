@@ -21,6 +21,7 @@ pub enum Source {
     AllBrokers = 3,
     Start = 4,
     Default = 5,
+    Logger = 6,
     Group = 8,
 }
 

@@ -121,6 +121,7 @@ fn kafkas_tools_for_administrators_do_their_work() {
     create_topic(&cluster.client(), "tended", (1, 1), &[]);
     a_topic_grows_and_is_configured(&cluster);
     brokers_are_configured(&cluster);
+    the_log_level_is_changed(&cluster);
     groups_are_configured(&cluster);
     the_quorum_is_described(&cluster);
     features_are_lowered_and_raised(&cluster);
@@ -161,6 +162,12 @@ fn brokers_are_configured(cluster: &Cluster) {
     // The tool deletes only what it is told of.
     configs(&["--entity-name", "1", "--alter", "--delete-config", &format!("{at_listener},max.connections")]);
     assert!(!configs(&["--entity-name", "1", "--describe"]).contains("max.connections"));
+}
+
+fn the_log_level_is_changed(cluster: &Cluster) {
+    let logger = ["--entity-type", "broker-loggers", "--entity-name", "1", "--alter", "--add-config", "root=WARN"];
+    let done = tool("kafka-configs", &cluster.bootstrap(), &logger, "").output;
+    assert!(done.contains("Completed updating config for broker-logger 1."), "{done}");
 }
 
 /// A group has its configuration before anybody is in it; to delete it the tool has it described first.

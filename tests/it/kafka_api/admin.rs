@@ -22,7 +22,7 @@ use dohle::wire::messages::incremental_alter_configs::{
 use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::wire::{ErrorCode, Text};
 
-use super::wire::Wire;
+use super::wire::{Wire, batch, produce_request};
 use crate::cluster::Cluster;
 
 pub const TOPIC: i8 = 2;
@@ -273,7 +273,9 @@ fn a_change_that_cannot_be_is_refused_as_kafka_refuses_it() {
         (of_broker("one", "log.retention.ms", "1"), ErrorCode::InvalidRequest),
         (of_broker("9", "log.retention.ms", "1"), ErrorCode::BrokerIdNotRegistered),
         (change(BROKER, "", &[("min.insync.replicas", DELETE, None)]), ErrorCode::InvalidConfig),
-        (change(BROKER_LOGGER, "1", &[("root", SET, Some("DEBUG"))]), ErrorCode::InvalidConfig),
+        (change(BROKER_LOGGER, "1", &[("kafka", SET, Some("DEBUG"))]), ErrorCode::InvalidConfig),
+        (change(BROKER_LOGGER, "1", &[("root", SET, Some("LOUD"))]), ErrorCode::InvalidConfig),
+        (change(BROKER_LOGGER, "1", &[("root", DELETE, None)]), ErrorCode::InvalidRequest),
         (change(BROKER_LOGGER, "9", &[("root", SET, Some("DEBUG"))]), ErrorCode::InvalidRequest),
         (change(99, "x", &[]), ErrorCode::InvalidRequest),
     ];
@@ -292,6 +294,25 @@ fn a_change_that_cannot_be_is_refused_as_kafka_refuses_it() {
     ] {
         assert_eq!(describe(&mut wire, resource_type, name).error_code, code, "{resource_type} {name}");
     }
+}
+
+#[test]
+fn log_level_is_changed_while_the_node_runs_and_then_refusals_are_explained() {
+    let mut cluster = Cluster::start(1, &[]);
+    let mut wire = Wire::to(&cluster.bootstrap());
+    create(&mut wire, vec![topic("watched", 1, 1)], false);
+    let topic = wire.topic_id("watched");
+    let set = |level| change(BROKER_LOGGER, "1", &[("root", SET, Some(level))]);
+    let beside = change(TOPIC, "nowhere", &[("retention.ms", SET, Some("1"))]);
+    for (partition, level) in [(7, "INFO"), (8, "DEBUG"), (9, "WARN"), (10, "DEBUG")] {
+        let outcomes = alter(&mut wire, vec![set(level), beside.clone()]);
+        assert_eq!(outcomes, [ErrorCode::None, ErrorCode::UnknownTopicOrPartition]);
+        let resources = vec![set("ERROR")];
+        wire.ask_newest(&IncrementalAlterConfigsRequest { resources, validate_only: true, ..Default::default() });
+        assert_eq!(describe(&mut wire, BROKER_LOGGER, "1").configs[0].value.as_deref(), Some(level));
+        wire.ask_newest(&produce_request(topic, partition, batch(b"to no partition")));
+    }
+    assert_eq!([(); 2].map(|()| cluster.event(1, "partition.refused")["partition"].take()), [8, 10]);
 }
 
 #[test]

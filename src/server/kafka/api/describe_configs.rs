@@ -3,11 +3,11 @@
 //! A topic has every key of the topics' table; a broker every key of the servers' table, for itself only (a client asks
 //! each broker about itself); the empty broker name means the cluster-wide default, of which only what is set is shown.
 //! A group has every key of the groups' table, whether or not the group exists. Passwords have no value. Synonyms are
-//! all places where a value is set, the one that takes precedence first.
+//! all places where a value is set, the one that takes precedence first. A broker's logger: `loggers.rs`.
 //!
 //! Answers per resource: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION; INVALID_REQUEST for another broker, for
 //! an empty name where one is needed, and for an unknown resource type.
-//! Absent on purpose: loggers and client metrics, which have no keys.
+//! Absent on purpose: client metrics, which have no keys.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -19,6 +19,7 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::topics::check_name;
 use crate::server::kafka::access::{Needs, Operation, Resource, View};
 use crate::server::kafka::declined::Declined;
+use crate::server::kafka::loggers;
 use crate::server::kafka::request_context::RequestContext;
 use crate::server::kafka::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, word};
 use crate::server::kafka::values::{Set, Source};
@@ -64,12 +65,16 @@ impl Describing<'_> {
             error_message: Some(Text::default()), // as in Kafka: empty, not null
             ..Default::default()
         };
-        let is_wanted = |described: &&Described| {
-            resource.configuration_keys.as_ref().is_none_or(|wanted| wanted.iter().any(|name| **name == described.name))
+        let is_wanted = |key: &str| {
+            resource.configuration_keys.as_ref().is_none_or(|wanted| wanted.iter().any(|name| **name == *key))
         };
         match self.described(resource) {
+            Ok(_) if resource.resource_type == BROKER_LOGGER => {
+                let wanted = loggers::describe().filter(|logger| is_wanted(&logger.name));
+                DescribeConfigsResult { configs: wanted.into_iter().collect(), ..result }
+            }
             Ok(described) => {
-                let wanted = described.iter().filter(is_wanted);
+                let wanted = described.iter().filter(|described| is_wanted(&described.name));
                 DescribeConfigsResult { configs: wanted.map(|described| self.shown(described)).collect(), ..result }
             }
             Err(Declined { code, message }) => {
