@@ -87,15 +87,20 @@
 //!   has the request judge by that (`server/kafka/access.rs`). The authorizer is what `node/data.rs` gives to the Kafka
 //!   port: one that allows everything yet, and `config/refused.rs` refuses settings that promise otherwise.
 //! - **A client says who it is**: not yet. An authentication mechanism (SASL PLAIN, SCRAM, OAUTHBEARER; mTLS) belongs
-//!   in `config/start.rs` and `config/refused.rs`, which refuse its settings (`config/node.rs` declares them);
-//!   in `metadata`, which has no credentials yet;
-//!   in `Bound` (`server/kafka/listener.rs`), which must carry the protocol of its listener from `node/data.rs`;
-//!   in two new handlers, of SaslHandshake and SaslAuthenticate, with `Needs::Nothing`;
+//!   in `check_served` (`config/start.rs`), which refuses its listeners, and `config/refused.rs`, which calls its keys
+//!   harmless without one (`config/node.rs` declares them);
+//!   in a new fact for credentials (`metadata/mod.rs` says how), which a new handler of AlterUserScramCredentials sets
+//!   and `api/describe_user_scram_credentials.rs` shows;
+//!   in `Bound` (`server/kafka/listener.rs`) and `ListenerContext`, which must carry the protocol of their listener from
+//!   `node/data.rs`;
+//!   in two new handlers, of SaslHandshake and SaslAuthenticate, with `Needs::Nothing`, and in `UNREFUSED`
+//!   (`tests/it/kafka_api/access.rs`);
 //!   in `Dispatch::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;
 //!   in `Client` and `origin` (`server/kafka/request_context.rs`), for the principal, and in `Access`
 //!   (`server/kafka/access.rs`), which tells the `Authorizer` of it;
-//!   and in `ForwardedFor` (`proto/peer.proto`), by which another broker that answers the client learns of it. Such
-//!   requests do not pass `Dispatch::take`, and nobody is authenticated on the peer port yet.
+//!   and in `ForwardedFor` (`proto/peer.proto`, from `broker/calls.rs` to `server/kafka/forwarded.rs`), by which
+//!   another broker that answers the client learns of it. Such requests do not pass `Dispatch::take`, and nobody is
+//!   authenticated on the peer port yet.
 //! - **Another API is to be served**: `server/kafka/api/mod.rs` lists the files to edit.
 //! - **Prometheus asks**: `server/http/metrics.rs` gathers what partitions, connections and metadata count.
 //! - **A test of all that**: `tests/it` with real processes and clients; `tests/sim` on a simulated machine, by seed.

@@ -78,7 +78,8 @@ fn ask_for(
     Some(async move {
         let outcomes = ask(broker, &partition, leader, &appends).await.unwrap_or_default();
         // A leader that is not reached is as one that refuses: a client that tries again finds it, or the next one.
-        let lost = || Err(PartitionError::NotLeader { leader: Some(leader), reason: NotLeaderReason::NotPassedOn });
+        let lost =
+            || Err(PartitionError::NotLeader { leader: Some(leader), reason: NotLeaderReason::PassedOnUnanswered });
         let outcomes = outcomes.into_iter().map(|outcome| understood(outcome, leader));
         (partition, appends.into_iter().zip(outcomes.chain(std::iter::repeat_with(lost))).collect())
     })

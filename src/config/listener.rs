@@ -88,14 +88,6 @@ impl Protocol {
             Self::SaslSsl => "SASL_SSL",
         }
     }
-
-    pub fn uses_tls(self) -> bool {
-        matches!(self, Self::Ssl | Self::SaslSsl)
-    }
-
-    pub fn uses_sasl(self) -> bool {
-        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
-    }
 }
 
 /// Reads one element of `listeners` or `advertised.listeners`: `NAME://HOST:PORT`, or `HOST:PORT` under a name that is

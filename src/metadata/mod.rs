@@ -14,6 +14,10 @@
 //!
 //! Reading order: what can happen (`record`), what is (`image` and its nouns), how one becomes the other (`apply`),
 //! what to do about it (`delta`), and their forms on disk and on the wire (`codec`, `snapshot`).
+//!
+//! To add a fact, for ACLs, quotas or SCRAM credentials, say, follow `NodeDiskSize`: `Fact` and the feature level that
+//! it needs (`record.rs`), `proto/metadata.proto` and `codec.rs`, its place in the image and the hash (`apply.rs`),
+//! `delta.rs`, and `snapshot.rs`, which the compiler does not ask for; `tests.rs` tries them together.
 
 pub mod record;
 

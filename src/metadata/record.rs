@@ -47,7 +47,30 @@ pub enum Fact {
 impl Fact {
     /// The feature level that has to be in force before this may be written; none if every release knows it.
     pub fn needs(&self) -> Option<FeatureLevel> {
-        matches!(self, Self::NodeDiskSize { .. }).then_some(FeatureLevel::DISK_SIZES)
+        // All are named, so that a new fact does not compile without its level.
+        match self {
+            Self::NodeDiskSize { .. } => Some(FeatureLevel::DISK_SIZES),
+            Self::ClusterFounded { .. }
+            | Self::FeatureLevelSet { .. }
+            | Self::FeatureSet { .. }
+            | Self::ControllerActivated { .. }
+            | Self::NodeIdAllocated { .. }
+            | Self::NodeRegistered { .. }
+            | Self::NodeFenced { .. }
+            | Self::NodeUnfenced { .. }
+            | Self::NodeShuttingDown { .. }
+            | Self::NodeDraining { .. }
+            | Self::NodeFull { .. }
+            | Self::NodeRemoved { .. }
+            | Self::TopicCreated { .. }
+            | Self::TopicDeleted { .. }
+            | Self::PartitionsCreated { .. }
+            | Self::PartitionsChanged { .. }
+            | Self::PartitionsReassigned { .. }
+            | Self::ConfigSet { .. }
+            | Self::ConfigUnset { .. }
+            | Self::ProducerIdsAllocated { .. } => None,
+        }
     }
 }
 

@@ -67,10 +67,13 @@ pub enum PartitionError {
 }
 
 /// Why a broker did not do what only a partition's leader does. Clients get NOT_LEADER_OR_FOLLOWER for each; those who
-/// ask a coordinator, whose state the partition holds, get NOT_COORDINATOR. The first two come from `Role::leading`
-/// (`role.rs`), which everything passes that only a leader does; the others from where they are named.
+/// ask a coordinator, whose state the partition holds, get NOT_COORDINATOR. `ByCoordinator` may have this code, too.
 ///
-/// Clients are not told which it was; the debug event `partition.refused` is. `ByCoordinator` may have this code, too.
+/// A Fetch gets one of the first three: `Role::leading` (`role.rs`) gives two of them to all that only a leader does,
+/// `Broker::partition` the third. The others befall appends; a search for `NotLeaderReason::` shows where.
+///
+/// Clients are not told which it was. The event `partition.refused` says it, at `--log-level debug`; on a node that
+/// runs, `server/kafka/loggers.rs` has the command for that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotLeaderReason {
     #[error("another replica leads the partition")]
@@ -94,7 +97,7 @@ pub enum NotLeaderReason {
     #[error("the partition was removed from this broker while the request waited")]
     Removed,
     #[error("the append was passed on to the next leader, which has not answered")]
-    NotPassedOn,
+    PassedOnUnanswered,
     #[error("the append was passed on to a broker that does not lead the partition either")]
     PassedOnInVain,
     #[error("the append was passed on to the next leader, which has not had its transaction confirmed")]
@@ -127,7 +130,13 @@ impl PartitionError {
     /// The error code that a client gets for a partition. Several causes may have the same: the log says which it was.
     pub fn logged_code(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
         let (code, error) = (self.code(), self);
-        debug!(event = "partition.refused", %api, client, topic, partition, %code, %error, "a client gets an error");
+        let known = if let Self::NotLeader { leader, .. } = self { *leader } else { None };
+        let (leader, epoch) = known.map(|(leader, epoch)| (leader.0, epoch.0)).unzip();
+        debug!(
+            event = "partition.refused",
+            %api, client, topic, partition, %code, %error, leader, epoch,
+            "a client gets an error"
+        );
         code
     }
 

@@ -3,8 +3,10 @@
 //! Each handler declares in `NEEDS` which operation its API does on which kind of resource; `dispatch.rs` does not
 //! compile without it. The handler has the request judge by that (`RequestContext::authorize`), or by other [`Needs`]
 //! where it does several things. It finds topics only through a [`View`], which judges by itself, and can submit a
-//! change or reach the broker only with an [`Authorized`] for what the request names. Whether each handler asks for the
-//! right thing is tested in `tests/it/kafka_api/access.rs`.
+//! change or reach the broker only with an [`Authorized`].
+//!
+//! The compiler thus sees that a handler has asked, but not for what, and a view shows nodes and settings to all. That
+//! each handler asks for the right thing, and hides what it must, is tested in `tests/it/kafka_api/access.rs`.
 //!
 //! There is no authorizer yet: every client may do everything, and a node does not start with a listener or setting
 //! that promises otherwise. Unlike in Kafka, a request about a group is refused as a whole for one topic, and a topic
@@ -67,7 +69,7 @@ pub struct Access {
 /// What an API does, and to what.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Needs {
-    /// Every client may ask, even before it has authenticated.
+    /// Every client may ask. Once there is authentication, these are the APIs that are served before it.
     Nothing,
     To(Operation, ResourceType),
 }
@@ -90,7 +92,7 @@ pub enum Resource<'a> {
     Cluster,
 }
 
-/// Proof that the client may do what a command does, to everything it names. Only this file makes one.
+/// Proof that a request was judged: what the client may not touch has been declined. Only this file makes one.
 pub struct Authorized(());
 
 /// Metadata as one client may see it: only topics to which it may do what its request does.

@@ -1,5 +1,5 @@
-//! Which handler answers which API. One line each; `ApiVersions` lists exactly these. `api/mod.rs` says what else a new
-//! one needs.
+//! Which handler answers which API, as in Kafka's `KafkaApis`. One line each; `ApiVersions` lists exactly these.
+//! `api/mod.rs` says what else a new one needs.
 //!
 //! Produce requests that arrive together are answered together, before anything else is done for this client: also if
 //! that takes time because a worker has to open their batches, or a coordinator to confirm their transaction. So its
@@ -159,6 +159,9 @@ impl Dispatch {
 
 impl Answerer for Dispatch {
     /// Puts off a produce request, to be answered together with others; before anything else, answers those.
+    ///
+    /// Every request of a connection passes here. So this is the place for SASL authentication, which Kafka has in
+    /// `SaslServerAuthenticator` and which is not served yet; `src/lib.rs` lists what else that needs.
     fn take(&mut self, frame: Bytes, answers: &mut Answers) -> Result<(), DisconnectReason> {
         let taken = match RequestHeader::decode(frame) {
             Ok((header, body)) if header.api == ApiKey::Produce => match ProduceRequest::decode(header.version, body) {

@@ -21,7 +21,7 @@ use crate::metadata::nodes::{Node, Nodes};
 use crate::metadata::record::Origin;
 use crate::wire::{ErrorCode, Frame, Message, RequestHeader, Text, Writer};
 
-/// One client's connection, as handlers see it.
+/// One client's connection, as handlers see it. It has no `KafkaPrincipal` yet: nobody is authenticated.
 pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,

@@ -7,13 +7,14 @@
 //!
 //! If it changes metadata, the active controller decides. `update_features.rs` is the model: its command stands in
 //! `Command` (`controller/mod.rs`), is judged in `controller/features.rs`, and travels by `proto/controller.proto` and
-//! `controller/codec.rs`. If it only asks the active controller something, `describe_quorum.rs` is the model: the
-//! question is in `broker/handle.rs` and `broker/link.rs`, the answer in `server/grpc/controller.rs`.
+//! `controller/codec.rs`. If it stores something of a new kind, `metadata/mod.rs` says how to add a fact. If it only
+//! asks the active controller something, `describe_quorum.rs` is the model: the question is in `broker/handle.rs` and
+//! `broker/link.rs`, its rpc in `proto/controller.proto`, the answer in `server/grpc/controller.rs`.
 //!
 //! Its tests go into `tests/it/kafka_api/`: `golden.rs` compares with what Kafka has answered, where `tests/frames/`
 //! has that; `access.rs` there fails until the API judges its clients. A command of the controller is tested by a
-//! script in `tests/scripts/controller/`. What Kafka's own tools do with the API goes into
-//! `tests/it/clients/tools.rs`.
+//! script in `tests/scripts/controller/`, whose verbs are in `controller/tests/script.rs`, and its encoding in
+//! `controller/codec/tests.rs`. What Kafka's own tools do with the API goes into `tests/it/clients/tools.rs`.
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;
