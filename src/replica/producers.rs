@@ -365,11 +365,12 @@ impl Producers {
 
     /// Whether this is one batch, which was committed before those that are remembered. A wrong yes loses records, and
     /// Sarama gives old numbers to new ones: 0 to those that waited during a retry, any once it has raised its epoch.
+    /// With `LogAppendTime` every batch looks new, and an old one is refused as Kafka refuses it.
     fn is_old_duplicate(&self, batches: &[BatchInfo], high_watermark: Offset) -> bool {
         let [batch @ BatchInfo { stamp: Some(stamp), .. }] = batches else { return false };
         let (Some(producer), Some(first)) = (self.known.get(&stamp.id), stamp.first_sequence) else { return false };
         let has_raised_epoch = stamp.epoch.0 > 0 && !batch.is_transactional;
-        let is_younger = producer.window.marks().iter().any(|later| later.timestamp < batch.max_timestamp);
+        let is_younger = producer.window.is_later_than_passed(batch.max_timestamp);
         if first == Sequence(0) || has_raised_epoch || is_younger {
             return false;
         }

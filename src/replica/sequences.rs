@@ -57,12 +57,14 @@ pub(super) struct Window {
     len: u8,
     /// How many sequences right before the oldest mark were seen here, without a gap. Snapshots do not keep it.
     behind: i32,
+    /// The latest timestamp of the batches that have left the window.
+    behind_timestamp: i64,
 }
 
 impl Default for Window {
     fn default() -> Self {
         let none = Mark { last_sequence: Sequence(-1), last_offset: Offset(-1), offset_delta: 0, timestamp: -1 };
-        Self { marks: [none; WINDOW], len: 0, behind: 0 }
+        Self { marks: [none; WINDOW], len: 0, behind: 0, behind_timestamp: i64::MIN }
     }
 }
 
@@ -93,11 +95,17 @@ impl Window {
             && self.marks().windows(2).all(|pair| pair[1].follows(&pair[0]))
     }
 
+    /// Whether no batch that has left the window had so late a timestamp.
+    pub fn is_later_than_passed(&self, timestamp: i64) -> bool {
+        timestamp > self.behind_timestamp
+    }
+
     pub fn push(&mut self, mark: Mark) {
         if usize::from(self.len) == WINDOW {
             let [oldest, next, ..] = &self.marks;
             let behind = (self.behind + 1).saturating_add(oldest.offset_delta).min(BEHIND_MAX);
             self.behind = if next.follows(oldest) { behind } else { 0 };
+            self.behind_timestamp = self.behind_timestamp.max(oldest.timestamp);
             self.marks.rotate_left(1);
             self.len -= 1;
         }
