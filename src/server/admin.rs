@@ -4,7 +4,6 @@
 //! only once the node has found its cluster ([`AdminPort::attach`]).
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -33,7 +32,7 @@ impl AdminPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, health: Health) -> Self {
         let door = AdminServices::default();
         let routes = grpc::admin::routes(&door, health.clone()).merge(http::health::routes(health));
-        let routes = routes.merge(http::metrics::routes(door.clone(), Arc::clone(&world.disk)));
+        let routes = routes.merge(http::metrics::routes(door.clone(), world));
         let serving = world.executor.spawn_essential("admin.serve", Box::pin(serve(Accepting(listener), routes)));
         Self { door, _serving: serving, _recording: None }
     }

@@ -8,8 +8,11 @@
 //!
 //! To add a metric, find its subject among the modules below, or add one. Names are those that the JMX exporter makes
 //! of Kafka's: `kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec` is
-//! `kafka_server_brokertopicmetrics_bytesin_total`. What Kafka has no name for begins with `dohle_`. A scrape runs on
-//! Raft's thread and must not block it. Tests are in `tests/it/kafka_api/metrics.rs`.
+//! `kafka_server_brokertopicmetrics_bytesin_total`. What Kafka has no name for begins with `dohle_`. Tests are in
+//! `tests/it/kafka_api/metrics.rs`.
+//!
+//! The admin port's thread is also Raft's. So a worker gathers: that takes long where there are many partitions, and
+//! waits for the lock of each, which a slow disk may hold.
 //!
 //! As in Kafka, each broker reports the partitions that it leads, so that sums over all brokers are right.
 
@@ -27,9 +30,12 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
+use crate::base::World;
 use crate::base::disk::Disk;
+use crate::base::executor::Worker;
 use crate::server::grpc::admin::AdminServices;
 use crate::telemetry::Exposition;
+use coordinators::Coordinated;
 
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -38,18 +44,25 @@ const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 struct Sources {
     admin: AdminServices,
     disk: Arc<dyn Disk>,
+    worker: Arc<dyn Worker>,
 }
 
-pub fn routes(admin: AdminServices, disk: Arc<dyn Disk>) -> Router {
-    Router::new().route("/metrics", get(answer)).with_state(Sources { admin, disk })
+pub fn routes(admin: AdminServices, world: &World) -> Router {
+    let sources = Sources { admin, disk: Arc::clone(&world.disk), worker: world.executor.worker("metrics") };
+    Router::new().route("/metrics", get(answer)).with_state(sources)
 }
 
 async fn answer(State(sources): State<Sources>) -> Response {
-    ([(CONTENT_TYPE, TEXT_FORMAT)], gather(&sources).await).into_response()
+    let coordinated = match sources.admin.figures().and_then(|(services, _)| services.broker.as_ref()) {
+        Some(broker) => Coordinated::by(broker).await,
+        None => Coordinated::default(),
+    };
+    let worker = Arc::clone(&sources.worker);
+    ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(move || gather(&sources, coordinated)).await).into_response()
 }
 
 /// Every metric of this node. Until it has found its cluster, only a few exist.
-async fn gather(sources: &Sources) -> String {
+fn gather(sources: &Sources, coordinated: Coordinated) -> String {
     let mut to = Exposition::default();
     process::tell(&*sources.disk, &mut to);
     if let Some((services, changes)) = sources.admin.figures() {
@@ -57,7 +70,7 @@ async fn gather(sources: &Sources) -> String {
         cluster::tell(services, &image, &changes, &mut to);
         if let Some(broker) = &services.broker {
             topics::tell(broker, &image, &mut to);
-            coordinators::tell(broker, &mut to).await;
+            coordinators::tell(coordinated, &mut to);
         }
         if let Some(port) = &services.kafka {
             requests::tell(port, &mut to);

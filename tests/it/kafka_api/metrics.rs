@@ -73,6 +73,26 @@ fn metrics_count_a_batch_that_is_refused_before_its_partition_sees_it() {
     assert_eq!((count("total"), count("failed")), (Some(3.0), Some(2.0)));
 }
 
+/// The clock ticks that a process, or one of its threads, has spent on a processor.
+fn ticks(folder: &str) -> u64 {
+    let stat = std::fs::read_to_string(format!("{folder}/stat")).unwrap();
+    stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+}
+
+#[test]
+fn metrics_of_many_partitions_are_not_gathered_on_the_thread_of_raft() {
+    let cluster = Cluster::start(1, &[]);
+    create(&mut Wire::to(&cluster.bootstrap()), vec![topic("wide", 500, 1)], false);
+    let process = cluster.process(1);
+    let spent = || (ticks(&format!("/proc/{process}")), ticks(&format!("/proc/{process}/task/{process}")));
+    let before = spent();
+    while spent().0 < before.0 + 100 {
+        http_text(cluster.admin(1), "/metrics").unwrap();
+    }
+    let (in_all, by_raft) = (spent().0 - before.0, spent().1 - before.1);
+    assert!(by_raft < in_all / 2, "{by_raft} of {in_all} ticks");
+}
+
 #[test]
 fn metrics_of_the_survivors_tell_of_a_killed_node() {
     let mut cluster = Cluster::start(3, &[]);

@@ -15,20 +15,37 @@ use crate::coordinator::Reply;
 use crate::coordinator::group::Groups;
 use crate::coordinator::transaction::Transactions;
 use crate::telemetry::Exposition;
+use crate::wire::internal_topics::consumer_offsets::offset_commit::OffsetCommitKey;
+use crate::wire::messages::list_groups::ListedGroup;
 
-pub async fn tell(broker: &Broker, to: &mut Exposition) {
-    let groups = of_all(broker, |groups: &Groups| groups.list(&Default::default())).await;
+/// What the coordinators of a broker have said.
+#[derive(Default)]
+pub struct Coordinated {
+    groups: Vec<ListedGroup>,
+    offsets: Vec<(OffsetCommitKey, i64)>,
+    states: Vec<&'static str>,
+}
+
+impl Coordinated {
+    pub async fn by(broker: &Broker) -> Self {
+        Self {
+            groups: of_all(broker, |groups: &Groups| groups.list(&Default::default())).await,
+            offsets: of_all(broker, Groups::committed_offsets).await,
+            states: of_all(broker, Transactions::states).await,
+        }
+    }
+}
+
+pub fn tell(Coordinated { groups, offsets, states }: Coordinated, to: &mut Exposition) {
     let mut metric = to.gauge("kafka_server_group_coordinator_metrics_group_count", "Groups coordinated here.");
     for ((protocol, state), count) in counted(groups.into_iter().map(|it| (it.group_type, it.group_state))) {
         metric.sample(&[("protocol", &protocol), ("state", &state)], count);
     }
-    let offsets = of_all(broker, Groups::committed_offsets).await;
     let mut metric = to.gauge("kafka_consumergroup_current_offset", "The offset that a group has committed.");
     let offsets = offsets.into_iter().filter(|(key, _)| key.group.as_bytes().len() <= METRIC_LABEL_BYTES_MAX);
     for (key, offset) in offsets.take(METRIC_OFFSETS_MAX) {
         metric.sample(&[("consumergroup", &key.group), ("topic", &key.topic), ("partition", &key.partition)], offset);
     }
-    let states = of_all(broker, Transactions::states).await;
     let mut metric = to.gauge("dohle_transactions", "Transactional ids coordinated here, by their last transaction.");
     counted(states).into_iter().for_each(|(state, count)| metric.sample(&[("state", &state)], count));
 }
