@@ -182,6 +182,10 @@ pub const SEED_ANSWER_MS_MAX: u64 = 500;
 /// Partitions that one line of the log names; of more it says how many there are.
 pub const PARTITIONS_NAMED_MAX: usize = 10;
 
+/// Refused partitions of one request that are logged, and characters of a name that a client has chosen.
+pub const REFUSALS_LOGGED_MAX: u8 = 10;
+pub const NAME_LOGGED_CHARS_MAX: usize = 255;
+
 /// Pause between two rounds of asking all seeds.
 pub const SEED_ROUND_MS: u64 = 50;
 

@@ -3,7 +3,7 @@
 use tracing::debug;
 
 use crate::base::ids::{LeaderEpoch, NodeId};
-use crate::base::limits::PRODUCERS_PER_PARTITION_MAX;
+use crate::base::limits::{NAME_LOGGED_CHARS_MAX, PRODUCERS_PER_PARTITION_MAX};
 use crate::log::LogError;
 use crate::record::{RecordError, RecordErrorKind};
 use crate::replica::leader::{NotEnoughReplicas, OffsetNotAvailable};
@@ -134,7 +134,9 @@ impl PartitionError {
         let (leader, epoch) = known.map(|(leader, epoch)| (leader.0, epoch.0)).unzip();
         debug!(
             event = "partition.refused",
-            %api, client, topic, partition, %code, %error, leader, epoch,
+            client = %format_args!("{client:.NAME_LOGGED_CHARS_MAX$}"),
+            topic = %format_args!("{topic:.NAME_LOGGED_CHARS_MAX$}"),
+            %api, partition, %code, %error, leader, epoch,
             "a client gets an error"
         );
         code

@@ -49,8 +49,9 @@ pub fn alter(context: &RequestContext, wanted: &Alteration, validate_only: bool)
         return Err(invalid(format!("Unexpected node id. Expected {here}, but received {named}")));
     }
     let levels: Vec<_> = wanted.operations.clone()?.into_iter().map(level).collect::<Result<_, _>>()?;
-    if let Some(level) = levels.last().filter(|_| !validate_only) {
-        warn!(event = "log.level_changed", to = ?level, client = context.client_id(), "until this node is restarted");
+    if let Some(level) = levels.last().filter(|level| !validate_only && Some(**level) != LogLevel::current()) {
+        let by = context.client.address;
+        warn!(event = "log.level_changed", to = ?level, %by, "the log has another level until this node is restarted");
         level.make_current();
     }
     Ok(())

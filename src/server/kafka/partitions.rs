@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::access::{Named, View};
 use super::request_context::RequestContext;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex};
+use crate::base::limits::REFUSALS_LOGGED_MAX;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::{Topic, check_name};
@@ -26,8 +27,12 @@ pub fn find(context: &RequestContext, named: Named<'_>, index: i32) -> Result<Ar
     partition(context, context.view().topic(named)?, index)
 }
 
-/// The error code that the client gets for a partition. The log says more.
+/// The error code that the client gets for a partition. The log says more, of the first few in a request.
 pub fn refusal(context: &RequestContext, topic: &str, index: i32, error: &PartitionError) -> ErrorCode {
+    if context.refusals.get() == REFUSALS_LOGGED_MAX {
+        return error.code();
+    }
+    context.refusals.update(|refusals| refusals + 1);
     error.logged_code(context.header.api, context.client_id(), topic, index)
 }
 

@@ -39,6 +39,8 @@ pub struct RequestContext {
     /// The operation of its API, and the kind of resource it is on.
     needs: Needs,
     pub forwarding: Cell<Forwarding>,
+    /// How many of its partitions were logged as refused.
+    pub refusals: Cell<u8>,
 }
 
 /// Where a broker is reached.
@@ -69,7 +71,7 @@ impl Client {
 
 impl RequestContext {
     pub fn new(client: Rc<Client>, header: RequestHeader, needs: Needs) -> Self {
-        Self { client, header, needs, forwarding: Cell::default() }
+        Self { client, header, needs, forwarding: Cell::default(), refusals: Cell::default() }
     }
 
     pub fn listener_context(&self) -> &ListenerContext {

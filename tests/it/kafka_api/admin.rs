@@ -20,6 +20,9 @@ use dohle::wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use dohle::wire::messages::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use dohle::wire::{ErrorCode, Text};
 
 use super::wire::{Wire, batch, produce_request};
@@ -313,6 +316,24 @@ fn log_level_is_changed_while_the_node_runs_and_then_refusals_are_explained() {
         wire.ask_newest(&produce_request(topic, partition, batch(b"to no partition")));
     }
     assert_eq!([(); 2].map(|()| cluster.event(1, "partition.refused")["partition"].take()), [8, 10]);
+}
+
+#[test]
+fn log_tells_little_of_a_request_that_is_refused_much() {
+    let mut cluster = Cluster::start(1, &[]);
+    let mut wire = Wire::to(&cluster.bootstrap());
+    let set = |level| vec![change(BROKER_LOGGER, "1", &[("root", SET, Some(level))])];
+    alter(&mut wire, set("DEBUG"));
+    cluster.event(1, "log.level_changed");
+    alter(&mut wire, set("DEBUG")); // which is no change
+    let partitions = (0..1000).map(|partition| OffsetForLeaderPartition { partition, ..Default::default() }).collect();
+    let topics = vec![OffsetForLeaderTopic { topic: "long".repeat(8000).into(), partitions, ..Default::default() }];
+    wire.ask_newest(&OffsetForLeaderEpochRequest { replica_id: -1, topics, ..Default::default() });
+    alter(&mut wire, set("INFO"));
+    let events = cluster.events_until(1, "log.level_changed");
+    let refusals = events.iter().filter(|event| event["event"] == "partition.refused");
+    let bytes: usize = refusals.map(|event| event.to_string().len()).sum();
+    assert!((1..10_000).contains(&bytes), "{bytes} bytes");
 }
 
 #[test]
