@@ -14,7 +14,12 @@ if [ "$(id -u)" -eq 0 ] && command -v dpkg-query >/dev/null; then
 fi
 source deploy/setup.sh
 
+# The compiler leaves a processor idle now and then. Should this fail, the test that needs the client says why.
+for client in kafka-tools python-client go-client grpcurl node-client; do
+    nice "tests/clients/$client.sh" fetch &>/dev/null || true
+done &
 cargo build --bins --tests
+wait
 # The simulator has a clock of its own, so it can have the time in which the other tests wait.
 nice -n 19 cargo test --test sim &
 simulator=$!

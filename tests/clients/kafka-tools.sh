@@ -5,6 +5,7 @@
 # leaves nothing in the tree; `kafka-tools.sh fetch` does only that, and says where they are. Needs `java` (17 or newer)
 # and `mvn`.
 set -euo pipefail
+source "$(dirname "$0")/cache.sh"
 
 version=${KAFKA_TOOLS_VERSION:-4.3.1}
 # What Maven is asked for: the tools, the server they read the files of, a logger that writes to standard error, and
@@ -13,7 +14,9 @@ jars=("org.apache.kafka:kafka-tools:$version" "org.apache.kafka:kafka_2.13:$vers
     "org.apache.kafka:connect-runtime:$version" "org.apache.kafka:connect-file:$version"
     "org.apache.kafka:connect-mirror:$version" "org.apache.kafka:kafka-streams:$version"
     org.testcontainers:testcontainers-kafka:2.0.5)
-home=${KAFKA_TOOLS_HOME:-${XDG_CACHE_HOME:-$HOME/.cache}/dohle/kafka}-$version-$(cksum <<<"${jars[*]}" | cut -d' ' -f1)
+home=${KAFKA_TOOLS_HOME:-$cache/kafka}-$version-$(cksum <<<"${jars[*]}" | cut -d' ' -f1)
+# A program that lives for seconds is not worth an optimising compiler or a concurrent collector.
+quick_jvm=(-XX:+UseSerialGC -XX:TieredStopAtLevel=1)
 
 project() {
     echo '<project><modelVersion>4.0.0</modelVersion><groupId>dohle</groupId><artifactId>kafka-tools</artifactId>'
@@ -27,28 +30,20 @@ project() {
     echo '</dependencies></project>'
 }
 
-# Downloads beside the folder that is meant and renames: a folder under its own name is complete, whoever else fetches.
 fetch() {
-    [ ! -d "$home" ] || return 0
-    mkdir -p "$(dirname "$home")"
-    local unfinished
-    unfinished=$(mktemp -d "$home.XXXXXX")
-    project >"$unfinished/pom.xml"
-    mvn -q -B -f "$unfinished/pom.xml" dependency:copy-dependencies -DoutputDirectory="$unfinished" >&2
-    mv -T "$unfinished" "$home" 2>/dev/null || rm -rf "$unfinished"
+    project >pom.xml
+    MAVEN_OPTS="${MAVEN_OPTS:-} ${quick_jvm[*]}" mvn -q -B dependency:copy-dependencies -DoutputDirectory="$home"
+    archive_classes || true
 }
 
 # Half of what a tool costs is to load its classes. Those of one that finds no broker are kept as the JVM has them in
 # memory. Where that fails, or another JVM comes, all works without.
 archive_classes() {
-    mkdir "$home/classes" 2>/dev/null || return 0 # whoever has made the folder sees to it
-    local at=$home/classes
-    printf '%s\n' request.timeout.ms=500 default.api.timeout.ms=500 >"$at/settings"
-    java -XX:DumpLoadedClassList="$at/list" -cp "$home/*" "$(main_class kafka-topics)" --list \
-        --bootstrap-server 127.0.0.1:1 --command-config "$at/settings" &>/dev/null || true
-    java -Xshare:dump -XX:SharedClassListFile="$at/list" -XX:SharedArchiveFile="$at/new" -cp "$home/*" &>/dev/null ||
-        return 0
-    mv "$at/new" "$at/archive"
+    printf '%s\n' request.timeout.ms=500 default.api.timeout.ms=500 >settings
+    java -XX:DumpLoadedClassList=classes -cp "$home/*" "$(main_class kafka-topics)" --list \
+        --bootstrap-server 127.0.0.1:1 --command-config settings &>/dev/null
+    java -Xshare:dump -XX:SharedClassListFile=classes -XX:SharedArchiveFile=new.jsa -cp "$home/*" &>/dev/null &&
+        mv new.jsa classes.jsa
 }
 
 main_class() {
@@ -82,13 +77,11 @@ main_class() {
 }
 
 [ $# -gt 0 ] || { echo "usage: kafka-tools.sh fetch | PROGRAM ARGS…" >&2 && exit 2; }
-fetch
-archive_classes
+install_once "$home" fetch
 [ "$1" != fetch ] || { echo "$home" && exit 0; }
 class=$(main_class "$1")
 shift
-# A program that lives for a second is not worth an optimising compiler or a concurrent collector.
-read -ra options <<<"${KAFKA_TOOLS_JVM:--Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1}"
+read -ra options <<<"${KAFKA_TOOLS_JVM:--Xmx512m ${quick_jvm[*]}}"
 options+=(-Dorg.slf4j.simpleLogger.defaultLogLevel="${KAFKA_TOOLS_LOG:-warn}")
-[ ! -e "$home/classes/archive" ] || options+=(-XX:SharedArchiveFile="$home/classes/archive" -Xlog:disable)
+[ ! -e "$home/classes.jsa" ] || options+=(-XX:SharedArchiveFile="$home/classes.jsa" -Xlog:disable)
 exec java "${options[@]}" -cp "$home/*" "$class" "$@"

@@ -4,22 +4,17 @@
 # The first call installs kafkajs by npm into a cache folder (NODE_CLIENTS_HOME, or below XDG_CACHE_HOME) and leaves
 # nothing in the tree; `node-client.sh fetch` does only that. Needs `node` and `npm`.
 set -euo pipefail
+source "$(dirname "$0")/cache.sh"
 
 client=kafkajs@2.2.4
-home=${NODE_CLIENTS_HOME:-${XDG_CACHE_HOME:-$HOME/.cache}/dohle/node}-${client/@/-}
+home=${NODE_CLIENTS_HOME:-$cache/node}-${client/@/-}
 
-# Installs beside the folder that is meant and renames: a folder under its own name is complete.
 fetch() {
-    [ ! -d "$home" ] || return 0
-    mkdir -p "$(dirname "$home")"
-    local unfinished
-    unfinished=$(mktemp -d "$home.XXXXXX")
-    npm install --silent --no-audit --no-fund --no-update-notifier --prefix "$unfinished" "$client" >&2
-    mv -T "$unfinished" "$home" 2>/dev/null || rm -rf "$unfinished"
+    npm install --silent --no-audit --no-fund --no-update-notifier --prefix . "$client"
 }
 
 [ $# -gt 0 ] || { echo "usage: node-client.sh fetch | SCRIPT ARGS…" >&2 && exit 2; }
-fetch
+install_once "$home" fetch
 [ "$1" != fetch ] || exit 0
 script=$(dirname "$0")/node/$1
 shift
