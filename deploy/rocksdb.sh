@@ -52,7 +52,7 @@ write_rocksdb_parts() {
                 }
             }'
     cp "$crate/build_version.cc" "$folder/"
-    # GNU's linker comes to this library after Cargo's, and does not go back there for what it needs of LZ4.
+    # LZ4 belongs in the same library: GNU's linker would not go back to Cargo's for what RocksDB needs of it.
     printf '#include "%s"\n' lz4.c >"$folder/lz4.cc"
     printf '#include "%s"\n' lz4hc.c >"$folder/lz4hc.cc"
 }
@@ -91,10 +91,14 @@ compile_rocksdb() {
     flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB: below that, gcc does not stop to collect its garbage
     # shellcheck disable=SC2016 # the inner shell expands them
     (cd "$folder" && printf '%s\n' *.cc |
-        flags=$flags nice -n 2 xargs -P "$jobs" -I{} \
-            sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
+        flags=$flags xargs -P "$jobs" -I{} sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
         return 1
     (cd "$folder" && ar crs librocksdb.part *.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
+}
+
+# Tells Cargo where the library is, and that LZ4 needs no building.
+cargo_settings() {
+    printf '[env]\nROCKSDB_LIB_DIR = "%s"\n\n[target.%s.lz4]\n' "$1" "$(rustc --print host-tuple)"
 }
 
 build_rocksdb() {
@@ -106,16 +110,17 @@ build_rocksdb() {
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
     folder=$target/rocksdb/$(basename "$crate")-$(echo "$flags $rocksdb_unused" | cksum | cut -d' ' -f1)
     mkdir -p target/native "$folder"
+    cargo_settings "$folder" >"$folder/cargo.toml"
     if [ ! -e "$folder/librocksdb.a" ]; then
         rm -f target/native/cargo.toml
         read -r parts jobs is_cargo_beside <<<"$(rocksdb_plan "$(memory_mib)" "$(nproc)")"
         # Only the linker needs the library, and Cargo by itself leaves a processor idle for a good part of its time.
-        if $is_cargo_beside; then ROCKSDB_LIB_DIR=$folder build --lib & fi
+        if $is_cargo_beside; then build --lib --config "$folder/cargo.toml" & fi
         compile_rocksdb "$crate" "$lz4" "$folder" "$flags" "$parts" "$jobs" || rm -rf "$folder"
         wait
     fi
     if [ -e "$folder/librocksdb.a" ]; then
-        printf '[env]\nROCKSDB_LIB_DIR = "%s"\n' "$folder" >target/native/cargo.toml
+        cp "$folder/cargo.toml" target/native/
     else
         echo "RocksDB could not be compiled in parts: Cargo will build it, which takes a quarter of an hour." >&2
     fi
