@@ -1,30 +1,65 @@
 #!/usr/bin/env bash
 # Builds Dohle and runs all of its tests. With CI=true a missing test client is a failure, otherwise it is skipped.
+#
+# `deploy/test.sh --quick` needs nothing but what builds Dohle. Of the real clients it has only librdkafka, of the
+# simulator's seeds only four, and no containers.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-packages=(kcat default-jre-headless maven python3-venv) # real clients that judge us: kcat, Kafka's own tools, Python's
-command -v go >/dev/null || packages+=(golang-go) # builds grpcurl, which judges the admin port
+
+run_quick() {
+    source deploy/setup.sh
+    cargo build --bins --tests
+    simulate --transactions --seeds 4 --once
+    cargo test --lib --test tidy
+    # These wait more than they work.
+    cargo test --test it -- --skip clients:: --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
+    cargo test --test it -- clients::librdkafka:: nothing_acked_by_librdkafka_is_lost_while_every_node_is_killed
+    wait "$simulator"
+    echo "The quick tests have passed. deploy/test.sh runs all, with clients in Java, Python and Go."
+}
+
+run_all() {
+    packages=(kcat default-jre-headless maven python3-venv) # real clients that judge us: kcat, Kafka's tools, Python's
+    command -v go >/dev/null || packages+=(golang-go) # builds grpcurl, which judges the admin port
+    if has_containers; then
+        packages+=(iproute2)
+        command -v dockerd >/dev/null || packages+=(docker.io)
+        command -v docker-compose >/dev/null || packages+=(docker-compose)
+    fi
+    source deploy/setup.sh
+    fetch_clients &
+    cargo build --bins --tests
+    wait
+    simulate
+    cargo test --lib --bins --test it --test tidy
+    cargo test --doc
+    if has_containers; then deploy/test-containers.sh; fi
+    wait "$simulator"
+    echo "All tests have passed."
+}
+
 # Root can run containers, and tries the images in them.
-has_containers=false
-if [ "$(id -u)" -eq 0 ] && command -v dpkg-query >/dev/null; then
-    has_containers=true
-    packages+=(iproute2)
-    command -v dockerd >/dev/null || packages+=(docker.io)
-    command -v docker-compose >/dev/null || packages+=(docker-compose)
-fi
-source deploy/setup.sh
+has_containers() {
+    [ "$(id -u)" -eq 0 ] && command -v dpkg-query >/dev/null
+}
 
 # The compiler leaves a processor idle now and then. Should this fail, the test that needs the client says why.
-for client in kafka-tools python-client go-client grpcurl node-client; do
-    nice "tests/clients/$client.sh" fetch &>/dev/null || true
-done &
-cargo build --bins --tests
-wait
+fetch_clients() {
+    echo "Clients for the tests are installed meanwhile, unless they are there."
+    for client in kafka-tools python-client go-client grpcurl node-client; do
+        nice "tests/clients/$client.sh" fetch &>/dev/null || true
+    done
+}
+
 # The simulator has a clock of its own, so it can have the time in which the other tests wait.
-nice -n 19 cargo test --test sim &
-simulator=$!
-trap wait EXIT
-cargo test --lib --bins --test it --test tidy
-cargo test --doc
-if $has_containers; then deploy/test-containers.sh; fi
-wait $simulator
+simulate() {
+    nice -n 19 cargo test --test sim -- "$@" &
+    simulator=$!
+    trap wait EXIT
+}
+
+case "$*" in
+    "") run_all ;;
+    --quick) run_quick ;;
+    *) echo "usage: deploy/test.sh [--quick]" >&2 && exit 2 ;;
+esac
