@@ -71,7 +71,7 @@ mod tests {
             let is_refused = UNSERVED.iter().any(|(name, ..)| *name == key.name);
             let is_harmless = HARMLESS.iter().any(|harmless| key.name.starts_with(harmless));
             let is_safe = is_refused || is_harmless || key.name == READ_WITH_LISTENERS;
-            assert!(is_safe, "{} may leave a door open", key.name);
+            assert!(is_safe, "{} may let everybody in", key.name);
         }
         for (name, off, _) in UNSERVED {
             let key = table::server_key(name).unwrap_or_else(|| panic!("{name} is not declared"));

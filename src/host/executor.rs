@@ -133,7 +133,7 @@ mod tests {
     async fn only_the_end_of_an_essential_task_that_nobody_asked_for_is_told() {
         let why = told(async |threads| {
             threads.spawn("session", Box::pin(async {})).ended().await;
-            drop(threads.spawn_essential("errands", Box::pin(pending())));
+            drop(threads.spawn_essential("effects", Box::pin(pending())));
             threads.spawn_essential("feed", Box::pin(async {})).ended().await;
         });
         assert_eq!(why.await, "the task feed has ended, and this node cannot go on without it");

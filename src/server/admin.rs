@@ -23,18 +23,18 @@ pub use super::grpc::admin::{AskQuorum, NodeServices};
 
 /// The open admin port; dropping it closes the port and its connections.
 pub struct AdminPort {
-    door: AdminServices,
+    admin: AdminServices,
     _serving: Task,
     _recording: Option<Task>,
 }
 
 impl AdminPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, health: Health) -> Self {
-        let door = AdminServices::default();
-        let routes = grpc::admin::routes(&door, health.clone()).merge(http::health::routes(health));
-        let routes = routes.merge(http::metrics::routes(door.clone(), world));
+        let admin = AdminServices::default();
+        let routes = grpc::admin::routes(&admin, health.clone()).merge(http::health::routes(health));
+        let routes = routes.merge(http::metrics::routes(admin.clone(), world));
         let serving = world.executor.spawn_essential("admin.serve", Box::pin(serve(Accepting(listener), routes)));
-        Self { door, _serving: serving, _recording: None }
+        Self { admin, _serving: serving, _recording: None }
     }
 
     /// Gives the admin services what they report on; from now on events are recorded.
@@ -42,7 +42,7 @@ impl AdminPort {
     /// # Panics
     /// When called a second time.
     pub fn attach(&mut self, world: &World, services: NodeServices) {
-        let recording = self.door.open_to(world, services);
+        let recording = self.admin.open_to(world, services);
         self._recording = Some(world.executor.spawn_essential("admin.events", Box::pin(recording)));
     }
 }

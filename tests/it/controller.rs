@@ -130,9 +130,9 @@ fn start_controller(
     let founders = vec![(NODE, DIRECTORY)];
     let founding = CreateCluster { cluster: CLUSTER, founders, configs: Vec::new() };
     let defaults = Defaults { partitions: 1, replication_factor: 1 };
-    let charter = ControllerConfig { node: NODE, founding, defaults, settings: Resolved::default() };
+    let config = ControllerConfig { node: NODE, founding, defaults, settings: Resolved::default() };
     let patience = FailureDetectorConfig { session_timeout, ..FailureDetectorConfig::default() };
-    Controller::start(world, quorum, log, image, charter, patience)
+    Controller::start(world, quorum, log, image, config, patience)
 }
 
 pub fn topics(names: &[&str]) -> Command {

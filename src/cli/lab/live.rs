@@ -42,7 +42,7 @@ pub(super) async fn play(
     let mut message = String::new();
     let mut pages = interval(if is_watched { DRAW_PAUSE } else { LINE_PAUSE });
     let mut looks = interval(LOOK_PAUSE);
-    let mut player = Player { nodes, cluster, load, errands: FuturesUnordered::new() };
+    let mut player = Player { nodes, cluster, load, changes: FuturesUnordered::new() };
     loop {
         tokio::select! {
             biased;
@@ -53,7 +53,7 @@ pub(super) async fn play(
                     line => message = player.press(line).await?,
                 }
             }
-            Some(done) = player.errands.next() => message = player.on_done(done).await?,
+            Some(done) = player.changes.next() => message = player.on_done(done).await?,
             _ = looks.tick() => match player.nodes.supervise()? {
                 Some(node) => message = format!("node {node} was asked to stop, and was started again"),
                 None => continue,
@@ -110,7 +110,7 @@ impl Wish {
 
 /// What is done for a node while the view is drawn.
 #[derive(Clone, Copy)]
-enum Errand {
+enum NodeChange {
     /// It joins, and every node gets its share of the partitions.
     Join,
     /// Others lead and hold what is on it, and vote instead of it.
@@ -119,13 +119,13 @@ enum Errand {
     Forget,
 }
 
-type Done = (Errand, NodeId, Result<(), Failure>);
+type Done = (NodeChange, NodeId, Result<(), Failure>);
 
 struct Player<'a> {
     nodes: &'a mut Nodes,
     cluster: &'a Cluster,
     load: &'a Load,
-    errands: FuturesUnordered<LocalBoxFuture<'static, Done>>,
+    changes: FuturesUnordered<LocalBoxFuture<'static, Done>>,
 }
 
 impl Player<'_> {
@@ -139,15 +139,15 @@ impl Player<'_> {
             Wish::Add => {
                 let node = self.nodes.next_id();
                 self.nodes.add(node).await?;
-                self.begin(Errand::Join, node);
+                self.begin(NodeChange::Join, node);
                 format!("node {node} joins, and gets its share of the partitions")
             }
             Wish::Remove(_) if self.nodes.ids().len() <= REPLICAS as usize => {
                 format!("every partition needs {REPLICAS} nodes: + adds one")
             }
-            Wish::Remove(_) if !self.errands.is_empty() => "a node is still joining or leaving: later".to_owned(),
+            Wish::Remove(_) if !self.changes.is_empty() => "a node is still joining or leaving: later".to_owned(),
             Wish::Remove(node) => {
-                self.begin(Errand::Relieve, node);
+                self.begin(NodeChange::Relieve, node);
                 format!("others take over what is on node {node}")
             }
             Wish::Toggle(node) if self.nodes.is_running(node) => {
@@ -173,22 +173,22 @@ impl Player<'_> {
         })
     }
 
-    fn begin(&self, errand: Errand, node: NodeId) {
-        self.errands.push(Box::pin(run(errand, node, self.nodes.operator_beside(node))));
+    fn begin(&self, change: NodeChange, node: NodeId) {
+        self.changes.push(Box::pin(run(change, node, self.nodes.operator_beside(node))));
     }
 
-    async fn on_done(&mut self, (errand, node, done): Done) -> Result<String, LabError> {
+    async fn on_done(&mut self, (change, node, done): Done) -> Result<String, LabError> {
         if let Err(failure) = done {
             return Ok(failure.message);
         }
-        Ok(match errand {
-            Errand::Join => "every node has its share of the partitions".to_owned(),
-            Errand::Relieve => {
+        Ok(match change {
+            NodeChange::Join => "every node has its share of the partitions".to_owned(),
+            NodeChange::Relieve => {
                 self.nodes.stop(node).await?;
-                self.begin(Errand::Forget, node);
+                self.begin(NodeChange::Forget, node);
                 format!("node {node} holds nothing any more, and has stopped")
             }
-            Errand::Forget => {
+            NodeChange::Forget => {
                 self.nodes.remove(node).await?;
                 format!("node {node} is removed")
             }
@@ -196,13 +196,13 @@ impl Player<'_> {
     }
 }
 
-async fn run(errand: Errand, node: NodeId, operator: Operator) -> Done {
-    let done = match errand {
-        Errand::Join => operator.take_in(node).await,
-        Errand::Relieve => operator.relieve(node).await,
-        Errand::Forget => operator.forget(node).await,
+async fn run(change: NodeChange, node: NodeId, operator: Operator) -> Done {
+    let done = match change {
+        NodeChange::Join => operator.take_in(node).await,
+        NodeChange::Relieve => operator.relieve(node).await,
+        NodeChange::Forget => operator.forget(node).await,
     };
-    (errand, node, done)
+    (change, node, done)
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use crate::replica::{Durability, LogEnds, StreamId};
 const ARROW_COLUMN: usize = 62;
 
 #[test]
-fn scripts_tell_what_the_minds_do() {
+fn scripts_tell_what_the_cores_do() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/replica");
     let mut scripts: Vec<PathBuf> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     scripts.sort();

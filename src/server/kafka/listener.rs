@@ -57,7 +57,7 @@ impl KafkaPort {
         listeners: Vec<Bound>,
         authorizer: Arc<dyn Authorizer>,
     ) -> Self {
-        assert!(!reactors.is_empty(), "the caller starts a reactor before it opens a door to it");
+        assert!(!reactors.is_empty(), "the caller starts a reactor before it opens a port for it");
         let (world, settings) = (broker.world(), broker.settings());
         let (open, closing) = watch::channel(());
         let names: Vec<String> = listeners.iter().map(|bound| bound.name.clone()).collect();

@@ -392,7 +392,7 @@ impl Parts {
         (Arc::new(parts), address)
     }
 
-    /// Does one errand, as the broker's runner does, with a controller that grants every wish.
+    /// Carries out one effect, as the broker's runner does, with a controller that grants every wish.
     fn run(self: &Arc<Self>, effect: PartitionEffect) {
         match effect {
             PartitionEffect::Open(partition, after_ms) => {

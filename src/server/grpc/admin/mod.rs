@@ -138,13 +138,13 @@ fn brokers(image: &Image) -> String {
 }
 
 /// The services as routes, with health and reflection.
-pub fn routes(door: &AdminServices, health: Health) -> Router {
-    let services = Routes::new(ClusterServer::new(door.clone()))
-        .add_service(NodesServer::new(door.clone()))
-        .add_service(QuorumServer::new(door.clone()))
-        .add_service(TopicsServer::new(door.clone()))
-        .add_service(PartitionsServer::new(door.clone()))
-        .add_service(EventsServer::new(door.clone()))
+pub fn routes(admin: &AdminServices, health: Health) -> Router {
+    let services = Routes::new(ClusterServer::new(admin.clone()))
+        .add_service(NodesServer::new(admin.clone()))
+        .add_service(QuorumServer::new(admin.clone()))
+        .add_service(TopicsServer::new(admin.clone()))
+        .add_service(PartitionsServer::new(admin.clone()))
+        .add_service(EventsServer::new(admin.clone()))
         .add_service(health::service(health, &SERVICES));
     let reflection = || {
         tonic_reflection::server::Builder::configure()

@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rate_shuts_the_door_and_a_large_one_costs_nothing() {
+    fn no_rate_stops_all_connections_and_a_large_one_costs_nothing() {
         let (mut pace, now) = (Pace::default(), Instant::now());
         assert_eq!([(); 3].map(|()| pace.delay(0, now)), [Duration::ZERO, SECOND, SECOND]);
         let mut pace = Pace::default();
