@@ -10,6 +10,7 @@ mod bench;
 mod config;
 mod console;
 mod lab;
+mod lab_card;
 mod server;
 mod table;
 

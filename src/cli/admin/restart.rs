@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::target::{Failure, Target};
 use super::{json, whole};
 use crate::base::World;
-use crate::cli::lab::{Lab, LabNode};
+use crate::cli::lab_card::{Lab, LabNode};
 use crate::cli::{Console, Exit, Output};
 use crate::host;
 

@@ -14,7 +14,6 @@
 
 mod blows;
 mod busy;
-mod card;
 mod chaos;
 mod check;
 mod dice;
@@ -34,7 +33,6 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 pub(super) use self::busy::{BusyArguments, run as busy};
-pub(super) use self::card::{Lab, LabNode};
 
 use self::load::Load;
 use self::processes::Nodes;

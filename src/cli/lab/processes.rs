@@ -14,11 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LabError;
-use super::card::{FOLDER_PREFIX, Lab, LabNode};
 use crate::base::World;
 use crate::base::disk::Disk;
 use crate::base::ids::NodeId;
 use crate::cli::admin::Operator;
+use crate::cli::lab_card::{FOLDER_PREFIX, Lab, LabNode};
 use crate::host::{self, Child, Ended};
 
 /// How many nodes there are at first.

@@ -19,20 +19,20 @@ const FILE: &str = "lab.json";
 
 /// A lab that runs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(in crate::cli) struct Lab {
+pub(super) struct Lab {
     #[serde(skip)]
     folder: PathBuf,
     /// Of the lab itself.
     process: u32,
-    pub(in crate::cli) nodes: Vec<LabNode>,
+    pub(super) nodes: Vec<LabNode>,
 }
 
 /// A node of a lab.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(in crate::cli) struct LabNode {
-    pub(in crate::cli) node: i32,
-    pub(in crate::cli) process: u32,
-    pub(in crate::cli) admin: String,
+pub(super) struct LabNode {
+    pub(super) node: i32,
+    pub(super) process: u32,
+    pub(super) admin: String,
 }
 
 impl Lab {
@@ -52,7 +52,7 @@ impl Lab {
     }
 
     /// The lab that runs on this machine and has a node at this admin address; the only one, where none is given.
-    pub(in crate::cli) fn find(world: &World, admin: Option<&str>) -> Result<Self, String> {
+    pub(super) fn find(world: &World, admin: Option<&str>) -> Result<Self, String> {
         let temporary = host::temporary_folder();
         let entries = world.disk.list(&temporary).map_err(|error| format!("{}: {error}", temporary.display()))?;
         let is_lab = |name: &Path| name.to_string_lossy().starts_with(FOLDER_PREFIX);
@@ -69,7 +69,7 @@ impl Lab {
     }
 
     /// The same lab as it is now.
-    pub(in crate::cli) fn again(&self, world: &World) -> Result<Self, String> {
+    pub(super) fn again(&self, world: &World) -> Result<Self, String> {
         Self::read(world, &self.folder)
     }
 
