@@ -37,6 +37,8 @@ pub struct Setting {
 #[derive(Clone, Debug)]
 pub struct Resolved {
     settings: BTreeMap<String, Setting>,
+    /// Where `zookeeper.connect` was set, which is no setting here but tells how brokers were to find each other.
+    pub(super) zookeeper: Option<Origin>,
 }
 
 /// Variables of our prefix that are no keys: the command line reads them.
@@ -186,6 +188,9 @@ impl Loading {
 
     /// One of the three outcomes: known, ignored, unknown.
     fn take(&mut self, given: Given) {
+        if given.key == "zookeeper.connect" {
+            self.resolved.zookeeper = Some(given.origin.clone());
+        }
         let row = ignored::key(&given.key);
         if let Some(row) = row {
             self.ignore(&given.key, row, given.origin.clone());
@@ -243,7 +248,10 @@ impl Setting {
 impl Default for Resolved {
     /// Nothing is set: every key has its default.
     fn default() -> Self {
-        Self { settings: table::server().map(|key| (key.name.to_owned(), Setting::default_of(key))).collect() }
+        Self {
+            settings: table::server().map(|key| (key.name.to_owned(), Setting::default_of(key))).collect(),
+            zookeeper: None,
+        }
     }
 }
 

@@ -93,6 +93,7 @@ impl NodeConfig {
         let peer_listen = reading.peer_listen(roles, &listeners, &seeds);
         let admin_listen = reading.admin_listen(&listeners, &peer_listen);
         reading.check_clashes(&listeners, &peer_listen, &admin_listen);
+        reading.check_meant_to_be_alone(&seeds);
         reading.check_seeds_reach(&peer_listen, &seeds);
         reading.check_seeds_are_peers(&peer_listen, &listeners, &seeds);
         let peer_advertised = reading.peer_advertised();
@@ -401,6 +402,21 @@ impl<'a> Reading<'a> {
             return self.quorum(roles);
         }
         Seeds::Peers(self.peers(SEEDS, written.iter().map(String::as_str)))
+    }
+
+    /// Brokers that were to meet in ZooKeeper would each found a cluster, and their clients would not notice at once.
+    fn check_meant_to_be_alone(&mut self, seeds: &Seeds) {
+        let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == Seeds::Alone) else { return };
+        let hints_at_others =
+            |key: &&str| *self.settings.origin(key) != Origin::Default && self.settings.optional_number(key) > Some(1);
+        let keys = ["default.replication.factor", "offsets.topic.replication.factor", "node.id"];
+        if let Some(key) = keys.into_iter().find(hints_at_others) {
+            let text = format!(
+                "by {key}, this is one of several brokers, which will not meet in ZooKeeper: set {SEEDS} (DOHLE_SEEDS) \
+                 to the hosts of all, in the same order on each. If it is the only one, remove zookeeper.connect"
+            );
+            self.problems.push(Problem::error(origin, text));
+        }
     }
 
     /// The controllers as Kafka's keys name them. One that names only itself founds a cluster of one.

@@ -114,6 +114,17 @@ peer :9093 (None), admin :9095
 }
 
 #[test]
+fn one_of_several_brokers_that_were_to_meet_in_zookeeper_needs_seeds() {
+    let is_refused = |variables: &[(&str, &str)]| {
+        started(&[variables, &[("KAFKA_ZOOKEEPER_CONNECT", "zookeeper:2181")]].concat()).contains("DOHLE_SEEDS)")
+    };
+    assert!(is_refused(&[("KAFKA_BROKER_ID", "2")]));
+    assert!(is_refused(&[("KAFKA_BROKER_ID", "1"), ("KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR", "3")]));
+    assert!(!is_refused(&[("KAFKA_BROKER_ID", "1")]));
+    assert!(!is_refused(&[("KAFKA_BROKER_ID", "2"), ("DOHLE_SEEDS", "kafka-1,kafka-2")]));
+}
+
+#[test]
 fn a_container_of_testcontainers_finds_ports_for_everything() {
     let variables = [
         ("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://localhost:32768,BROKER://4f1c:9093"),
