@@ -53,6 +53,7 @@ pub(super) struct ServerArguments {
     log: Lines,
     /// The least important log lines that are written; `kafka-configs --entity-type broker-loggers` changes it later
     #[arg(long, value_enum, default_value_t = Least::Info, value_name = "LEVEL")]
+    #[arg(env = "DOHLE_LOG_LEVEL", ignore_case = true)]
     log_level: Least,
     /// Be killed when this process, our parent, ends: `dohle lab` leaves nobody behind
     #[arg(long, value_name = "PID", hide = true)]

@@ -49,7 +49,7 @@ const VARIABLES: &[Ignored] = &[
         &["KAFKA_HEAP_OPTS", "KAFKA_OPTS", "KAFKA_JVM_*", "KAFKA_GC_*", "KAFKA_JMX_*", "KAFKA_DEBUG"],
         "there is no JVM to tune",
     ),
-    quiet(&["KAFKA_LOG4J_*", "KAFKA_TOOLS_LOG4J_*", "BITNAMI_DEBUG"], "how much is logged is said by --log-level"),
+    quiet(&["KAFKA_LOG4J_*", "KAFKA_TOOLS_LOG4J_*", "BITNAMI_DEBUG"], "DOHLE_LOG_LEVEL says how much is logged"),
     quiet(
         &["KAFKA_HOME", "KAFKA_VERSION", "KAFKA_BOOTSTRAP_SERVERS", "KAFKA_REST_*"],
         "it does not configure a server",

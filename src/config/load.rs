@@ -42,7 +42,7 @@ pub struct Resolved {
 }
 
 /// Variables of our prefix that are no keys: the command line reads them.
-const RESERVED: &[&str] = &["DOHLE_ADMIN"];
+const RESERVED: &[&str] = &["DOHLE_ADMIN", "DOHLE_LOG_LEVEL"];
 
 /// What Kafka's images give a new cluster as its id.
 const CLUSTER_IDS: &[&str] = &["CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"];

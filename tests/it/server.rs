@@ -175,6 +175,21 @@ fn a_node_that_kept_its_metadata_apart_from_its_data_goes_on() {
 }
 
 #[test]
+fn log_level_of_a_container_is_set_by_its_environment() {
+    let work = TempDir::new().unwrap();
+    let mut command = contained(&work, &work);
+    // Variables are told of in the order of their names: a note first, then a warning.
+    command.env("DOHLE_LOG_LEVEL", "WARN").env("KAFKA_HEAP_OPTS", "-Xmx1G").env("KAFKA_UNHEARD_OF", "1");
+    let mut server = Server::start("the server", &mut command);
+    let is_last = |event: &serde_json::Value| event["message"].as_str().unwrap().contains("KAFKA_UNHEARD_OF");
+    let mut events = server.events_until("config.warning");
+    while !events.iter().any(is_last) {
+        events.extend(server.events_until("config.warning"));
+    }
+    assert!(events.iter().all(|event| event["level"] == "WARN"), "{events:?}");
+}
+
+#[test]
 fn folders_are_told_as_anybody_finds_them() {
     let work = TempDir::new().unwrap();
     let mut server = Server::start("the server", contained(&work, &work).env("KAFKA_LOG_DIRS", "./data"));

@@ -13,8 +13,8 @@ use crate::cli::Exit;
 
 #[derive(Args)]
 #[command(
-    after_help = "It exits with 0 when the node is ready, and else says what is missing, as GET /readyz does on the \
-admin port.
+    after_help = "It exits with 0 when the node is ready, with 3 when it does not answer, and else with 1 and says \
+what is missing, as GET /readyz does on the admin port.
 
 Examples:
   dohle health                              the node on this machine, or in this container
