@@ -96,6 +96,9 @@ pub enum Why {
 }
 
 impl Why {
+    pub const ALL: [Self; 5] =
+        [Self::Goodbye, Self::ConnectionRefused, Self::StreamBroken, Self::SilenceCorroborated, Self::SessionTimeout];
+
     /// For programs.
     pub fn name(self) -> &'static str {
         match self {

@@ -1,6 +1,7 @@
 //! Partitions, replicas and controllers, as metadata has them.
 
 use crate::base::ids::{NodeId, PartitionIndex};
+use crate::controller::liveness::Why;
 use crate::metadata::Image;
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
@@ -152,7 +153,9 @@ fn controller(image: &Image, of_quorum: &Controller, to: &mut Exposition) {
 
 /// Deaths that this controller answered, by the evidence: the quotient of the two is the mean time of a failover.
 fn failovers(of_quorum: &Controller, to: &mut Exposition) {
-    let by_reason = of_quorum.failovers().times();
+    // All are there from the start: Prometheus sees no increase in a series that appears with its first count.
+    let seen = of_quorum.failovers().times();
+    let by_reason = Why::ALL.map(|why| (why, seen.get(&why).copied().unwrap_or_default()));
     let mut count = to.counter("dohle_failovers_total", "Nodes that were found dead or gone and replaced as leaders.");
     by_reason.iter().for_each(|(why, times)| count.sample(&[("reason", &why.name())], times.count));
     let mut seconds = to.counter(
