@@ -91,8 +91,8 @@
 //!   harmless without one (`config/node.rs` declares them);
 //!   in a new fact for credentials (`metadata/mod.rs` says how), which a new handler of AlterUserScramCredentials sets
 //!   and `api/describe_user_scram_credentials.rs` shows;
-//!   in `Bound` (`server/kafka/listener.rs`) and `ListenerContext`, which must carry the protocol of their listener from
-//!   `node/data.rs`;
+//!   in `Bound` (`server/kafka/listener.rs`) and `ListenerContext`, which must carry the protocol of their listener
+//!   from `node/data.rs`;
 //!   in two new handlers, of SaslHandshake and SaslAuthenticate, with `Needs::Nothing`, and in `UNREFUSED`
 //!   (`tests/it/kafka_api/access.rs`);
 //!   in `Dispatch::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;

@@ -1,7 +1,7 @@
 //! Where log events go: readable lines for people, one JSON object a line for programs.
 //!
-//! The log level can be changed while the node runs (`server/kafka/loggers.rs`): a restart would end the very state that
-//! somebody wants to look into. An event below the level costs no more for that.
+//! The log level can be changed while the node runs (`server/kafka/loggers.rs`): a restart would end the very state
+//! that somebody wants to look into. An event below the level costs no more for that.
 
 use std::io;
 use std::sync::{PoisonError, RwLock};
