@@ -39,6 +39,8 @@ FROM ${RUST} AS build
 WORKDIR /dohle
 COPY . .
 RUN cargo_profile=release bash deploy/setup.sh && cargo build --release --bins
+# Line numbers for backtraces are two thirds of the binary; the names of functions stay.
+RUN strip --strip-debug target/release/dohle
 
 FROM runtime AS dohle
 COPY --from=build /dohle/LICENSE /dohle/target/release/dohle /opt/dohle/
