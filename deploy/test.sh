@@ -9,12 +9,11 @@ cd "$(dirname "$0")/.."
 run_quick() {
     source deploy/setup.sh
     cargo build --bins --tests
-    simulate --transactions --seeds 4 --once
-    cargo test --lib --test tidy
+    meanwhile sh -c 'cargo test -q --lib --test tidy && cargo test --test sim -- --transactions --seeds 4 --once'
     # These wait more than they work.
     cargo test --test it -- --skip clients:: --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
     cargo test --test it -- clients::librdkafka:: nothing_acked_by_librdkafka_is_lost_while_every_node_is_killed
-    wait "$simulator"
+    wait "$beside"
     echo "The quick tests have passed. deploy/test.sh runs all, with clients in Java, Python and Go."
 }
 
@@ -30,11 +29,11 @@ run_all() {
     fetch_clients &
     cargo build --bins --tests
     wait
-    simulate
+    meanwhile cargo test --test sim
     cargo test --lib --bins --test it --test tidy
     cargo test --doc
     if has_containers; then deploy/test-containers.sh; fi
-    wait "$simulator"
+    wait "$beside"
     echo "All tests have passed."
 }
 
@@ -51,10 +50,10 @@ fetch_clients() {
     done
 }
 
-# The simulator has a clock of its own, so it can have the time in which the other tests wait.
-simulate() {
-    nice -n 19 cargo test --test sim -- "$@" &
-    simulator=$!
+# Tests that have no clock, or one of their own, can have the time in which the others wait.
+meanwhile() {
+    nice -n 19 "$@" &
+    beside=$!
     trap wait EXIT
 }
 
