@@ -89,9 +89,11 @@ compile_rocksdb() {
     echo "RocksDB (C++) is compiled once, which takes some minutes. Parts: $parts, at a time: $jobs."
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
     flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB: below that, gcc does not stop to collect its garbage
+    # Cargo ends with our own crate, on one processor: with this much of a lead, both are done at about the same time.
     # shellcheck disable=SC2016 # the inner shell expands them
     (cd "$folder" && printf '%s\n' *.cc |
-        flags=$flags xargs -P "$jobs" -I{} sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
+        flags=$flags nice -n 1 xargs -P "$jobs" -I{} \
+            sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
         return 1
     (cd "$folder" && ar crs librocksdb.part *.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
 }
