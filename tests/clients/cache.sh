@@ -17,5 +17,5 @@ install_once() {
     ) 9>"$folder/lock"
 }
 
-# Go's compiler is quicker by half if it does not optimise; with the same flags, its programs share what they import.
+# Go's compiler is quicker if it does not optimise; with the same flags, its programs share what they import.
 go_flags=(-gcflags='all=-N -l -dwarf=false')
