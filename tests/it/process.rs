@@ -87,9 +87,14 @@ impl Server {
             if holds() {
                 return Ok(());
             }
-            assert!(self.process.try_wait().unwrap().is_none(), "{} ended before this was true: {what}", self.name);
+            assert!(self.ended().is_none(), "{} ended before this was true: {what}", self.name);
             Err("not yet")
         });
+    }
+
+    /// How the process has ended, if it has.
+    pub fn ended(&mut self) -> Option<ExitStatus> {
+        self.process.try_wait().unwrap()
     }
 
     pub fn id(&self) -> u32 {

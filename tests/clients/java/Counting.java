@@ -20,8 +20,6 @@ public class Counting {
         settings.put(StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2);
         // A cache would leave out counts that are soon replaced; here every single one is to be seen.
         settings.put(StreamsConfig.STATESTORE_CACHE_MAX_BYTES_CONFIG, 0);
-        // A consumer returns all that it has of a topic first: without this the repartition topic would wait for the end.
-        settings.put(StreamsConfig.consumerPrefix("max.partition.fetch.bytes"), 10_000);
         // The shortest one that brokers allow, because whoever takes over from an instance that died waits for it.
         settings.put(StreamsConfig.consumerPrefix("session.timeout.ms"), 6000);
         settings.put(StreamsConfig.consumerPrefix("heartbeat.interval.ms"), 1000);
@@ -31,6 +29,7 @@ public class Counting {
                 .groupBy((key, number) -> lastTwoDigits(number), Grouped.with(Serdes.String(), Serdes.String()))
                 .count()
                 .toStream()
+                .peek((digits, count) -> work())
                 .mapValues((digits, count) -> digits + " " + count)
                 .to(arguments[2], Produced.with(Serdes.String(), Serdes.String()));
 
@@ -40,8 +39,7 @@ public class Counting {
     }
 
     private static String lastTwoDigits(String number) {
-        work();
-        return number.substring(Math.max(0, number.length() - 2));
+        return String.valueOf(Integer.parseInt(number) % 100);
     }
 
     private static void work() {

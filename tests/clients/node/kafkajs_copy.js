@@ -46,8 +46,8 @@ async function copyBatch(producer, committed, { batch, resolveOffset, heartbeat,
 // Returns the error after which everything has to begin anew.
 async function copy(kafka) {
   const producer = kafka.producer({ transactionalId: name, idempotent: true, maxInFlightRequests: 1 });
-  // With more patience it would look for a coordinator that has died for ten seconds before it asks who is the next.
-  const consumer = kafka.consumer({ groupId: name, maxWaitTimeInMs: 100, retry: { retries: 2 } });
+  // A member whose coordinator has died cannot leave, and its successor waits until its session has ended.
+  const consumer = kafka.consumer({ groupId: name, maxWaitTimeInMs: 100, sessionTimeout: 6000, heartbeatInterval: 1000 });
   try {
     await producer.connect();
     // Ends what a predecessor left open, and waits for that: only then are the offsets of the group the latest.
@@ -68,7 +68,9 @@ async function copy(kafka) {
 }
 
 async function main() {
-  const kafka = new Kafka({ clientId: name, brokers: bootstrap.split(','), logLevel: logLevel.ERROR });
+  // With more patience it would look for a coordinator that has died for ten seconds before it asks who is the next.
+  const retry = { retries: 2, initialRetryTime: 100 };
+  const kafka = new Kafka({ clientId: name, brokers: bootstrap.split(','), logLevel: logLevel.ERROR, retry });
   for (;;) console.error('begins anew after:', await copy(kafka));
 }
 

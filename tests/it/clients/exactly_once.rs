@@ -2,82 +2,74 @@
 //! cluster: Kafka Streams, the copier of Kafka's own tests, librdkafka, franz-go and kafkajs. Whichever node is killed,
 //! each input has its effect exactly once.
 //!
-//! `DOHLE_KILLS=100 cargo test --test it steady_input -- --nocapture` goes on for so many kills, and tells the times.
+//! `DOHLE_KILLS=100 cargo test --test it exactly_once -- --nocapture --test-threads 1` goes on for so many kills, and
+//! tells the times.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use rdkafka::consumer::BaseConsumer;
+use rdkafka::error::KafkaError;
+use rdkafka::message::Message;
 use tempfile::TempDir;
 
-use super::failover::{NODES, PARTITIONS, Reader, TOPIC, kills, spread, until_all_are_in_sync};
+use super::failover::{NODES, PARTITIONS, Reader, TOPIC, is_passing, kills, spread, until_all_are_in_sync};
 use super::languages::is_left_out;
 use super::load::Load;
 use super::tools::{fetched, is_missing, of_clients};
-use super::transactions::{fill, found};
-use super::{consumer, create_topic, observer, until_all_grow};
+use super::transactions::{fill, fill_and_abort, found};
+use super::{consumer, consumer_of_all, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::json_at;
-use crate::process::Server;
+use crate::process::{PATIENCE, Server};
 
 const INPUT: &str = TOPIC;
+const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
 
-/// How many numbers are processed, and how many of them at least between a node's return and the end of the next.
-const INPUTS: usize = 15_000;
-const QUIET: usize = 1_000;
+/// How many numbers come at once. Every program needs a second for them or longer, so that a kill finds all at work.
+const PORTION: usize = 1_000;
 
-/// How often each output is there when every input was processed once.
-type Outputs = BTreeMap<String, usize>;
-
-/// A program that is running, and the topic that it writes to.
-struct Program {
-    output: &'static str,
-    expected: Outputs,
-    process: Server,
-}
+/// How many numbers show that all programs have started.
+const FIRST: usize = 100;
 
 #[test]
 fn every_client_processes_every_input_once_while_every_node_is_killed() {
     if is_missing(&["java", "mvn", "python3"]) {
         return;
     }
-    let mut cluster = Cluster::start(3, &["default.replication.factor=3", "min.insync.replicas=2"]);
+    let mut cluster = Cluster::start(NODES, &["default.replication.factor=3", "min.insync.replicas=2"]);
     let client = cluster.client();
-    for topic in [INPUT, "counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"] {
+    for topic in [INPUT].into_iter().chain(OUTPUTS) {
         create_topic(&client, topic, (3, 3), &[]);
     }
-    fill(&client, INPUT, 0..INPUTS);
-    let observer = observer(&client);
-    let folders = [TempDir::new().unwrap(), TempDir::new().unwrap()];
-    let mut programs = vec![streams(&cluster, folders[0].path()), copier_of_kafka(&cluster)];
-    programs.push(copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]));
-    if !is_left_out(&["go"]) {
-        programs.push(copier(&cluster, "franz-go", &["go-client.sh", "copy"]));
-    }
-    if !is_left_out(&["node", "npm"]) {
-        programs.push(copier(&cluster, "kafkajs", &["node-client.sh", "kafkajs_copy.js"]));
-    }
-    let outputs: Vec<_> = programs.iter().map(|program| program.output).collect();
-    for id in 1..=3 {
-        until_all_grow(&observer, &outputs, (QUIET, INPUTS));
+    // Nobody may process these. They also keep Kafka's copier running, which expects as many records as it sees offsets.
+    let all = FIRST + kills() * PORTION;
+    fill_and_abort(&client, INPUT, all..2 * all);
+    fill(&client, INPUT, 0..FIRST);
+    let state = TempDir::new().unwrap();
+    let mut programs = Programs::start(&cluster, &state.path().join("first"));
+    programs.until_all_have(FIRST);
+    for (id, done) in (1..=NODES).cycle().zip((FIRST..all).step_by(PORTION)) {
+        fill(&client, INPUT, done..done + PORTION);
+        programs.until_one_has(done + id * PORTION / 5);
         cluster.kill(id);
+        println!("node {id} was killed at {:?} of {}", programs.counts(), done + PORTION);
         if id == 2 {
             // Its successor has to restore what was counted from the changelog.
-            programs[0].process.kill();
-            programs[0] = streams(&cluster, folders[1].path());
+            programs.running[0].process.kill();
+            programs.running[0] = streams(&cluster, &state.path().join(done.to_string()));
         }
-        until_all_grow(&observer, &outputs, (1, INPUTS));
+        programs.until_all_have(done + PORTION);
         cluster.restart(id);
     }
-    for program in programs {
-        let mut outputs = Outputs::new();
-        cluster.until(&format!("{} has everything", program.output), || {
-            outputs = found(&client, program.output, "read_committed");
-            outputs.len() >= INPUTS
-        });
-        let is_wrong = |(output, times): &(&String, &usize)| program.expected.get(*output) != Some(times);
-        assert_eq!(outputs.iter().filter(is_wrong).collect::<Vec<_>>(), [], "{}", program.output);
+    for program in &programs.running {
+        let expected: BTreeSet<_> = (program.expected)(all).into_iter().collect();
+        let found = found(&client, program.output, "read_committed");
+        let wrong: Vec<_> =
+            found.iter().filter(|(output, times)| **times != 1 || !expected.contains(*output)).collect();
+        assert_eq!((found.len(), wrong), (all, vec![]), "{}", program.output);
     }
 }
 
@@ -136,19 +128,93 @@ fn until_copied(cluster: &mut Cluster, readers: &[Reader; 2], count: u64) -> [u1
     waited.map(Option::unwrap)
 }
 
+/// All programs, and a reader of what they commit.
+struct Programs {
+    running: Vec<Program>,
+    reader: BaseConsumer,
+    /// What was read so far, by topic.
+    read: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Programs {
+    fn start(cluster: &Cluster, state: &Path) -> Self {
+        let mut running = vec![streams(cluster, state), copier_of_kafka(cluster)];
+        running.push(copier(cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]));
+        if !is_left_out(&["go"]) {
+            running.push(copier(cluster, "franz-go", &["go-client.sh", "copy"]));
+        }
+        if !is_left_out(&["node", "npm"]) {
+            running.push(copier(cluster, "kafkajs", &["node-client.sh", "kafkajs_copy.js"]));
+        }
+        let read = running.iter().map(|program| (program.output.to_owned(), BTreeSet::new())).collect();
+        // librdkafka reads only what is committed, unless it is told otherwise.
+        Self { running, reader: consumer_of_all(&cluster.client(), &OUTPUTS), read }
+    }
+
+    fn counts(&self) -> BTreeMap<&str, usize> {
+        self.read.iter().map(|(topic, outputs)| (topic.as_str(), outputs.len())).collect()
+    }
+
+    fn until_all_have(&mut self, count: usize) {
+        while self.read.values().any(|outputs| outputs.len() < count) {
+            self.read_one(count);
+        }
+    }
+
+    fn until_one_has(&mut self, count: usize) {
+        while self.read.values().all(|outputs| outputs.len() < count) {
+            self.read_one(count);
+        }
+    }
+
+    /// Patience is for the next output, not for all of them: a slow machine is no failure, a standstill is one.
+    fn read_one(&mut self, wanted: usize) {
+        let deadline = Instant::now() + PATIENCE;
+        while Instant::now() < deadline {
+            match self.reader.poll(Duration::from_millis(200)) {
+                Some(Ok(record)) => {
+                    let output = String::from_utf8(record.payload().unwrap().to_vec()).unwrap();
+                    let is_new = self.read.get_mut(record.topic()).unwrap().insert(output.clone());
+                    return assert!(is_new, "{output} has come twice: {record:?}");
+                }
+                Some(Err(KafkaError::MessageConsumption(error))) if is_passing(error) => {}
+                Some(Err(error)) => panic!("the outputs cannot be read: {error}"),
+                None => self.running.iter_mut().for_each(Program::keep_running),
+            }
+        }
+        panic!("nothing comes any more: {:?} of {wanted}", self.counts());
+    }
+}
+
+/// A program that is running, and the topic that it writes to.
+struct Program {
+    output: &'static str,
+    /// What it makes of the numbers below this one.
+    expected: fn(usize) -> Vec<String>,
+    command: Command,
+    process: Server,
+}
+
+impl Program {
+    fn start(output: &'static str, expected: fn(usize) -> Vec<String>, mut command: Command) -> Self {
+        let process = Server::start(output, &mut command);
+        Self { output, expected, command, process }
+    }
+
+    /// After a rebalance Kafka's copier counts anew what is left, and ends when that is copied.
+    fn keep_running(&mut self) {
+        if let Some(status) = self.process.ended() {
+            assert!(status.success(), "{} has ended with {status}", self.output);
+            self.process = Server::start(self.output, &mut self.command);
+        }
+    }
+}
+
 /// Counts numbers by their last two digits, and writes every count.
 fn streams(cluster: &Cluster, state: &Path) -> Program {
-    let mut counts = Outputs::new();
-    let mut expected = Outputs::new();
-    for number in (0..INPUTS).map(|number| number.to_string()) {
-        let digits = number[number.len().saturating_sub(2)..].to_owned();
-        let count = counts.entry(digits.clone()).or_default();
-        *count += 1;
-        expected.insert(format!("{digits} {count}"), 1);
-    }
     let mut command = Command::new(fetched("kafka-tools.sh"));
     command.arg(of_clients("java/Counting.java")).args([&cluster.bootstrap(), INPUT, "counts"]).arg(state);
-    start("counts", expected, &mut command)
+    Program::start("counts", counts, command)
 }
 
 /// It aborts every third transaction or so for no reason.
@@ -158,20 +224,21 @@ fn copier_of_kafka(cluster: &Cluster) -> Program {
     // It subscribes, and yet wants to be told of a partition.
     command.args(["--group-mode", "--input-topic", INPUT, "--input-partition", "0", "--output-topic", "kafka"]);
     command.args(["--use-group-metadata", "--consumer-group", "kafka", "--transactional-id", "kafka"]);
-    command.args(["--transaction-size", "10", "--enable-random-aborts"]);
-    start("kafka", copies(), &mut command)
+    command.args(["--transaction-size", "25", "--enable-random-aborts"]);
+    Program::start("kafka", copies, command)
 }
 
 /// A program of ours that copies the input: what starts it, its name, and its last arguments.
 fn copier(cluster: &Cluster, output: &'static str, program: &[&str]) -> Program {
     let mut command = Command::new(fetched(program[0]));
-    start(output, copies(), command.args([program[1], &cluster.bootstrap(), INPUT, output]).args(&program[2..]))
+    command.args([program[1], &cluster.bootstrap(), INPUT, output]).args(&program[2..]);
+    Program::start(output, copies, command)
 }
 
-fn copies() -> Outputs {
-    (0..INPUTS).map(|number| (number.to_string(), 1)).collect()
+fn copies(inputs: usize) -> Vec<String> {
+    (0..inputs).map(|number| number.to_string()).collect()
 }
 
-fn start(output: &'static str, expected: Outputs, command: &mut Command) -> Program {
-    Program { output, expected, process: Server::start(output, command) }
+fn counts(inputs: usize) -> Vec<String> {
+    (0..inputs).map(|number| format!("{} {}", number % 100, number / 100 + 1)).collect()
 }

@@ -14,10 +14,10 @@ use super::connect::Worker;
 use super::failover::is_passing;
 use super::tools::{fetched, is_missing, of_clients};
 use super::transactions::{fill, found};
-use super::{create_topic, partitions, until_all_grow};
+use super::{count_within, create_topic, partitions};
 use crate::cluster::Cluster;
 use crate::health::json_at;
-use crate::process::{PATIENCE, eventually};
+use crate::process::{PATIENCE, eventually, look_until};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "readers";
@@ -47,7 +47,7 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
     worker.configure("topics", "MirrorSourceConnector", &of_topics(&old, &new));
     let observer = member(&new.client());
     for id in 1..=3 {
-        until_all_grow(&observer, &[TOPIC], (QUIET, RECORDS));
+        until_more_have_arrived(&observer);
         new.kill(id);
         if id == 2 {
             let successor = Worker::start(&new, folder.path(), WORKER);
@@ -74,6 +74,13 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
     });
     read.sort_unstable();
     assert!(read.into_iter().eq(RECORDS..RECORDS + LATER), "the group reads what it had not read in the other cluster");
+}
+
+/// Waits for a quiet stretch of the move, or for its end.
+fn until_more_have_arrived(observer: &BaseConsumer) {
+    let count = || count_within(Duration::from_secs(1), observer, TOPIC);
+    let goal = RECORDS.min(eventually("the topic is counted", count) + QUIET);
+    look_until(&format!("{goal} records are here"), || count().ok(), |now| *now >= Some(goal));
 }
 
 /// What both connectors are told, and what only one of them is.

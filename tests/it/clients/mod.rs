@@ -39,7 +39,7 @@ use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::metadata::Metadata;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
-use crate::process::{PATIENCE, eventually, look_until};
+use crate::process::{PATIENCE, eventually};
 use checker::Record;
 
 /// Creates a topic as its owner would.
@@ -87,13 +87,19 @@ fn observer(client: &ClientConfig) -> BaseConsumer {
 
 /// A consumer of every partition of a topic from its beginning, without a group's help.
 fn consumer(client: &ClientConfig, topic: &str) -> BaseConsumer {
+    consumer_of_all(client, &[topic])
+}
+
+fn consumer_of_all(client: &ClientConfig, topics: &[&str]) -> BaseConsumer {
     let mut config = client.clone();
     // librdkafka wants a group's name even from those who assign by hand.
     config.set("group.id", "by hand").set("enable.auto.commit", "false").set("auto.offset.reset", "error");
     let consumer: BaseConsumer = config.create().unwrap();
     let mut assigned = TopicPartitionList::new();
-    for partition in partitions(&consumer, topic) {
-        assigned.add_partition_offset(topic, partition, Offset::Beginning).unwrap();
+    for topic in topics {
+        for partition in partitions(&consumer, topic) {
+            assigned.add_partition_offset(topic, partition, Offset::Beginning).unwrap();
+        }
     }
     consumer.assign(&assigned).unwrap();
     consumer
@@ -127,21 +133,6 @@ fn count_within(patience: Duration, consumer: &BaseConsumer, topic: &str) -> Kaf
         Ok(usize::try_from(end - start).unwrap())
     };
     partitions(consumer, topic).into_iter().map(count).sum()
-}
-
-/// Waits until each topic has so many more records than now, or so many in all.
-fn until_all_grow(observer: &BaseConsumer, topics: &[&str], (more, all): (usize, usize)) {
-    let mut goals = vec![None; topics.len()];
-    let behind = || {
-        let is_behind = |(topic, goal): (&&str, &mut Option<usize>)| {
-            let now = count_within(Duration::from_secs(1), observer, topic);
-            let has_grown = now.as_ref().is_ok_and(|now| *now >= *goal.get_or_insert(all.min(now + more)));
-            (!has_grown).then(|| format!("{topic} has {now:?} of {goal:?}"))
-        };
-        // All are looked at, so that all begin to grow now.
-        topics.iter().zip(&mut goals).filter_map(is_behind).collect()
-    };
-    look_until("all topics grow", behind, Vec::is_empty);
 }
 
 /// What a record says of itself, and where it is.

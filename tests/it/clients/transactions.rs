@@ -268,10 +268,21 @@ fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<String> {
 pub(super) fn fill(client: &ClientConfig, topic: &str, numbers: Range<usize>) {
     let mut config = client.clone();
     config.set("enable.idempotence", "true").set("batch.num.messages", "100").set("sticky.partitioning.linger.ms", "0");
-    let producer: Transactional = config.create().unwrap();
+    send_all(&config.create().unwrap(), topic, numbers);
+}
+
+/// The same in a transaction that is given up.
+pub(super) fn fill_and_abort(client: &ClientConfig, topic: &str, numbers: Range<usize>) {
+    let producer = transactional(client, "given up").unwrap();
+    producer.begin_transaction().unwrap();
+    send_all(&producer, topic, numbers);
+    producer.abort_transaction(PATIENCE).unwrap();
+}
+
+fn send_all(producer: &Transactional, topic: &str, numbers: Range<usize>) {
     for number in numbers {
         let payload = number.to_string();
-        while let Err(error) = send(&producer, topic, &payload) {
+        while let Err(error) = send(producer, topic, &payload) {
             assert_eq!(error.rdkafka_error_code(), Some(RDKafkaErrorCode::QueueFull));
             producer.flush(PATIENCE).unwrap();
         }
