@@ -33,6 +33,10 @@ func start() (*kgo.GroupTransactSession, error) {
 
 // Copies until there is an error after which the client has to begin anew.
 func copyRecords(ctx context.Context, session *kgo.GroupTransactSession) error {
+	// This ends what a predecessor has left open. Otherwise the group's offsets would be unstable until that times out.
+	if _, _, err := session.Client().ProducerID(ctx); err != nil {
+		return err
+	}
 	for {
 		records := session.PollRecords(ctx, together)
 		for _, failed := range records.Errors() {
