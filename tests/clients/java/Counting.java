@@ -1,6 +1,7 @@
-// A Kafka Streams application, as its users write them: counts numbers by their last two digits, exactly once, and writes
-// each count to another topic. Records reach the store of counts, which has a changelog, by a repartition topic. Runs
-// until it is ended. Usage: Counting BOOTSTRAP INPUT OUTPUT STATE_FOLDER
+// A Kafka Streams application, as its users write them: counts the numbers 0, 1, 2 … by their last digit, exactly once.
+// For each it writes the number that must have come, judging by the count alone: the third that ends in 7 is 27.
+// Records reach the store of counts, which has a changelog, by a repartition topic. Runs until it is ended.
+// Usage: Counting BOOTSTRAP INPUT OUTPUT STATE_FOLDER
 
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -14,7 +15,7 @@ import org.apache.kafka.streams.kstream.Produced;
 public class Counting {
     public static void main(String[] arguments) {
         Properties settings = new Properties();
-        settings.put(StreamsConfig.APPLICATION_ID_CONFIG, "counting");
+        settings.put(StreamsConfig.APPLICATION_ID_CONFIG, arguments[2]);
         settings.put(StreamsConfig.BOOTSTRAP_SERVERS_CONFIG, arguments[0]);
         settings.put(StreamsConfig.STATE_DIR_CONFIG, arguments[3]);
         settings.put(StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2);
@@ -26,20 +27,16 @@ public class Counting {
 
         StreamsBuilder builder = new StreamsBuilder();
         builder.stream(arguments[1], Consumed.with(Serdes.ByteArray(), Serdes.String()))
-                .groupBy((key, number) -> lastTwoDigits(number), Grouped.with(Serdes.String(), Serdes.String()))
+                .groupBy((key, number) -> number.substring(number.length() - 1), Grouped.with(Serdes.String(), Serdes.String()))
                 .count()
                 .toStream()
-                .peek((digits, count) -> work())
-                .mapValues((digits, count) -> digits + " " + count)
+                .peek((digit, count) -> work())
+                .mapValues((digit, count) -> String.valueOf((count - 1) * 10 + Long.parseLong(digit)))
                 .to(arguments[2], Produced.with(Serdes.String(), Serdes.String()));
 
         KafkaStreams streams = new KafkaStreams(builder.build(), settings);
         Runtime.getRuntime().addShutdownHook(new Thread(streams::close));
         streams.start();
-    }
-
-    private static String lastTwoDigits(String number) {
-        return String.valueOf(Integer.parseInt(number) % 100);
     }
 
     private static void work() {

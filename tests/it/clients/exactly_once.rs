@@ -1,11 +1,11 @@
 //! Programs that read, process and write in transactions, each with another client and all at the same time on one
 //! cluster: Kafka Streams, the copier of Kafka's own tests, librdkafka, franz-go and kafkajs. Whichever node is killed,
-//! each input has its effect exactly once.
+//! each input has its effect exactly once, and in its order.
 //!
 //! `DOHLE_KILLS=100 cargo test --test it exactly_once -- --nocapture --test-threads 1` goes on for so many kills, and
 //! tells the times.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -15,15 +15,17 @@ use rdkafka::error::KafkaError;
 use rdkafka::message::Message;
 use tempfile::TempDir;
 
+use super::checker::Record;
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, is_passing, kills, spread, until_all_are_in_sync};
+use super::groups::committed;
 use super::languages::is_left_out;
 use super::load::Load;
 use super::tools::{fetched, is_missing, of_clients};
 use super::transactions::{fill, fill_and_abort, found};
-use super::{consumer, consumer_of_all, create_topic, observer};
+use super::{consumer, consumer_of_all, count, create_topic, numbered, observer};
 use crate::cluster::Cluster;
 use crate::health::json_at;
-use crate::process::{PATIENCE, Server};
+use crate::process::{PATIENCE, Server, look_until};
 
 const INPUT: &str = TOPIC;
 const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
@@ -55,7 +57,7 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
         fill(&client, INPUT, done..done + PORTION);
         programs.until_one_has(done + id * PORTION / 5);
         cluster.kill(id);
-        println!("node {id} was killed at {:?} of {}", programs.counts(), done + PORTION);
+        println!("node {id} was killed at {:?} of {}", programs.counts, done + PORTION);
         if id == 2 {
             // Its successor has to restore what was counted from the changelog.
             programs.running[0].process.kill();
@@ -64,12 +66,13 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
         programs.until_all_have(done + PORTION);
         cluster.restart(id);
     }
-    for program in &programs.running {
-        let expected: BTreeSet<_> = (program.expected)(all).into_iter().collect();
-        let found = found(&client, program.output, "read_committed");
-        let wrong: Vec<_> =
-            found.iter().filter(|(output, times)| **times != 1 || !expected.contains(*output)).collect();
-        assert_eq!((found.len(), wrong), (all, vec![]), "{}", program.output);
+    let expected: BTreeMap<_, _> = (0..all).map(|number| (number.to_string(), 1)).collect();
+    let end = i64::try_from(count(&observer(&client), INPUT)).unwrap();
+    for Program { output, .. } in &programs.running {
+        look_until(&format!("the group {output} is at the end"), || committed(&client, output), |now| *now == end);
+        let found = found(&client, output, "read_committed");
+        let wrong: Vec<_> = found.iter().filter(|(number, times)| expected.get(*number) != Some(times)).collect();
+        assert_eq!((found.len(), wrong), (all, vec![]), "{output}");
     }
 }
 
@@ -132,8 +135,10 @@ fn until_copied(cluster: &mut Cluster, readers: &[Reader; 2], count: u64) -> [u1
 struct Programs {
     running: Vec<Program>,
     reader: BaseConsumer,
-    /// What was read so far, by topic.
-    read: BTreeMap<String, BTreeSet<String>>,
+    /// How many outputs were read, by topic.
+    counts: BTreeMap<&'static str, usize>,
+    /// The latest number by topic, partition and last digit.
+    latest: BTreeMap<(String, i32, u64), u64>,
 }
 
 impl Programs {
@@ -146,24 +151,20 @@ impl Programs {
         if !is_left_out(&["node", "npm"]) {
             running.push(copier(cluster, "kafkajs", &["node-client.sh", "kafkajs_copy.js"]));
         }
-        let read = running.iter().map(|program| (program.output.to_owned(), BTreeSet::new())).collect();
+        let counts = running.iter().map(|program| (program.output, 0)).collect();
         // librdkafka reads only what is committed, unless it is told otherwise.
-        Self { running, reader: consumer_of_all(&cluster.client(), &OUTPUTS), read }
+        Self { running, reader: consumer_of_all(&cluster.client(), &OUTPUTS), counts, latest: BTreeMap::new() }
     }
 
-    fn counts(&self) -> BTreeMap<&str, usize> {
-        self.read.iter().map(|(topic, outputs)| (topic.as_str(), outputs.len())).collect()
-    }
-
-    fn until_all_have(&mut self, count: usize) {
-        while self.read.values().any(|outputs| outputs.len() < count) {
-            self.read_one(count);
+    fn until_all_have(&mut self, wanted: usize) {
+        while self.counts.values().any(|count| *count < wanted) {
+            self.read_one(wanted);
         }
     }
 
-    fn until_one_has(&mut self, count: usize) {
-        while self.read.values().all(|outputs| outputs.len() < count) {
-            self.read_one(count);
+    fn until_one_has(&mut self, wanted: usize) {
+        while self.counts.values().all(|count| *count < wanted) {
+            self.read_one(wanted);
         }
     }
 
@@ -173,32 +174,32 @@ impl Programs {
         while Instant::now() < deadline {
             match self.reader.poll(Duration::from_millis(200)) {
                 Some(Ok(record)) => {
-                    let output = String::from_utf8(record.payload().unwrap().to_vec()).unwrap();
-                    let is_new = self.read.get_mut(record.topic()).unwrap().insert(output.clone());
-                    return assert!(is_new, "{output} has come twice: {record:?}");
+                    *self.counts.get_mut(record.topic()).unwrap() += 1;
+                    // Numbers with the same last digit are in one partition of the input, and so keep their order.
+                    let Record { number, partition, .. } = numbered(&record);
+                    let before = self.latest.insert((record.topic().to_owned(), partition, number % 10), number);
+                    return assert!(before < Some(number), "{number} comes behind {before:?}: {record:?}");
                 }
                 Some(Err(KafkaError::MessageConsumption(error))) if is_passing(error) => {}
                 Some(Err(error)) => panic!("the outputs cannot be read: {error}"),
                 None => self.running.iter_mut().for_each(Program::keep_running),
             }
         }
-        panic!("nothing comes any more: {:?} of {wanted}", self.counts());
+        panic!("nothing comes any more: {:?} of {wanted}", self.counts);
     }
 }
 
-/// A program that is running, and the topic that it writes to.
+/// A program that is running, and the topic that it writes to, which is also the name of its group.
 struct Program {
     output: &'static str,
-    /// What it makes of the numbers below this one.
-    expected: fn(usize) -> Vec<String>,
     command: Command,
     process: Server,
 }
 
 impl Program {
-    fn start(output: &'static str, expected: fn(usize) -> Vec<String>, mut command: Command) -> Self {
+    fn start(output: &'static str, mut command: Command) -> Self {
         let process = Server::start(output, &mut command);
-        Self { output, expected, command, process }
+        Self { output, command, process }
     }
 
     /// After a rebalance Kafka's copier counts anew what is left, and ends when that is copied.
@@ -210,11 +211,11 @@ impl Program {
     }
 }
 
-/// Counts numbers by their last two digits, and writes every count.
+/// Counts numbers by their last digit, and tells each number from its count alone.
 fn streams(cluster: &Cluster, state: &Path) -> Program {
     let mut command = Command::new(fetched("kafka-tools.sh"));
     command.arg(of_clients("java/Counting.java")).args([&cluster.bootstrap(), INPUT, "counts"]).arg(state);
-    Program::start("counts", counts, command)
+    Program::start("counts", command)
 }
 
 /// It aborts every third transaction or so for no reason.
@@ -225,20 +226,12 @@ fn copier_of_kafka(cluster: &Cluster) -> Program {
     command.args(["--group-mode", "--input-topic", INPUT, "--input-partition", "0", "--output-topic", "kafka"]);
     command.args(["--use-group-metadata", "--consumer-group", "kafka", "--transactional-id", "kafka"]);
     command.args(["--transaction-size", "25", "--enable-random-aborts"]);
-    Program::start("kafka", copies, command)
+    Program::start("kafka", command)
 }
 
 /// A program of ours that copies the input: what starts it, its name, and its last arguments.
 fn copier(cluster: &Cluster, output: &'static str, program: &[&str]) -> Program {
     let mut command = Command::new(fetched(program[0]));
     command.args([program[1], &cluster.bootstrap(), INPUT, output]).args(&program[2..]);
-    Program::start(output, copies, command)
-}
-
-fn copies(inputs: usize) -> Vec<String> {
-    (0..inputs).map(|number| number.to_string()).collect()
-}
-
-fn counts(inputs: usize) -> Vec<String> {
-    (0..inputs).map(|number| format!("{} {}", number % 100, number / 100 + 1)).collect()
+    Program::start(output, command)
 }

@@ -23,7 +23,7 @@ use super::checker::Record;
 use super::failover::{NODES, PARTITIONS, TOPIC, is_passing, kills, led_by, spread, until_all_are_in_sync};
 use super::load::{Load, Program, Stop};
 use super::tools::{fetched, is_missing, of_clients};
-use super::{consumer, count, create_topic, numbered, observer};
+use super::{consumer, count, create_topic, numbered, observer, partitions};
 use crate::cluster::Cluster;
 use crate::kafka_api::coordinators::coordinator;
 use crate::process::{PATIENCE, eventually};
@@ -244,11 +244,11 @@ fn read_until(consumer: &BaseConsumer<Notes>, notes: &Notes, told: &AtomicBool) 
 }
 
 /// What a group has committed, in all partitions together.
-fn committed(client: &ClientConfig, group: &str) -> i64 {
+pub(super) fn committed(client: &ClientConfig, group: &str) -> i64 {
     let mut config = client.clone();
     let observer: BaseConsumer = config.set("group.id", group).create().unwrap();
     let mut asked = TopicPartitionList::new();
-    asked.add_partition_range(TOPIC, 0, PARTITIONS - 1);
+    asked.add_partition_range(TOPIC, 0, *partitions(&observer, TOPIC).iter().max().unwrap());
     let told = eventually("a coordinator answers", || observer.committed_offsets(asked.clone(), PATIENCE));
     told.elements().iter().filter_map(|partition| partition.offset().to_raw()).sum()
 }

@@ -264,10 +264,10 @@ fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<String> {
     errors
 }
 
-/// Writes numbers to all partitions of a topic, in batches that are so small that nobody reads all at once.
+/// Writes numbers with their last digit as their key, in batches that are so small that nobody reads all at once.
 pub(super) fn fill(client: &ClientConfig, topic: &str, numbers: Range<usize>) {
     let mut config = client.clone();
-    config.set("enable.idempotence", "true").set("batch.num.messages", "100").set("sticky.partitioning.linger.ms", "0");
+    config.set("enable.idempotence", "true").set("batch.num.messages", "100");
     send_all(&config.create().unwrap(), topic, numbers);
 }
 
@@ -282,7 +282,8 @@ pub(super) fn fill_and_abort(client: &ClientConfig, topic: &str, numbers: Range<
 fn send_all(producer: &Transactional, topic: &str, numbers: Range<usize>) {
     for number in numbers {
         let payload = number.to_string();
-        while let Err(error) = send(producer, topic, &payload) {
+        let last_digit = &payload[payload.len() - 1..];
+        while let Err((error, _)) = producer.send(BaseRecord::to(topic).key(last_digit).payload(&payload)) {
             assert_eq!(error.rdkafka_error_code(), Some(RDKafkaErrorCode::QueueFull));
             producer.flush(PATIENCE).unwrap();
         }
