@@ -36,6 +36,7 @@ mod joining;
 mod passing;
 mod peers;
 mod producer_ids;
+mod proposals;
 mod runner;
 mod running;
 mod transactions;

@@ -1,7 +1,7 @@
 //! Runs the effects of partitions (`PartitionEffect`): proposals to the controller, timers, flushes, truncations.
 //!
-//! Invariants: every proposal's outcome is reported; a partition's flushes and truncations run one after another, since
-//! a flush in the middle of a truncation would vouch for what is being cut.
+//! Invariant: a partition's flushes and truncations run one after another, since a flush in the middle of a truncation
+//! would vouch for what is being cut.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,24 +11,20 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, interval, sleep_until, timeout};
-use tracing::{error, warn};
+use tokio::time::{Instant, interval, sleep_until};
+use tracing::error;
 
 use super::compaction::Compactions;
-use super::link::SubmitError;
-use super::link::itself;
+use super::proposals::propose;
 use super::upkeep::{self, Upkeep};
 use super::{Broker, passing};
 use crate::base::executor::Worker;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{CHECKPOINT_MS, COMMAND_PATIENCE_MS, FLUSHERS};
+use crate::base::limits::{CHECKPOINT_MS, FLUSHERS};
 use crate::base::time::Millis;
-use crate::controller::{AlterPartition, AlterPartitions, AlteredPartition, Command, IsrMember, Refusal, Reply};
 use crate::log::LogError;
-use crate::metadata::partitions::Recovery;
 use crate::partition::PartitionError;
 use crate::partition::{Partition, PartitionEffect};
-use crate::replica::isr::{Outcome, Proposal};
 
 /// Runs effects for ever.
 pub(super) async fn run(broker: Broker) {
@@ -306,67 +302,4 @@ fn not_cut(partition: &Arc<Partition>, error: &PartitionError) {
         }
     }
     partition.on_not_cut();
-}
-
-/// Sends the proposals that have gathered as one command, and reports what became of each.
-async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, Proposal)>) {
-    let Some(epoch) = broker.epoch() else {
-        proposals.iter().for_each(|(partition, proposal)| partition.on_proposal_outcome(proposal, Outcome::Refused));
-        return;
-    };
-    let command = Command::AlterPartitions(AlterPartitions {
-        leader: broker.node(),
-        epoch,
-        partitions: proposals.iter().map(|(partition, proposal)| wish(partition, proposal)).collect(),
-    });
-    let patience = Duration::from_millis(COMMAND_PATIENCE_MS);
-    let altered = match submit(&broker, &command, patience).await {
-        Ok(Reply::AlteredPartitions(altered)) => altered,
-        Ok(other) => unreachable!("AlterPartitions is not answered by {other:?}"),
-        Err(error) => {
-            warn!(event = "isr.unanswered", %error, "changes of in-sync replicas were not answered");
-            let outcome = if let SubmitError::Refused(_) = error { Outcome::Refused } else { Outcome::Unknown };
-            for (partition, proposal) in &proposals {
-                partition.on_proposal_outcome(proposal, outcome.clone());
-            }
-            return;
-        }
-    };
-    for ((partition, proposal), altered) in proposals.iter().zip(altered) {
-        partition.on_proposal_outcome(proposal, outcome_of(altered));
-    }
-}
-
-/// Has a command decided, and waits until this broker acts on the metadata that the answer is of: by then its leaders
-/// know the settings that the controller went by.
-async fn submit(broker: &Broker, command: &Command, patience: Duration) -> Result<Reply, SubmitError> {
-    let (reply, index) = broker.0.link.submit(command, &itself("AlterPartition"), patience).await?;
-    match timeout(patience, broker.image_at(index)).await {
-        Ok(()) => Ok(reply),
-        Err(_) => Err(SubmitError::Unknown("this broker has not read the metadata of the answer in time".to_owned())),
-    }
-}
-
-fn wish(partition: &Partition, proposal: &Proposal) -> AlterPartition {
-    AlterPartition {
-        topic: partition.topic,
-        partition: partition.index,
-        leader_epoch: proposal.leader_epoch,
-        partition_epoch: proposal.partition_epoch,
-        isr: proposal.isr.iter().map(|(node, epoch)| IsrMember { node: *node, epoch: *epoch }).collect(),
-        recovery: Recovery::Recovered,
-        flushed: proposal.flushed,
-    }
-}
-
-fn outcome_of(altered: AlteredPartition) -> Outcome {
-    match altered.outcome {
-        Ok(partition) => {
-            Outcome::Accepted { partition_epoch: partition.state.partition_epoch, isr: partition.isr().collect() }
-        }
-        Err(refused) => match refused.refusal {
-            Refusal::IneligibleReplica | Refusal::NotController => Outcome::Refused,
-            _ => Outcome::Outdated,
-        },
-    }
 }

@@ -1,0 +1,80 @@
+//! Carries what leaders propose of their ISRs to the controller (Kafka's `AlterPartitionManager`).
+//!
+//! Invariant: every proposal's outcome is reported.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::Broker;
+use super::link::{SubmitError, itself};
+use crate::base::limits::COMMAND_PATIENCE_MS;
+use crate::controller::{AlterPartition, AlterPartitions, AlteredPartition, Command, IsrMember, Refusal, Reply};
+use crate::metadata::partitions::Recovery;
+use crate::partition::Partition;
+use crate::replica::isr::{Outcome, Proposal};
+
+/// Sends the proposals that have gathered as one command, and reports what became of each.
+pub(super) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, Proposal)>) {
+    let Some(epoch) = broker.epoch() else {
+        proposals.iter().for_each(|(partition, proposal)| partition.on_proposal_outcome(proposal, Outcome::Refused));
+        return;
+    };
+    let command = Command::AlterPartitions(AlterPartitions {
+        leader: broker.node(),
+        epoch,
+        partitions: proposals.iter().map(|(partition, proposal)| wish(partition, proposal)).collect(),
+    });
+    let patience = Duration::from_millis(COMMAND_PATIENCE_MS);
+    let altered = match submit(&broker, &command, patience).await {
+        Ok(Reply::AlteredPartitions(altered)) => altered,
+        Ok(other) => unreachable!("AlterPartitions is not answered by {other:?}"),
+        Err(error) => {
+            warn!(event = "isr.unanswered", %error, "changes of in-sync replicas were not answered");
+            let outcome = if let SubmitError::Refused(_) = error { Outcome::Refused } else { Outcome::Unknown };
+            for (partition, proposal) in &proposals {
+                partition.on_proposal_outcome(proposal, outcome.clone());
+            }
+            return;
+        }
+    };
+    for ((partition, proposal), altered) in proposals.iter().zip(altered) {
+        partition.on_proposal_outcome(proposal, outcome_of(altered));
+    }
+}
+
+/// Has a command decided, and waits until this broker acts on the metadata that the answer is of: by then its leaders
+/// know the settings that the controller went by.
+async fn submit(broker: &Broker, command: &Command, patience: Duration) -> Result<Reply, SubmitError> {
+    let (reply, index) = broker.0.link.submit(command, &itself("AlterPartition"), patience).await?;
+    match timeout(patience, broker.image_at(index)).await {
+        Ok(()) => Ok(reply),
+        Err(_) => Err(SubmitError::Unknown("this broker has not read the metadata of the answer in time".to_owned())),
+    }
+}
+
+fn wish(partition: &Partition, proposal: &Proposal) -> AlterPartition {
+    AlterPartition {
+        topic: partition.topic,
+        partition: partition.index,
+        leader_epoch: proposal.leader_epoch,
+        partition_epoch: proposal.partition_epoch,
+        isr: proposal.isr.iter().map(|(node, epoch)| IsrMember { node: *node, epoch: *epoch }).collect(),
+        recovery: Recovery::Recovered,
+        flushed: proposal.flushed,
+    }
+}
+
+fn outcome_of(altered: AlteredPartition) -> Outcome {
+    match altered.outcome {
+        Ok(partition) => {
+            Outcome::Accepted { partition_epoch: partition.state.partition_epoch, isr: partition.isr().collect() }
+        }
+        Err(refused) => match refused.refusal {
+            Refusal::IneligibleReplica | Refusal::NotController => Outcome::Refused,
+            _ => Outcome::Outdated,
+        },
+    }
+}
