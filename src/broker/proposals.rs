@@ -2,6 +2,7 @@
 //!
 //! Invariant: every proposal's outcome is reported.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,8 +41,22 @@ pub(super) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, Prop
             return;
         }
     };
+    let accepted = proposals.iter().zip(&altered).filter(|(_, altered)| altered.outcome.is_ok());
+    tell_of_shrinks(accepted.map(|(proposal, _)| proposal));
     for ((partition, proposal), altered) in proposals.iter().zip(altered) {
         partition.on_proposal_outcome(proposal, outcome_of(altered));
+    }
+}
+
+/// One line for each follower, with the first of its partitions: a slow one may lose thousands at once.
+fn tell_of_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, Proposal)>) {
+    let mut lost = BTreeMap::new();
+    for (partition, proposal) in accepted {
+        proposal.lagging.iter().for_each(|follower| lost.entry(follower).or_insert((partition, 0)).1 += 1);
+    }
+    for (follower, (first, partitions)) in lost {
+        warn!(event = "isr.shrunk", %follower, topic = %first.name, partition = %first.index, partitions,
+            "Shrinking ISR: a follower has not caught up within replica.lag.time.max.ms, or its disk is full");
     }
 }
 

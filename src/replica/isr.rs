@@ -51,7 +51,9 @@ pub struct Proposal {
     pub partition_epoch: PartitionEpoch,
     /// In ascending order; each with the registration the leader means.
     pub isr: Vec<(NodeId, BrokerEpoch)>,
-    /// Everything that is committed is on the disks of these replicas, and so will be what is committed next.
+    /// The members that are left out, because they are no longer in sync.
+    pub lagging: Vec<NodeId>,
+    /// Everything that is committed is on the disks of the new ISR, and so will be what is committed next.
     pub flushed: bool,
 }
 

@@ -489,7 +489,9 @@ impl Leader {
             }
         }
         isr.sort();
-        let flushed = self.is_flushed(|follower| isr.iter().any(|(id, _)| *id == follower.id));
+        let stays = |follower: &RemoteReplica| isr.iter().any(|(id, _)| *id == follower.id);
+        let lagging = self.followers.iter().filter(|it| it.member && !stays(it)).map(|it| it.id).collect();
+        let flushed = self.is_flushed(stays);
         self.attempt += 1;
         self.proposing = Proposing::InFlight;
         effects.push(LeaderEffect::ProposeIsr(Proposal {
@@ -497,6 +499,7 @@ impl Leader {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
             isr,
+            lagging,
             flushed,
         }));
     }

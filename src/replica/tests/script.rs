@@ -278,7 +278,8 @@ impl Stage {
                 let leader_epoch = LeaderEpoch(words.or("epoch", i64::from(leader.leader_epoch().0)) as i32);
                 let partition_epoch = leader.partition_epoch();
                 let flushed = words.has("flushed");
-                let proposal = Proposal { attempt, leader_epoch, partition_epoch, isr: Vec::new(), flushed };
+                let (isr, lagging) = Default::default();
+                let proposal = Proposal { attempt, leader_epoch, partition_epoch, isr, lagging, flushed };
                 leader.on_proposal_outcome(&proposal, outcome(words), now, &mut effects);
             }
             "metadata" => {

@@ -118,6 +118,8 @@ fn a_full_follower_gets_room_when_its_leader_deletes_records() {
         wire.produce(id, 0, &value);
         wire.partition(TOPIC).isr_nodes == [2]
     });
+    let told = cluster.event(2, "isr.shrunk");
+    assert_eq!([&told["follower"], &told["topic"], &told["partition"]], ["1", TOPIC, "0"]);
     let partitions = vec![DeleteRecordsPartition { offset: -1, ..Default::default() }];
     let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions, ..Default::default() }];
     wire.ask_newest(&DeleteRecordsRequest { topics, ..Default::default() });
