@@ -4,10 +4,11 @@
 //! work for it. Counts live
 //! - in each partition, for what clients write to it and read from it: `partition/traffic.rs`;
 //! - in `PortFigures`, for their requests and connections: `server/kafka/port_figures.rs`;
-//! - in `ChangeCounts`, for what can be seen in metadata as it changes: `server/grpc/admin/change_counts.rs`.
+//! - in `ChangeCounts`, for what can be seen in metadata as it changes: `server/grpc/admin/change_counts.rs`;
+//! - in the quorum, for failovers, and in the coordinators, which `Coordinated::by` asks before the rest is gathered.
 //!
-//! To add a metric, find its subject among the modules below, or add one. Names are those that the JMX exporter makes
-//! of Kafka's: `kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec` is
+//! To add a metric, find its subject among the modules below, or add one and call it from `gather`. Names are those
+//! that the JMX exporter makes of Kafka's: `kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec` is
 //! `kafka_server_brokertopicmetrics_bytesin_total`. What Kafka has no name for begins with `dohle_`. Tests are in
 //! `tests/it/kafka_api/metrics.rs`.
 //!
@@ -29,6 +30,7 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use tokio::sync::Semaphore;
 
 use crate::base::World;
 use crate::base::disk::Disk;
@@ -45,20 +47,28 @@ struct Sources {
     admin: AdminServices,
     disk: Arc<dyn Disk>,
     worker: Arc<dyn Worker>,
+    /// One scrape at a time holds a copy of all committed offsets. Others wait without one, and end with their client.
+    turn: Arc<Semaphore>,
 }
 
 pub fn routes(admin: AdminServices, world: &World) -> Router {
-    let sources = Sources { admin, disk: Arc::clone(&world.disk), worker: world.executor.worker("metrics") };
+    let worker = world.executor.worker("metrics");
+    let sources = Sources { admin, disk: Arc::clone(&world.disk), worker, turn: Arc::new(Semaphore::new(1)) };
     Router::new().route("/metrics", get(answer)).with_state(sources)
 }
 
 async fn answer(State(sources): State<Sources>) -> Response {
+    let turn = Arc::clone(&sources.turn).acquire_owned().await.expect("nobody closes it");
     let coordinated = match sources.admin.figures().and_then(|(services, _)| services.broker.as_ref()) {
         Some(broker) => Coordinated::by(broker).await,
         None => Coordinated::default(),
     };
     let worker = Arc::clone(&sources.worker);
-    ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(move || gather(&sources, coordinated)).await).into_response()
+    let job = move || {
+        let _turn = turn;
+        gather(&sources, coordinated)
+    };
+    ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(job).await).into_response()
 }
 
 /// Every metric of this node. Until it has found its cluster, only a few exist.

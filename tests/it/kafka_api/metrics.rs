@@ -1,12 +1,15 @@
 //! `/metrics`, read as dashboards for Kafka read it.
 
+use std::io::Write;
+use std::net::TcpStream;
+
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 use super::admin::{create, topic};
 use super::wire::{Wire, batch, produce_request};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json_at};
-use crate::process::http_text;
+use crate::process::{http_text, look_until};
 
 /// A sample's value; none if there is no such line.
 fn sample(admin: &str, name: &str) -> Option<f64> {
@@ -92,6 +95,35 @@ fn metrics_of_many_partitions_are_not_gathered_on_the_thread_of_raft() {
     }
     let (in_all, by_raft) = (spent().0 - before.0, spent().1 - before.1);
     assert!(by_raft < in_all / 2, "{by_raft} of {in_all} ticks");
+}
+
+/// Each that waited for the worker would hold a copy of all committed offsets.
+#[test]
+fn scrapes_that_were_given_up_are_not_gathered() {
+    const GIVEN_UP: u64 = 200;
+    let cluster = Cluster::start(1, &[]);
+    create(&mut Wire::to(&cluster.bootstrap()), vec![topic("wide", 1000, 1)], false);
+    let scrape = || http_text(cluster.admin(1), "/metrics").unwrap().1;
+    look_until("all partitions are open", || scrape().matches("kafka_log_log_size{").count(), |open| *open == 1000);
+    let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.process(1))).unwrap();
+    let mut threads = threads.map(|thread| thread.unwrap().path().display().to_string());
+    let is_worker =
+        |thread: &String| std::fs::read_to_string(format!("{thread}/comm")).is_ok_and(|it| it == "metrics\n");
+    let worker = threads.find(is_worker).unwrap();
+    let before = ticks(&worker);
+    (0..GIVEN_UP / 10).for_each(|_| drop(scrape()));
+    let for_a_tenth = ticks(&worker) - before;
+    let ask = |_| {
+        let mut stream = TcpStream::connect(cluster.admin(1)).unwrap();
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+        stream
+    };
+    let impatient: Vec<_> = (0..GIVEN_UP).map(ask).collect();
+    impatient[5].peek(&mut [0]).unwrap(); // by now the node has begun with all
+    drop(impatient);
+    scrape();
+    let for_all = ticks(&worker) - before - for_a_tenth;
+    assert!(for_all < 5 * for_a_tenth, "{for_all} ticks, and {for_a_tenth} for a tenth as many that were answered");
 }
 
 #[test]

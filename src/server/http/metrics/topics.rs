@@ -41,7 +41,7 @@ fn metric(kind: TrafficKind) -> (&'static str, &'static str) {
         }
         TrafficKind::FailedProduceRequests => (
             "kafka_server_brokertopicmetrics_failedproducerequests_total",
-            "Those that were answered with an error, other than that another broker leads.",
+            "Those that were answered with an error, other than that another broker leads or that they are duplicates.",
         ),
         TrafficKind::FetchRequests => {
             ("kafka_server_brokertopicmetrics_totalfetchrequests_total", "How often partitions were read for clients.")
