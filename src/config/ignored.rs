@@ -217,7 +217,7 @@ const KEYS: &[Ignored] = &[
             "sasl.oauthbearer.scope",
             "sasl.oauthbearer.token.*",
         ],
-        "brokers check OAuth tokens but do not ask for any",
+        "nodes do not log in anywhere, and so ask for no OAuth token",
     ),
     loud(
         &[

@@ -184,7 +184,7 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
         list("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512")
             .one_of(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"])
             .unlike_kafka("GSSAPI")
-            .doc("Not served yet: the SASL mechanisms that clients may use. Kerberos (GSSAPI) is not among them."),
+            .doc("The SASL mechanisms that clients may use. Kerberos (GSSAPI) is not among them."),
         unset("sasl.jaas.config", Kind::Password)
             .doc("A login module in Kafka's JAAS syntax. Per listener and mechanism, it lists the users of PLAIN."),
         text("ssl.client.auth", "none")

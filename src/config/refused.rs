@@ -1,8 +1,8 @@
 //! Settings that keep somebody out, or something from being done, and are not served yet.
 //!
 //! To ignore one would leave something open that an operator believes is closed, so a node with it does not start.
-//! Absent on purpose: settings that only say how TLS, SASL or an authorizer work. Without a listener that speaks them,
-//! which `start.rs` refuses, they do nothing in Kafka either.
+//! Settings that only say how TLS, SASL or an authorizer work are harmless: without a listener that speaks them, which
+//! `start.rs` refuses, they do nothing in Kafka either.
 
 use super::key::{Key, Value};
 use super::load::Resolved;
@@ -22,9 +22,23 @@ const UNSERVED: &[(&str, &[&str], &str)] = &[
     ("alter.config.policy.class.name", &[], "Dohle runs no Java classes, and what this policy forbids would be done"),
 ];
 
+/// How the keys begin that do nothing without a listener that speaks TLS or SASL, or without an authorizer.
+const HARMLESS: &[&str] = &[
+    "allow.everyone.if.no.acl.found",
+    "connection.failed.authentication.delay.ms",
+    "connections.max.reauth.ms",
+    "delegation.token.",
+    "principal.builder.class",
+    "sasl.",
+    "security.providers",
+    "ssl.",
+];
+
 /// What follows from a key's not being served.
 pub fn why_unserved(key: &Key) -> Option<&'static str> {
-    UNSERVED.iter().find(|(name, ..)| *name == key.name).map(|(.., why)| *why)
+    let refused = UNSERVED.iter().find(|(name, ..)| *name == key.name).map(|(.., why)| *why);
+    let is_harmless = HARMLESS.iter().any(|harmless| key.name.starts_with(harmless));
+    refused.or(is_harmless.then_some("there are no TLS, SASL and access checks yet"))
 }
 
 /// Why a value must not be set as long as it would do nothing.
@@ -49,18 +63,6 @@ mod tests {
     use super::*;
     use crate::config::table;
 
-    /// What nothing happens without: a listener that speaks TLS or SASL, or an authorizer.
-    const HARMLESS: &[&str] = &[
-        "allow.everyone.if.no.acl.found",
-        "connection.failed.authentication.delay.ms",
-        "connections.max.reauth.ms",
-        "delegation.token.",
-        "principal.builder.class",
-        "sasl.",
-        "security.providers",
-        "ssl.",
-    ];
-
     /// A new key of this kind has to be put into one of the two lists, with a thought.
     #[test]
     fn every_key_that_guards_something_is_refused_or_does_nothing_by_itself() {
@@ -68,9 +70,7 @@ mod tests {
             &["acl", "auth", "policy.class", "principal", "sasl", "security", "ssl", "super.users", "token"];
         const READ_WITH_LISTENERS: &str = "listener.security.protocol.map";
         for key in table::server().filter(|key| GUARDS.iter().any(|guard| key.name.contains(guard))) {
-            let is_refused = UNSERVED.iter().any(|(name, ..)| *name == key.name);
-            let is_harmless = HARMLESS.iter().any(|harmless| key.name.starts_with(harmless));
-            let is_safe = is_refused || is_harmless || key.name == READ_WITH_LISTENERS;
+            let is_safe = why_unserved(key).is_some() || key.name == READ_WITH_LISTENERS;
             assert!(is_safe, "{} may let everybody in", key.name);
         }
         for (name, off, _) in UNSERVED {

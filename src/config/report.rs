@@ -44,7 +44,7 @@ struct Explained {
     /// Why it has no effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     ignored: Option<&'static str>,
-    /// What follows from its not being served yet; a node that sets it does not start.
+    /// What follows from its not being served yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     not_served: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -409,7 +409,13 @@ impl<'a> Reading<'a> {
         let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == Seeds::Alone) else { return };
         let hints_at_others =
             |key: &&str| *self.settings.origin(key) != Origin::Default && self.settings.optional_number(key) > Some(1);
-        let keys = ["default.replication.factor", "offsets.topic.replication.factor", "node.id"];
+        let keys = [
+            "default.replication.factor",
+            "offsets.topic.replication.factor",
+            "transaction.state.log.replication.factor",
+            "min.insync.replicas",
+            "node.id",
+        ];
         if let Some(key) = keys.into_iter().find(hints_at_others) {
             let text = format!(
                 "by {key}, this is one of several brokers, which will not meet in ZooKeeper: set {SEEDS} (DOHLE_SEEDS) \

@@ -636,11 +636,8 @@ retention.ms
     );
     let unserved = "\n  not served  access is not checked yet, and every client may do everything\n";
     assert!(told("authorizer.class.name").contains(unserved), "{}", told("authorizer.class.name"));
-    assert!(
-        told("sasl.jaas.config").contains("value     [hidden], set by server.properties:3\n"),
-        "{}",
-        told("sasl.jaas.config")
-    );
+    let idle = "value       [hidden], set by server.properties:3\n  not served  there are no TLS, SASL";
+    assert!(told("sasl.jaas.config").contains(idle), "{}", told("sasl.jaas.config"));
     assert!(told("min.insync.replicas").contains("\n\nmin.insync.replicas\n"), "one for servers, one for topics");
     assert_eq!(
         told("zookeeper.connect"),

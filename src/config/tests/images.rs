@@ -120,6 +120,8 @@ fn one_of_several_brokers_that_were_to_meet_in_zookeeper_needs_seeds() {
     };
     assert!(is_refused(&[("KAFKA_BROKER_ID", "2")]));
     assert!(is_refused(&[("KAFKA_BROKER_ID", "1"), ("KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR", "3")]));
+    assert!(is_refused(&[("KAFKA_MIN_INSYNC_REPLICAS", "2")]));
+    assert!(is_refused(&[("KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR", "3")]));
     assert!(!is_refused(&[("KAFKA_BROKER_ID", "1")]));
     assert!(!is_refused(&[("KAFKA_BROKER_ID", "2"), ("DOHLE_SEEDS", "kafka-1,kafka-2")]));
 }
