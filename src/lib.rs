@@ -59,11 +59,13 @@
 //!   than sent astray (`partition/park.rs`). Was it the active controller, then the same evidence elects another one
 //!   first (`quorum/crash_election.rs`).
 //! - **A follower lags**: the leader judges it (`in_sync` in `replica/isr.rs`) and proposes to shrink the ISR
-//!   (`belongs` in `replica/leader.rs`); the controller decides (`controller/isr.rs`). A follower that is fenced,
-//!   stops or loses its disk is taken out by the controller itself (`controller/nodes.rs`, `controller/offline.rs`).
+//!   (`review_isr` in `replica/leader.rs` → `broker/proposals.rs`); the controller decides (`controller/isr.rs`), and
+//!   the leader logs `isr.shrunk`. A follower that is fenced, stops or loses its disk is taken out by the controller
+//!   itself (`controller/nodes.rs`, `controller/offline.rs`).
 //! - **A client is refused a partition**: `partition/error.rs` has all reasons that partitions have (those for
 //!   NOT_LEADER_OR_FOLLOWER: `NotLeaderReason`); the event `partition.refused`, at `--log-level debug`, says which it
-//!   was. For what else a request is refused, its handler says.
+//!   was, for the first ten of a request. For what else a request is refused, its handler says.
+//! - **The log level is changed**: `server/kafka/loggers.rs` → `telemetry/logging.rs`, while the node runs.
 //! - **Partitions move**: `controller/moves.rs` plans, for `cli/admin/moves.rs` or `quorum/auto_rebalance.rs`; the
 //!   change of the ISR that brings the last new replica in completes a move (`controller/reassignments.rs`).
 //!   Until then it copies on a lane of its own (`replication/following.rs`), as fast as `partition/copy_throttle.rs`
@@ -87,29 +89,29 @@
 //!   has the request judge by that (`server/kafka/access.rs`). The authorizer is what `node/data.rs` gives to the Kafka
 //!   port: one that allows everything yet, and `config/refused.rs` refuses settings that promise otherwise.
 //! - **A client says who it is**: not yet. An authentication mechanism (SASL PLAIN, SCRAM, OAUTHBEARER; mTLS) belongs
-//!   in `check_served` (`config/start.rs`), which refuses its listeners, and `config/refused.rs`, which calls its keys
-//!   harmless without one (`config/node.rs` declares them);
-//!   in a new fact for credentials (`metadata/mod.rs` says how), which a new handler of AlterUserScramCredentials sets
-//!   and `api/describe_user_scram_credentials.rs` shows;
-//!   in `Bound` (`server/kafka/listener.rs`) and `ListenerContext`, which must carry the protocol of their listener
-//!   from `node/data.rs`;
-//!   in two new handlers, of SaslHandshake and SaslAuthenticate, with `Needs::Nothing`, and in `UNREFUSED`
-//!   (`tests/it/kafka_api/access.rs`);
-//!   in `Dispatch::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;
-//!   in `Client` and `origin` (`server/kafka/request_context.rs`), for the principal, and in `Access`
-//!   (`server/kafka/access.rs`), which tells the `Authorizer` of it;
-//!   and in `ForwardedFor` (`proto/peer.proto`, from `broker/calls.rs` to `server/kafka/forwarded.rs`), by which
-//!   another broker that answers the client learns of it. Such requests do not pass `Dispatch::take`, and nobody is
-//!   authenticated on the peer port yet.
+//!   - in the settings: `check_served` (`config/start.rs`) refuses its listeners, `config/refused.rs` says that its
+//!     keys do nothing, `config/node.rs` declares them, and `config/ignored.rs` drops an image's first SCRAM users;
+//!   - in a new fact for credentials (`metadata/mod.rs` says how), which a new handler of AlterUserScramCredentials
+//!     sets and `api/describe_user_scram_credentials.rs` shows;
+//!   - in `Bound` (`server/kafka/listener.rs`) and `ListenerContext`, which must carry the protocol of their listener
+//!     from `node/data.rs`;
+//!   - in two new handlers, of SaslHandshake and SaslAuthenticate, with `Needs::Nothing`, and in `UNREFUSED`
+//!     (`tests/it/kafka_api/access.rs`);
+//!   - in `Dispatch::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;
+//!   - in `Client` and `origin` (`server/kafka/request_context.rs`), for the principal, and in `Access`
+//!     (`server/kafka/access.rs`), which tells the `Authorizer` of it;
+//!   - in `ForwardedFor` (`proto/peer.proto`, from `broker/calls.rs` to `server/kafka/forwarded.rs`), by which
+//!     another broker that answers the client learns of it: such requests do not pass `Dispatch::take`;
+//!   - and on the peer port and the admin port (`server/grpc/admin/topics.rs`), where nobody is authenticated yet.
 //! - **Another API is to be served**: `server/kafka/api/mod.rs` lists the files to edit.
 //! - **Prometheus asks**: `server/http/metrics.rs` gathers what partitions, connections and metadata count.
 //! - **A test of all that**: `tests/it` with real processes and clients; `tests/sim` on a simulated machine, by seed.
 //!
 //! # Absent on purpose
 //!
-//! No global state: whatever a module needs is passed to it (but for which bug is planted, in builds for the tests that
-//! look for planted bugs: `base/mutants.rs`). No way around the traits of `base`: only `host` touches files, sockets,
-//! threads, clocks and randomness. No lease reads. No unbounded queues. No memory maps.
+//! No global state: whatever a module needs is passed to it (but for the log level, and for which bug is planted in
+//! builds for the tests that look for those: `base/mutants.rs`). No way around the traits of `base`: only `host`
+//! touches files, sockets, threads, clocks and randomness. No lease reads. No unbounded queues. No memory maps.
 
 // Layer 0: knows nothing of the others.
 pub mod base;

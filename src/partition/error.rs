@@ -70,7 +70,7 @@ pub enum PartitionError {
 /// ask a coordinator, whose state the partition holds, get NOT_COORDINATOR. `ByCoordinator` may have this code, too.
 ///
 /// A Fetch gets one of the first three: `Role::leading` (`role.rs`) gives two of them to all that only a leader does,
-/// `Broker::partition` the third. The others befall appends; a search for `NotLeaderReason::` shows where.
+/// `Broker::partition` the third. The others befall requests that write; `NotLeaderReason::` shows where.
 ///
 /// Clients are not told which it was. The event `partition.refused` says it, at `--log-level debug`; on a node that
 /// runs, `server/kafka/loggers.rs` has the command for that.

@@ -1,7 +1,8 @@
 //! The log level as Kafka's tools see it: the resource BROKER_LOGGER, which here has one logger, `root`.
 //!
 //! ```text
-//! kafka-configs --entity-type broker-loggers --entity-name 1 --alter --add-config root=DEBUG
+//! kafka-configs --bootstrap-server localhost:9092 --entity-type broker-loggers --entity-name 1 \
+//!     --alter --add-config root=DEBUG
 //! ```
 //!
 //! As in Kafka, a level is no metadata: only the broker that is named takes the request, and a restart forgets it.

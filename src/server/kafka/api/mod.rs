@@ -2,19 +2,20 @@
 //!
 //! To add an API:
 //! - its messages as a `.wire` file in `proto/kafka/` (most are there);
-//! - a handler here, which declares what it `NEEDS` and judges by it (`server/kafka/access.rs`);
-//! - a line in `dispatch.rs`: only what stands there is served and advertised.
+//! - a module here with a function `answer`, which judges by what it declares in `NEEDS` (`server/kafka/access.rs`);
+//! - a line in `dispatch.rs`, in the order of the APIs' keys: only what stands there is served and advertised.
 //!
 //! If it changes metadata, the active controller decides. `update_features.rs` is the model: its command stands in
 //! `Command` (`controller/mod.rs`), is judged in `controller/features.rs`, and travels by `proto/controller.proto` and
 //! `controller/codec.rs`. If it stores something of a new kind, `metadata/mod.rs` says how to add a fact. If it only
 //! asks the active controller something, `describe_quorum.rs` is the model: the question is in `broker/handle.rs` and
-//! `broker/link.rs`, its rpc in `proto/controller.proto`, the answer in `server/grpc/controller.rs`.
+//! `broker/link.rs`, its rpc `Describe` in `proto/controller.proto`, the answer in `server/grpc/controller.rs`.
 //!
 //! Its tests go into `tests/it/kafka_api/`: `golden.rs` compares with what Kafka has answered, where `tests/frames/`
-//! has that; `access.rs` there fails until the API judges its clients. A command of the controller is tested by a
-//! script in `tests/scripts/controller/`, whose verbs are in `controller/tests/script.rs`, and its encoding in
-//! `controller/codec/tests.rs`. What Kafka's own tools do with the API goes into `tests/it/clients/tools.rs`.
+//! has that; `access.rs` there fails until the API has refused a request, a recorded one or one that is added there.
+//! A command of the controller is tested by a script in `tests/scripts/controller/`, whose verbs are in
+//! `controller/tests/script.rs`, and its encoding in `controller/codec/tests.rs`. What Kafka's own tools do with the
+//! API goes into `tests/it/clients/tools.rs`.
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;
