@@ -46,7 +46,7 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
     for topic in [INPUT].into_iter().chain(OUTPUTS) {
         create_topic(&client, topic, (3, 3), &[]);
     }
-    // Nobody may process these. They also keep Kafka's copier running, which expects as many records as it sees offsets.
+    // Nobody may process these. They also keep Kafka's copier running, which expects a record for every offset.
     let all = FIRST + kills() * PORTION;
     fill_and_abort(&client, INPUT, all..2 * all);
     fill(&client, INPUT, 0..FIRST);
