@@ -39,6 +39,7 @@ pub trait Listener: Send + 'static {
 
 /// Two directions of bytes between two addresses.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
+    /// Of a connection that was accepted it is known whatever has become of that.
     fn peer_addr(&self) -> io::Result<SocketAddr>;
 
     fn local_addr(&self) -> io::Result<SocketAddr>;

@@ -27,7 +27,7 @@ impl Network for Sockets {
     }
 
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
-        Box::pin(async move { Ok(prepared(TcpStream::connect(to).await?)) })
+        Box::pin(async move { Ok(prepared(TcpStream::connect(to).await?, None)) })
     }
 
     fn own_address(&self) -> Option<IpAddr> {
@@ -57,7 +57,7 @@ async fn everywhere(port: &str) -> io::Result<TcpListener> {
 
 impl Listener for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
-        Box::pin(async move { Ok(prepared(Self::accept(self).await?.0)) })
+        Box::pin(async move { Self::accept(self).await.map(|(socket, from)| prepared(socket, Some(from))) })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -66,17 +66,18 @@ impl Listener for TcpListener {
 }
 
 /// A stream with Nagle's delay off: every write here is a whole message that somebody waits for.
-fn prepared(socket: TcpStream) -> Connection {
+fn prepared(socket: TcpStream, from: Option<SocketAddr>) -> Connection {
     // A peer that has hung up already makes this fail; the first read says so better.
     let _ = socket.set_nodelay(true);
-    Box::new(Socket(socket))
+    Box::new(Socket(socket, from))
 }
 
-struct Socket(TcpStream);
+/// With the address from which it was accepted, which the system no longer tells once the connection is reset.
+struct Socket(TcpStream, Option<SocketAddr>);
 
 impl Stream for Socket {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
-        self.0.peer_addr()
+        self.1.map_or_else(|| self.0.peer_addr(), Ok)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -104,15 +105,15 @@ impl Stream for Socket {
     }
 
     fn detach(self: Box<Self>) -> io::Result<Box<dyn Detached>> {
-        Ok(Box::new(DetachedSocket(self.0.into_std()?)))
+        Ok(Box::new(DetachedSocket(self.0.into_std()?, self.1)))
     }
 }
 
-struct DetachedSocket(std::net::TcpStream);
+struct DetachedSocket(std::net::TcpStream, Option<SocketAddr>);
 
 impl Detached for DetachedSocket {
     fn attach(self: Box<Self>) -> io::Result<Connection> {
-        Ok(Box::new(Socket(TcpStream::from_std(self.0)?)))
+        Ok(Box::new(Socket(TcpStream::from_std(self.0)?, self.1)))
     }
 }
 
@@ -191,6 +192,19 @@ mod tests {
         assert_eq!(beyond.load().unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         let sent = poll_fn(|cx| Pin::new(&mut *server).poll_send(cx, &beyond)).await;
         assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    /// Who accepts takes an error for want of descriptors, and rests: a few of these a second would close a port.
+    #[tokio::test]
+    async fn a_connection_that_was_reset_before_it_was_accepted_fails_only_when_it_is_read() {
+        let mut listener = Sockets.listen("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let from = client.local_addr().unwrap();
+        client.set_zero_linger().unwrap();
+        drop(client);
+        let mut server = listener.accept().await.unwrap().detach().unwrap().attach().unwrap();
+        assert!(server.read_u8().await.is_err());
+        assert_eq!(server.peer_addr().unwrap(), from);
     }
 
     /// As from some file systems, the system sends nothing from this file.
