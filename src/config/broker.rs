@@ -20,7 +20,7 @@ pub(super) const STATIC: &[Key] = &scoped(
         // Brokers that come, go and fall silent.
         int("broker.session.timeout.ms", 3 * SECOND).at_least(1).unlike_kafka("9000").doc(
             "After how long of silence a broker is fenced and its partitions get other leaders. Kafka's is \
-            9000; a broken connection is noticed long before either.",
+            9000; a process that has died, or answers no other node, is noticed long before either.",
         ),
         int("initial.broker.registration.timeout.ms", MINUTE)
             .doc("How long a starting broker tries to register before it gives up."),

@@ -49,6 +49,10 @@ const VARIABLES: &[Ignored] = &[
         &["KAFKA_HEAP_OPTS", "KAFKA_OPTS", "KAFKA_JVM_*", "KAFKA_GC_*", "KAFKA_JMX_*", "KAFKA_DEBUG"],
         "there is no JVM to tune",
     ),
+    loud(
+        &["KAFKA_ADVERTISED_HOST_NAME", "KAFKA_ADVERTISED_PORT"],
+        "KAFKA_ADVERTISED_LISTENERS says what clients are told",
+    ),
     quiet(&["KAFKA_LOG4J_*", "KAFKA_TOOLS_LOG4J_*", "BITNAMI_DEBUG"], "DOHLE_LOG_LEVEL says how much is logged"),
     quiet(
         &["KAFKA_HOME", "KAFKA_VERSION", "KAFKA_BOOTSTRAP_SERVERS", "KAFKA_REST_*"],
@@ -187,7 +191,7 @@ const KEYS: &[Ignored] = &[
     quiet(&["socket.connection.setup.*"], "nodes connect to each other over dohle.peer.listen, with its own timing"),
     quiet(
         &["ssl.keystore.password", "ssl.truststore.password"],
-        "PEM files have no store password; an encrypted key has ssl.key.password",
+        "TLS is not served yet, and will not read Java's stores",
     ),
     quiet(
         &[
@@ -199,7 +203,7 @@ const KEYS: &[Ignored] = &[
             "ssl.endpoint.identification.algorithm",
             "ssl.allow.*",
         ],
-        "TLS is rustls, not Java's, and these choices do not arise",
+        "TLS is not served yet, and will not be Java's",
     ),
     quiet(
         &["log.message.format.version", "inter.broker.protocol.version", "log.message.downconversion.enable"],

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::ignored::{self, Ignored};
 use super::key::{Key, Value};
 use super::problem::{Origin, Problem, sort};
+use super::refused::why_idle;
 use super::{properties, table, toml};
 
 /// A configuration file; its name tells the syntax (`.toml`, else Java's properties) and stands in messages.
@@ -196,6 +197,9 @@ impl Loading {
             self.ignore(&given.key, row, given.origin.clone());
         }
         if let Some(key) = table::server_key(&given.key) {
+            if let Some(why) = why_idle(key).filter(|_| row.is_none()) {
+                self.problems.push(Problem::note(given.origin.clone(), format!("{} is ignored: {why}", given.key)));
+            }
             self.set(key, given); // an ignored key, too: it is shown with the value that was set
         } else if row.is_none() {
             self.problems.push(Problem::error(given.origin, unknown(&given.key)));
@@ -203,6 +207,9 @@ impl Loading {
     }
 
     fn set(&mut self, key: &'static Key, given: Given) {
+        if key.name == "node.id" && given.value == "-1" {
+            return; // Kafka's way of asking for an id, which a node without one gets anyway
+        }
         let value = match key.parse(&given.value) {
             Ok(value) => value,
             Err(bad) => return self.problems.push(Problem::error(given.origin, bad.to_string())),

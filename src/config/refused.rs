@@ -37,8 +37,14 @@ const HARMLESS: &[&str] = &[
 /// What follows from a key's not being served.
 pub fn why_unserved(key: &Key) -> Option<&'static str> {
     let refused = UNSERVED.iter().find(|(name, ..)| *name == key.name).map(|(.., why)| *why);
+    refused.or_else(|| why_idle(key))
+}
+
+/// Why a key that may have any value does nothing yet.
+pub(super) fn why_idle(key: &Key) -> Option<&'static str> {
     let is_harmless = HARMLESS.iter().any(|harmless| key.name.starts_with(harmless));
-    refused.or(is_harmless.then_some("there are no TLS, SASL and access checks yet"))
+    let is_refused = UNSERVED.iter().any(|(name, ..)| *name == key.name);
+    (is_harmless && !is_refused).then_some("there are no TLS, SASL and access checks yet")
 }
 
 /// Why a value must not be set as long as it would do nothing.

@@ -220,7 +220,9 @@ impl<'a> Reading<'a> {
         let taken: Vec<&Address> = listeners.iter().map(|listener| &listener.bind).chain([peer]).collect();
         let address = free(usual, &taken);
         if address.port != ADMIN_PORT {
-            self.warn("listeners", format!("listeners takes port {ADMIN_PORT}, so {ADMIN_LISTEN} is {address}"));
+            let has_moved = peer.port == ADMIN_PORT && self.named_peer_listen().is_none();
+            let taker = if has_moved { PEER_LISTEN } else { "listeners" };
+            self.warn("listeners", format!("{taker} takes port {ADMIN_PORT}, so {ADMIN_LISTEN} is {address}"));
         }
         address
     }

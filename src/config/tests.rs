@@ -197,11 +197,13 @@ fn a_listener_may_have_security_settings_of_its_own() {
              listener.name.external.num.partitions=3\n"
         ),
         "\
+server.properties:1: note: listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config is ignored: there are no TLS, SASL \
+and access checks yet
 server.properties:2: ssl.client.auth = \"maybe\": expected none, requested or required
-server.properties:3: note: listener.name.external.ssl.keystore.password is ignored: PEM files have no store password; \
-an encrypted key has ssl.key.password
+server.properties:3: note: listener.name.external.ssl.keystore.password is ignored: TLS is not served yet, and will \
+not read Java's stores
 server.properties:4: unknown key \"listener.name.external.num.partitions\"; dohle config list shows all keys
-server.properties: no node starts with it (2 errors, 0 warnings, 1 note)
+server.properties: no node starts with it (2 errors, 0 warnings, 2 notes)
 "
     );
 }
@@ -325,6 +327,8 @@ DOHLE_NUM_PARTITION: unknown key \"num.partition\": did you mean num.partitions?
 KAFKA_HEAP_OPTS: note: KAFKA_HEAP_OPTS is ignored: there is no JVM to tune
 KAFKA_KAFKA_METRICS_REPORTERS: warning: kafka.metrics.reporters is ignored: Dohle runs no Java classes; Prometheus \
 finds its metrics at /metrics on the admin port
+KAFKA_LISTENER_NAME_SASL__SSL_SCRAM___SHA___512_SASL_JAAS_CONFIG: note: \
+listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config is ignored: there are no TLS, SASL and access checks yet
 KAFKA_MANAGER_COLOUR: warning: unknown key \"manager.colour\"; dohle config list shows all keys
 KAFKA_ZOOKEEPER_CONNECT: warning: zookeeper.connect is ignored: nodes find each other by dohle.seeds instead
 "
@@ -605,7 +609,7 @@ fn explain_tells_what_a_key_means_and_who_set_it() {
         "\
 broker.session.timeout.ms
   After how long of silence a broker is fenced and its partitions get other leaders. Kafka's is
-  9000; a broken connection is noticed long before either.
+  9000; a process that has died, or answers no other node, is noticed long before either.
 
   value      6000 (6 s), set by KAFKA_BROKER_SESSION_TIMEOUT_MS
   overrides  9000 (9 s), set by server.properties:1

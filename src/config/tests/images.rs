@@ -127,6 +127,22 @@ fn one_of_several_brokers_that_were_to_meet_in_zookeeper_needs_seeds() {
 }
 
 #[test]
+fn what_older_images_took_is_explained() {
+    let told = started(&[
+        ("KAFKA_ADVERTISED_HOST_NAME", "kafka"),
+        ("KAFKA_BROKER_ID", "-1"),
+        ("KAFKA_LISTENERS", "PLAINTEXT://:9093"),
+    ]);
+    let expected = "\
+KAFKA_ADVERTISED_HOST_NAME: warning: KAFKA_ADVERTISED_HOST_NAME is ignored: KAFKA_ADVERTISED_LISTENERS says what \
+clients are told
+KAFKA_LISTENERS: warning: dohle.peer.listen takes port 9094, so dohle.admin.listen is :9095
+node None of any, Alone
+";
+    assert!(told.starts_with(expected), "{told}");
+}
+
+#[test]
 fn a_container_of_testcontainers_finds_ports_for_everything() {
     let variables = [
         ("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://localhost:32768,BROKER://4f1c:9093"),
