@@ -26,6 +26,9 @@ pub enum PartitionError {
     UnknownTopicId,
     #[error("the client may not do this to the topic")]
     TopicUnauthorized,
+    /// A coordinator could not load what clients write.
+    #[error("only coordinators write to an internal topic")]
+    InternalTopic,
     #[error("the offset is not in the log")]
     OffsetOutOfRange,
     #[error(transparent)]
@@ -147,6 +150,7 @@ impl PartitionError {
             Self::NotLeader { .. } => ErrorCode::NotLeaderOrFollower,
             Self::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
             Self::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
+            Self::InternalTopic => ErrorCode::InvalidTopicException,
             Self::UnknownTopicOrPartition => ErrorCode::UnknownTopicOrPartition,
             Self::UnknownTopicId => ErrorCode::UnknownTopicId,
             Self::TopicUnauthorized => ErrorCode::TopicAuthorizationFailed,

@@ -25,6 +25,7 @@ use dohle::wire::messages::offset_for_leader_epoch::{
 };
 use dohle::wire::{ErrorCode, Text};
 
+use super::coordinators::coordinator;
 use super::wire::{Wire, batch, produce_request};
 use crate::cluster::Cluster;
 
@@ -316,6 +317,9 @@ fn log_level_is_changed_while_the_node_runs_and_then_refusals_are_explained() {
         wire.ask_newest(&produce_request(topic, partition, batch(b"to no partition")));
     }
     assert_eq!([(); 2].map(|()| cluster.event(1, "partition.refused")["partition"].take()), [8, 10]);
+    coordinator(cluster.kafka(1), "a group, for which the topic is made");
+    wire.try_produce("__consumer_offsets", batch(b"forged"));
+    assert_eq!(cluster.event(1, "partition.refused")["error"], "only coordinators write to an internal topic");
 }
 
 #[test]

@@ -199,7 +199,7 @@ fn checked(
     }
     let acks = acks.map_err(Failure::Code)?;
     if topic.is_internal() {
-        return Err(Failure::Code(ErrorCode::InvalidTopicException)); // a coordinator could not load what clients write
+        return Err(PartitionError::InternalTopic.into());
     }
     let partition = partition?;
     let rules = partition.settings().rules(now);
