@@ -56,7 +56,8 @@ fn tell_of_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, Propo
     }
     for (follower, (first, partitions)) in lost {
         warn!(event = "isr.shrunk", %follower, topic = %first.name, partition = %first.index, partitions,
-            "Shrinking ISR: a follower has not caught up within replica.lag.time.max.ms, or its disk is full");
+            "Shrinking ISR of so many partitions, this one among them: the follower has not caught up within \
+             replica.lag.time.max.ms, or within less if its disk is full");
     }
 }
 

@@ -80,7 +80,8 @@ const OFFLINE_SHOWN_MAX: usize = 10;
 
 pub(super) fn text(status: &ClusterStatus) -> String {
     let controller = status.controller.as_ref();
-    let controller = controller.map_or_else(|| "none".to_owned(), |it| format!("{} (epoch {})", it.node_id, it.epoch));
+    let none = || "none: nodes and partitions are shown as they were when there last was one".to_owned();
+    let controller = controller.map_or_else(none, |it| format!("{} (epoch {})", it.node_id, it.epoch));
     let counts = status.partitions.unwrap_or_default();
     let mut facts = Table::default();
     facts.row(["cluster".into(), status.cluster_id.clone()]);

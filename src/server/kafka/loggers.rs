@@ -52,7 +52,7 @@ pub fn alter(context: &RequestContext, wanted: &Alteration, validate_only: bool)
     let levels: Vec<_> = wanted.operations.clone()?.into_iter().map(level).collect::<Result<_, _>>()?;
     if let Some(level) = levels.last().filter(|level| !validate_only && Some(**level) != LogLevel::current()) {
         let by = context.client.address;
-        warn!(event = "log.level_changed", to = ?level, %by, "the log has another level until this node is restarted");
+        warn!(event = "log.level_changed", to = ?level, %by, "the log has another level, which a restart forgets");
         level.make_current();
     }
     Ok(())
