@@ -22,27 +22,18 @@ pub(super) const STATIC: &[Key] = &scoped(
             "After how long of silence a broker is fenced and its partitions get other leaders. Kafka's is \
             9000; a process that has died, or answers no other node, is noticed long before either.",
         ),
-        int("initial.broker.registration.timeout.ms", MINUTE)
-            .doc("How long a starting broker tries to register before it gives up."),
         boolean("controlled.shutdown.enable", true).doc("Whether a broker hands its leaderships over before it stops."),
         boolean("auto.leader.rebalance.enable", true)
             .doc("Whether leadership goes back to the preferred replicas by itself."),
         long("leader.imbalance.check.interval.seconds", 300)
             .at_least(1)
             .doc("How often it is checked whether leadership should go back to the preferred replicas."),
-        long("unclean.leader.election.interval.ms", 5 * MINUTE)
-            .at_least(1)
-            .doc("How often partitions without a leader are looked at for an unclean election, where that is enabled."),
-        int("request.timeout.ms", 30 * SECOND).doc("How long a broker waits for another node's answer."),
         // Replication and reading.
         long("replica.lag.time.max.ms", 10 * SECOND).at_least(1).unlike_kafka("30000").doc(
             "How long a replica may lag behind the leader's end before it is no longer in sync. Kafka's is 30000; \
             here it is for replicas that are alive but stuck only, because a dead one is fenced long before. The \
             leader's value counts, so set it on every broker; a replica whose disk is full gets 200 ms at most.",
         ),
-        long("replica.high.watermark.checkpoint.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("How often high watermarks are written to disk."),
         int("fetch.max.bytes", 55 * MIB).at_least(1024).doc("The most that one fetch is answered with."),
         int("max.incremental.fetch.session.cache.slots", 1_000)
             .at_least(0)
@@ -66,16 +57,9 @@ pub(super) const STATIC: &[Key] = &scoped(
             .doc("At most how many hours are taken off log.roll.hours at random; log.roll.jitter.ms counts first."),
         long("log.flush.scheduler.interval.ms", LONG_MAX)
             .doc("How often logs are looked at for writing through, where log.flush.interval.ms says nothing."),
-        int("log.flush.offset.checkpoint.interval.ms", MINUTE)
-            .at_least(0)
-            .doc("How often it is written down up to where logs are known to be on disk."),
-        int("log.flush.start.offset.checkpoint.interval.ms", MINUTE)
-            .at_least(0)
-            .doc("How often it is written down where logs begin."),
         boolean("log.cleaner.enable", true).doc("Whether compacted topics are compacted."),
         // Committed offsets: __consumer_offsets.
         int("offset.metadata.max.bytes", 4096).doc("The largest note a consumer may store with an offset."),
-        int("offsets.commit.timeout.ms", 5 * SECOND).at_least(1).doc("How long a commit waits for its replicas."),
         int("offsets.retention.minutes", 10_080)
             .at_least(1)
             .doc("How long the offsets of a group without members are kept."),
@@ -96,14 +80,9 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("transactional.id.expiration.ms", 7 * DAY)
             .at_least(1)
             .doc("After how long without a transaction a transactional id is forgotten."),
-        int("transaction.abort.timed.out.transaction.cleanup.interval.ms", 10 * SECOND)
-            .at_least(1)
-            .doc("How often transactions are looked at for timeout."),
         int("transaction.remove.expired.transaction.cleanup.interval.ms", HOUR)
             .at_least(1)
             .doc("How often transactional ids are looked at for expiry."),
-        boolean("transaction.two.phase.commit.enable", false)
-            .doc("Whether producers may keep a prepared transaction open without a timeout."),
         int("transaction.state.log.num.partitions", 50)
             .at_least(1)
             .doc("How many partitions __transaction_state is created with."),
@@ -114,30 +93,6 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("transaction.state.log.segment.bytes", 100 * MIB)
             .at_least(1)
             .doc("The segment size of __transaction_state."),
-        int("producer.id.expiration.check.interval.ms", 10 * MINUTE)
-            .at_least(1)
-            .doc("How often idle producers are looked at for expiry."),
-        // What share groups hold: __share_group_state.
-        int("share.coordinator.state.topic.num.partitions", 50)
-            .at_least(1)
-            .doc("How many partitions __share_group_state is created with."),
-        short("share.coordinator.state.topic.replication.factor", 3)
-            .at_least(1)
-            .doc("How many replicas __share_group_state is created with."),
-        short("share.coordinator.state.topic.min.isr", 2)
-            .at_least(1)
-            .doc("The min.insync.replicas of __share_group_state."),
-        int("share.coordinator.state.topic.segment.bytes", 100 * MIB)
-            .at_least(1)
-            .doc("The segment size of __share_group_state."),
-        int("share.coordinator.snapshot.update.records.per.snapshot", 500)
-            .allow(Allowed::Within(0, 500))
-            .doc("How many changes of a share group's state follow one another before all of it is written again."),
-        int("share.coordinator.write.timeout.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("How long a change of a share group's state waits for its replicas."),
-        // Client metrics (KIP-714).
-        int("telemetry.max.bytes", MIB).at_least(1).doc("The largest set of metrics a client may push."),
     ],
 );
 
@@ -151,10 +106,6 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
         long("follower.replication.throttled.rate", LONG_MAX)
             .at_least(0)
             .doc("How many bytes per second a broker is sent for its replicas that are being added."),
-        long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
-            .at_least(0)
-            .doc("How many bytes per second are copied when a partition moves between folders of one broker."),
-        list("cordoned.log.dirs", "").doc("Folders that get no new partitions; * is all of them."),
     ],
 );
 
@@ -216,7 +167,6 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         long("log.segment.delete.delay.ms", MINUTE)
             .at_least(0)
             .doc("How long the files of a deleted segment stay for readers that still hold them."),
-        boolean("log.preallocate", false).doc("Whether the whole space of a new segment is reserved when it is begun."),
         long("log.flush.interval.messages", LONG_MAX)
             .at_least(1)
             .doc("After how many records a partition is written through to the disk."),
@@ -232,12 +182,6 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         long("log.message.timestamp.after.max.ms", HOUR)
             .at_least(0)
             .doc("How far a producer's timestamp may lie in the future."),
-        long("log.local.retention.ms", -2)
-            .at_least(-2)
-            .doc("How long a tiered topic keeps segments locally; without tiered storage it means nothing."),
-        long("log.local.retention.bytes", -2)
-            .at_least(-2)
-            .doc("How much a tiered topic keeps locally; without tiered storage it means nothing."),
         // Compaction.
         double("log.cleaner.min.cleanable.ratio", 0.5)
             .allow(Allowed::Ratio)
@@ -251,7 +195,6 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         long("log.cleaner.delete.retention.ms", DAY)
             .at_least(0)
             .doc("How long a compacted topic keeps the marker of a deleted key, so that slow readers see it."),
-        int("log.cleaner.threads", 1).at_least(0).doc("How many logs are compacted at the same time."),
         long("log.cleaner.dedupe.buffer.size", 128 * MIB)
             .at_least(KIB)
             .doc("How much memory compaction takes to remember keys."),

@@ -148,113 +148,13 @@ pub(super) const SERVER: &[Key] = &scoped(
         int("group.consumer.regex.refresh.interval.ms", 10 * MINUTE)
             .at_least(10 * SECOND)
             .doc("How often the topics that match a subscribed pattern are looked up again."),
-        // Share groups: records are handed out one by one (KIP-932).
-        int("group.share.session.timeout.ms", 45 * SECOND)
-            .at_least(1)
-            .doc("After how long without a heartbeat a share consumer is taken out of its group."),
-        int("group.share.min.session.timeout.ms", 45 * SECOND)
-            .at_least(1)
-            .doc("The shortest session timeout a share group may be given."),
-        int("group.share.max.session.timeout.ms", MINUTE)
-            .at_least(1)
-            .doc("The longest session timeout a share group may be given."),
-        int("group.share.heartbeat.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("How often a share consumer sends a heartbeat."),
-        int("group.share.min.heartbeat.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("The shortest heartbeat interval a share group may be given."),
-        int("group.share.max.heartbeat.interval.ms", 15 * SECOND)
-            .at_least(1)
-            .doc("The longest heartbeat interval a share group may be given."),
-        int("group.share.min.assignment.interval.ms", 0)
-            .at_least(0)
-            .doc("The shortest assignment interval a share group may be given."),
-        int("group.share.max.assignment.interval.ms", 15 * SECOND)
-            .at_least(0)
-            .doc("The longest assignment interval a share group may be given."),
-        list("group.share.assignors", "simple").one_of(&["simple"]).doc("The assignors that share groups may use."),
-        int("group.share.max.size", 200)
-            .allow(Allowed::Within(1, 1_000))
-            .doc("How many members a share group may have."),
-        int("group.share.max.share.sessions", 2_000).at_least(1).doc("How many share sessions a broker keeps."),
-        int("group.share.record.lock.duration.ms", 30 * SECOND)
-            .allow(Allowed::Within(SECOND, 60 * MINUTE))
-            .doc("How long a share consumer may hold a record before others may have it."),
-        int("group.share.min.record.lock.duration.ms", 15 * SECOND)
-            .allow(Allowed::Within(SECOND, 30 * SECOND))
-            .doc("The shortest hold a share group may be given."),
-        int("group.share.max.record.lock.duration.ms", MINUTE)
-            .allow(Allowed::Within(30 * SECOND, 60 * MINUTE))
-            .doc("The longest hold a share group may be given."),
-        int("group.share.delivery.count.limit", 5)
-            .allow(Allowed::Within(2, 10))
-            .doc("How often a record is delivered before a share group gives it up."),
-        int("group.share.min.delivery.count.limit", 2)
-            .allow(Allowed::Within(2, 5))
-            .doc("The lowest delivery count limit a share group may be given."),
-        int("group.share.max.delivery.count.limit", 10)
-            .allow(Allowed::Within(5, 25))
-            .doc("The highest delivery count limit a share group may be given."),
-        int("group.share.partition.max.record.locks", 2_000)
-            .allow(Allowed::Within(100, 10_000))
-            .doc("How many records of a partition a share group may hold at once."),
-        int("group.share.min.partition.max.record.locks", 100)
-            .allow(Allowed::Within(100, 2_000))
-            .doc("The lowest number of held records a share group may be given."),
-        int("group.share.max.partition.max.record.locks", 4_000)
-            .allow(Allowed::Within(2_000, 10_000))
-            .doc("The highest number of held records a share group may be given."),
-        // Streams groups (KIP-1071).
-        int("group.streams.session.timeout.ms", 45 * SECOND)
-            .at_least(1)
-            .doc("After how long without a heartbeat a streams client is taken out of its group."),
-        int("group.streams.min.session.timeout.ms", 45 * SECOND)
-            .at_least(1)
-            .doc("The shortest session timeout a streams group may be given."),
-        int("group.streams.max.session.timeout.ms", MINUTE)
-            .at_least(1)
-            .doc("The longest session timeout a streams group may be given."),
-        int("group.streams.heartbeat.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("How often a streams client sends a heartbeat."),
-        int("group.streams.min.heartbeat.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("The shortest heartbeat interval a streams group may be given."),
-        int("group.streams.max.heartbeat.interval.ms", 15 * SECOND)
-            .at_least(1)
-            .doc("The longest heartbeat interval a streams group may be given."),
-        int("group.streams.min.assignment.interval.ms", 0)
-            .at_least(0)
-            .doc("The shortest assignment interval a streams group may be given."),
-        int("group.streams.max.assignment.interval.ms", 15 * SECOND)
-            .at_least(0)
-            .doc("The longest assignment interval a streams group may be given."),
-        int("group.streams.initial.rebalance.delay.ms", 3 * SECOND)
-            .at_least(0)
-            .doc("How long the first assignment of a streams group waits for more members."),
-        int("group.streams.max.size", INT_MAX).at_least(1).doc("How many members a streams group may have."),
-        int("group.streams.num.standby.replicas", 0)
-            .at_least(0)
-            .doc("How many spare copies of each task's state a streams group keeps."),
-        int("group.streams.max.standby.replicas", 2)
-            .at_least(0)
-            .doc("The highest number of spare copies a streams group may be given."),
     ],
 );
 
 /// The server's side that may change at run time.
 pub(super) const SERVER_DYNAMIC: &[Key] = &scoped(
     Scope::ClusterWide,
-    [
-        int("group.consumer.assignment.interval.ms", SECOND)
-            .at_least(0)
-            .doc("How long a new assignment of a consumer group waits for more members after the last one."),
-        int("group.share.assignment.interval.ms", SECOND)
-            .at_least(0)
-            .doc("How long a new assignment of a share group waits for more members after the last one."),
-        int("group.streams.assignment.interval.ms", SECOND)
-            .at_least(0)
-            .doc("How long a new assignment of a streams group waits for more members after the last one."),
-    ],
+    [int("group.consumer.assignment.interval.ms", SECOND)
+        .at_least(0)
+        .doc("How long a new assignment of a consumer group waits for more members after the last one.")],
 );

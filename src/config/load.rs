@@ -207,11 +207,12 @@ impl Loading {
     }
 
     fn set(&mut self, key: &'static Key, given: Given) {
-        if key.name == "node.id" && given.value == "-1" {
-            return; // Kafka's way of asking for an id, which a node without one gets anyway
-        }
         let value = match key.parse(&given.value) {
             Ok(value) => value,
+            // This is how Kafka is asked for an id.
+            Err(bad) if key.name == "node.id" && given.value.trim() == "-1" => {
+                return self.problems.push(Problem::error(given.origin, format!("{bad}; a node without one gets one")));
+            }
             Err(bad) => return self.problems.push(Problem::error(given.origin, bad.to_string())),
         };
         let name = if key.aliases.contains(&given.key.as_str()) { key.name.to_owned() } else { given.key };

@@ -111,20 +111,8 @@ pub(super) const STATIC: &[Key] = &scoped(
             .alias(&["log.dir"])
             .unlike_kafka("/tmp/kafka-logs")
             .doc("Folders of partitions. Empty is the folder log under dohle.data.dir."),
-        long("log.dir.failure.timeout.ms", 30 * SECOND)
-            .at_least(1)
-            .doc("How long a broker whose folder failed goes on while it cannot tell the controller, before it stops."),
         // Connections.
         int("socket.request.max.bytes", 100 * MIB).at_least(1).doc("The largest request that is read from a client."),
-        int("socket.listen.backlog.size", 50)
-            .at_least(1)
-            .doc("How many connections may wait to be accepted on a listener."),
-        int("socket.send.buffer.bytes", 100 * KIB)
-            .at_least(-1)
-            .doc("The send buffer of a client's socket; -1 leaves it to the operating system."),
-        int("socket.receive.buffer.bytes", 100 * KIB)
-            .at_least(-1)
-            .doc("The receive buffer of a client's socket; -1 leaves it to the operating system."),
         long("connections.max.idle.ms", 10 * MINUTE).doc("After how long without a request a connection is closed."),
         int("connection.failed.authentication.delay.ms", 100)
             .at_least(0)

@@ -124,10 +124,14 @@ fn kafkas_own_files_are_accepted() {
         "\
 server.properties:9: note: num.network.threads is ignored: Dohle runs one reactor per core and has no such thread pool
 server.properties:10: note: num.io.threads is ignored: Dohle runs one reactor per core and has no such thread pool
+server.properties:11: note: socket.send.buffer.bytes is ignored: Dohle does not tune its sockets
+server.properties:12: note: socket.receive.buffer.bytes is ignored: Dohle does not tune its sockets
 server.properties:14: warning: log.dirs: many systems empty /tmp when they start, and /tmp/kraft-combined-logs with it
 server.properties:16: note: num.recovery.threads.per.data.dir is ignored: Dohle runs one reactor per core and has no \
 such thread pool
-server.properties: a node can start with it (0 errors, 1 warning, 3 notes)
+server.properties:18: note: share.coordinator.state.topic.replication.factor is ignored: share groups are not served yet
+server.properties:19: note: share.coordinator.state.topic.min.isr is ignored: share groups are not served yet
+server.properties: a node can start with it (0 errors, 1 warning, 7 notes)
 "
     );
     for file in KAFKA_FILES {
@@ -387,7 +391,11 @@ fn a_start_without_any_setting_is_a_cluster_of_one() {
 #[test]
 fn kafkas_combined_file_starts_the_node_it_describes() {
     assert_eq!(
-        started(KAFKA_FILES[0].text).lines().skip(4).collect::<Vec<_>>().join("\n"),
+        started(KAFKA_FILES[0].text)
+            .lines()
+            .skip_while(|line| line.starts_with("server.properties"))
+            .collect::<Vec<_>>()
+            .join("\n"),
         "node Some(1), controller true, broker true, Alone\n\
          PLAINTEXT://:9092 (PLAINTEXT), advertised as localhost:9092\n\
          peer :9093, admin :9094\n\
@@ -701,10 +709,10 @@ fn list_shows_every_key_with_an_effect_in_aligned_columns() {
     assert_eq!(
         report.output.lines().take(4).collect::<Vec<_>>().join("\n"),
         "\
-NAME                                            TYPE      SCOPE       DYNAMIC  DEFAULT
-cordoned.log.dirs                               list      per-broker  yes      -
-dohle.quorum.member                             string    per-broker  yes      auto
-follower.replication.throttled.rate             long      per-broker  yes      9223372036854775807"
+NAME                                 TYPE      SCOPE       DYNAMIC  DEFAULT
+dohle.quorum.member                  string    per-broker  yes      auto
+follower.replication.throttled.rate  long      per-broker  yes      9223372036854775807
+leader.replication.throttled.rate    long      per-broker  yes      9223372036854775807"
     );
     let with_effect = table::all().count() - table::unread().count();
     assert_eq!(list(None, Format::Text).output.lines().count(), with_effect + 1);

@@ -136,6 +136,7 @@ fn what_older_images_took_is_explained() {
     let expected = "\
 KAFKA_ADVERTISED_HOST_NAME: warning: KAFKA_ADVERTISED_HOST_NAME is ignored: KAFKA_ADVERTISED_LISTENERS says what \
 clients are told
+KAFKA_BROKER_ID: node.id = \"-1\": expected a whole number, at least 0; a node without one gets one
 KAFKA_LISTENERS: warning: dohle.peer.listen takes port 9094, so dohle.admin.listen is :9095
 node None of any, Alone
 ";

@@ -1,6 +1,9 @@
 //! What can be configured: every key that Kafka has, and groups that nobody has seen yet.
 
-use dohle::config::table;
+use std::io::BufRead;
+use std::process::Command;
+
+use dohle::config::{Key, reason_to_ignore, table, why_unserved};
 use dohle::wire::messages::describe_configs::DescribeConfigsResourceResult;
 use dohle::wire::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
 use dohle::wire::messages::list_config_resources::ListConfigResourcesRequest;
@@ -132,4 +135,17 @@ fn min_isr_that_comes_into_the_files_later_counts_once_all_have_restarted() {
     cluster.until("both are in sync", || wire.partition("t").isr_nodes.len() == 2);
     cluster.stop(2);
     cluster.until("one is not enough", || wire.try_produce("t", batch(b"alone")) == ErrorCode::NotEnoughReplicas);
+}
+
+/// A key that is declared and then forgotten promises something, and nobody is told that it does nothing.
+#[test]
+fn every_key_is_read_somewhere_or_said_to_have_no_effect() {
+    let is_read = |key: &&Key| {
+        let mut search = Command::new("grep");
+        search.args(["-rF", "--exclude=tests.rs", "--exclude-dir=tests", &format!("{:?}", key.name), "src"]);
+        search.current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap().stdout.lines().count() > 1
+    };
+    let has_effect = |key: &&Key| reason_to_ignore(key.name).or_else(|| why_unserved(key)).is_none();
+    let forgotten = table::server().filter(has_effect).filter(|key| !is_read(key)).map(|key| key.name);
+    assert_eq!(forgotten.collect::<Vec<_>>(), [""; 0], "these belong into src/config/unread.rs");
 }
