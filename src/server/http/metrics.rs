@@ -47,7 +47,7 @@ struct Sources {
     admin: AdminServices,
     disk: Arc<dyn Disk>,
     worker: Arc<dyn Worker>,
-    /// One scrape at a time holds a copy of all committed offsets. Others wait without one, and end with their client.
+    /// Only one scrape waits for the worker, with its copy of all committed offsets. The others end with their client.
     turn: Arc<Semaphore>,
 }
 

@@ -202,10 +202,10 @@ impl Program {
         Self { output, command, process }
     }
 
-    /// After a rebalance Kafka's copier counts anew what is left, and ends when that is copied.
+    /// After a rebalance Kafka's copier counts anew what is left, and ends when that is copied. No other may end.
     fn keep_running(&mut self) {
         if let Some(status) = self.process.ended() {
-            assert!(status.success(), "{} has ended with {status}", self.output);
+            assert!(self.output == "kafka" && status.success(), "{} has ended with {status}", self.output);
             self.process = Server::start(self.output, &mut self.command);
         }
     }

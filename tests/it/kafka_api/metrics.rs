@@ -110,20 +110,21 @@ fn scrapes_that_were_given_up_are_not_gathered() {
     let is_worker =
         |thread: &String| std::fs::read_to_string(format!("{thread}/comm")).is_ok_and(|it| it == "metrics\n");
     let worker = threads.find(is_worker).unwrap();
+    let (before, mut answered) = (ticks(&worker), 0);
+    while ticks(&worker) < before + 30 {
+        scrape();
+        answered += 1;
+    }
+    let for_half = (ticks(&worker) - before) * (GIVEN_UP / 2) / answered;
     let before = ticks(&worker);
-    (0..GIVEN_UP / 10).for_each(|_| drop(scrape()));
-    let for_a_tenth = ticks(&worker) - before;
-    let ask = |_| {
-        let mut stream = TcpStream::connect(cluster.admin(1)).unwrap();
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-        stream
-    };
-    let impatient: Vec<_> = (0..GIVEN_UP).map(ask).collect();
+    // All connect before the first asks, because a full backlog makes the next one wait for a second.
+    let impatient: Vec<_> = (0..GIVEN_UP).map(|_| TcpStream::connect(cluster.admin(1)).unwrap()).collect();
+    impatient.iter().for_each(|mut stream| stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap());
     impatient[5].peek(&mut [0]).unwrap(); // by now the node has begun with all
     drop(impatient);
     scrape();
-    let for_all = ticks(&worker) - before - for_a_tenth;
-    assert!(for_all < 5 * for_a_tenth, "{for_all} ticks, and {for_a_tenth} for a tenth as many that were answered");
+    let spent = ticks(&worker) - before;
+    assert!(spent < for_half, "{spent} ticks, and half as many scrapes take {for_half}");
 }
 
 #[test]
