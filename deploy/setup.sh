@@ -41,7 +41,7 @@ build() {
 say_how_long_it_takes() {
     local target=${CARGO_TARGET_DIR:-target}
     [ -d "$target/debug" ] && return
-    echo "First build: 5 to 6 minutes on two cores."
+    echo "First build: about 6 minutes on two cores."
 }
 
 if command -v dpkg-query >/dev/null; then
