@@ -433,8 +433,9 @@ impl Parts {
 }
 
 impl Parts {
-    /// The disk answers again; says how many flushes it answers.
+    /// The disk answers again, once it has been asked; says how many flushes it answers.
     pub fn resume_disk(&self) -> usize {
+        until("a flush waits", || !self.waiting_flushes.lock().unwrap().is_empty());
         self.disk_hangs.store(false, Ordering::Relaxed);
         let waiting = std::mem::take(&mut *self.waiting_flushes.lock().unwrap());
         waiting.iter().for_each(flush);
