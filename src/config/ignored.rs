@@ -36,7 +36,7 @@ impl Ignored {
     }
 }
 
-const fn quiet(names: &'static [&'static str], reason: &'static str) -> Ignored {
+pub(super) const fn quiet(names: &'static [&'static str], reason: &'static str) -> Ignored {
     Ignored { names, loud: false, reason }
 }
 

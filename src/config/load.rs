@@ -192,14 +192,13 @@ impl Loading {
         if given.key == "zookeeper.connect" {
             self.resolved.zookeeper = Some(given.origin.clone());
         }
-        let row = ignored::key(&given.key);
+        let (row, key) = (ignored::key(&given.key), table::server_key(&given.key));
         if let Some(row) = row {
             self.ignore(&given.key, row, given.origin.clone());
+        } else if let Some(why) = key.and_then(why_idle) {
+            self.ignore(&given.key, &ignored::quiet(&[], why), given.origin.clone());
         }
-        if let Some(key) = table::server_key(&given.key) {
-            if let Some(why) = why_idle(key).filter(|_| row.is_none()) {
-                self.problems.push(Problem::note(given.origin.clone(), format!("{} is ignored: {why}", given.key)));
-            }
+        if let Some(key) = key {
             self.set(key, given); // an ignored key, too: it is shown with the value that was set
         } else if row.is_none() {
             self.problems.push(Problem::error(given.origin, unknown(&given.key)));

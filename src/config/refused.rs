@@ -36,23 +36,26 @@ const HARMLESS: &[&str] = &[
 
 /// What follows from a key's not being served.
 pub fn why_unserved(key: &Key) -> Option<&'static str> {
-    let refused = UNSERVED.iter().find(|(name, ..)| *name == key.name).map(|(.., why)| *why);
-    refused.or_else(|| why_idle(key))
+    unserved(key).map(|(_, why)| why).or_else(|| why_idle(key))
 }
 
 /// Why a key that may have any value does nothing yet.
 pub(super) fn why_idle(key: &Key) -> Option<&'static str> {
     let is_harmless = HARMLESS.iter().any(|harmless| key.name.starts_with(harmless));
-    let is_refused = UNSERVED.iter().any(|(name, ..)| *name == key.name);
-    (is_harmless && !is_refused).then_some("there are no TLS, SASL and access checks yet")
+    (is_harmless && unserved(key).is_none()).then_some("there are no TLS, SASL and access checks yet")
 }
 
 /// Why a value must not be set as long as it would do nothing.
 pub fn reason_to_refuse(key: &Key, value: &Value) -> Option<&'static str> {
-    let (_, off, why) = UNSERVED.iter().find(|(name, ..)| *name == key.name)?;
+    let (off, why) = unserved(key)?;
     let value = value.to_string();
     let is_off = value.is_empty() || off.iter().any(|off| off.eq_ignore_ascii_case(&value));
     (!is_off).then_some(why)
+}
+
+/// What `UNSERVED` has of a key.
+fn unserved(key: &Key) -> Option<(&'static [&'static str], &'static str)> {
+    UNSERVED.iter().find(|(name, ..)| *name == key.name).map(|(_, off, why)| (*off, *why))
 }
 
 /// An error for each setting of a start that must not be ignored.

@@ -391,11 +391,7 @@ fn a_start_without_any_setting_is_a_cluster_of_one() {
 #[test]
 fn kafkas_combined_file_starts_the_node_it_describes() {
     assert_eq!(
-        started(KAFKA_FILES[0].text)
-            .lines()
-            .skip_while(|line| line.starts_with("server.properties"))
-            .collect::<Vec<_>>()
-            .join("\n"),
+        started(KAFKA_FILES[0].text).lines().skip(8).collect::<Vec<_>>().join("\n"),
         "node Some(1), controller true, broker true, Alone\n\
          PLAINTEXT://:9092 (PLAINTEXT), advertised as localhost:9092\n\
          peer :9093, admin :9094\n\
