@@ -1,6 +1,6 @@
 //! Programs that read, process and write in transactions, each with another client and all at the same time on one
 //! cluster: Kafka Streams, the copier of Kafka's own tests, librdkafka, franz-go and kafkajs. Whichever node is killed,
-//! each input has its effect exactly once, and in its order.
+//! each input has its effect exactly once, and copies keep its order.
 //!
 //! `DOHLE_KILLS=100 cargo test --test it exactly_once -- --nocapture --test-threads 1` goes on for so many kills, and
 //! tells the times.
@@ -11,12 +11,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rdkafka::consumer::BaseConsumer;
-use rdkafka::error::KafkaError;
 use rdkafka::message::Message;
 use tempfile::TempDir;
 
 use super::checker::Record;
-use super::failover::{NODES, PARTITIONS, Reader, TOPIC, is_passing, kills, spread, until_all_are_in_sync};
+use super::failover::{NODES, PARTITIONS, Reader, TOPIC, kills, next_record, spread, until_all_are_in_sync};
 use super::groups::committed;
 use super::languages::is_left_out;
 use super::load::Load;
@@ -30,7 +29,7 @@ use crate::process::{PATIENCE, Server, look_until};
 const INPUT: &str = TOPIC;
 const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
 
-/// How many numbers come at once. Every program needs a second for them or longer, so that a kill finds all at work.
+/// How many numbers come at once. Our programs take a millisecond for each, so that a kill is likely to find them busy.
 const PORTION: usize = 1_000;
 
 /// How many numbers show that all programs have started.
@@ -172,18 +171,15 @@ impl Programs {
     fn read_one(&mut self, wanted: usize) {
         let deadline = Instant::now() + PATIENCE;
         while Instant::now() < deadline {
-            match self.reader.poll(Duration::from_millis(200)) {
-                Some(Ok(record)) => {
-                    *self.counts.get_mut(record.topic()).unwrap() += 1;
-                    // Numbers with the same last digit are in one partition of the input, and so keep their order.
-                    let Record { number, partition, .. } = numbered(&record);
-                    let before = self.latest.insert((record.topic().to_owned(), partition, number % 10), number);
-                    return assert!(before < Some(number), "{number} comes behind {before:?}: {record:?}");
-                }
-                Some(Err(KafkaError::MessageConsumption(error))) if is_passing(error) => {}
-                Some(Err(error)) => panic!("the outputs cannot be read: {error}"),
-                None => self.running.iter_mut().for_each(Program::keep_running),
-            }
+            let Some(record) = next_record(&self.reader, Duration::from_millis(200)) else {
+                self.running.iter_mut().for_each(Program::keep_running);
+                continue;
+            };
+            *self.counts.get_mut(record.topic()).unwrap() += 1;
+            // Numbers with the same last digit are in one partition of the input, and so keep their order.
+            let Record { number, partition, .. } = numbered(&record);
+            let before = self.latest.insert((record.topic().to_owned(), partition, number % 10), number);
+            return assert!(before < Some(number), "{number} comes behind {before:?}: {record:?}");
         }
         panic!("nothing comes any more: {:?} of {wanted}", self.counts);
     }

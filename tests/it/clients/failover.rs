@@ -14,6 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::message::BorrowedMessage;
 
 use super::checker::{Record, faults};
 use super::languages::is_left_out;
@@ -235,12 +236,8 @@ impl Reader {
         let (notes, told) = (Arc::clone(&found), Arc::clone(&stop.0));
         let thread = std::thread::spawn(move || {
             while !told.load(Ordering::Relaxed) {
-                match consumer.poll(Duration::from_millis(100)) {
-                    Some(Ok(message)) => notes.0.lock().unwrap().push(numbered(&message)),
-                    // A broker that is down is what this test is about; librdkafka goes on by itself.
-                    Some(Err(KafkaError::MessageConsumption(error))) if is_passing(error) => {}
-                    Some(Err(error)) => panic!("{error}"),
-                    None => {}
+                if let Some(message) = next_record(&consumer, Duration::from_millis(100)) {
+                    notes.0.lock().unwrap().push(numbered(&message));
                 }
                 notes.1.notify_all();
             }
@@ -263,6 +260,15 @@ impl Reader {
         self.thread.join().unwrap();
         assert!(all.len() >= count, "{} of {count} records were read", all.len());
         all
+    }
+}
+
+/// The next record, if it comes so soon. A broker that is down is no failure: librdkafka goes on by itself.
+pub(super) fn next_record(consumer: &BaseConsumer, patience: Duration) -> Option<BorrowedMessage<'_>> {
+    match consumer.poll(patience)? {
+        Ok(record) => Some(record),
+        Err(KafkaError::MessageConsumption(error)) if is_passing(error) => None,
+        Err(error) => panic!("nothing can be read: {error}"),
     }
 }
 

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
-use rdkafka::error::{KafkaError, KafkaResult};
+use rdkafka::error::KafkaResult;
 use rdkafka::message::Message;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::connect::Worker;
-use super::failover::is_passing;
+use super::failover::next_record;
 use super::tools::{fetched, is_missing, of_clients};
 use super::transactions::{fill, found};
 use super::{count_within, create_topic, partitions};
@@ -160,9 +160,6 @@ fn is_at_the_end(member: &BaseConsumer) -> KafkaResult<bool> {
 
 /// The next number that the group reads, if it comes soon.
 fn number(member: &BaseConsumer) -> Option<usize> {
-    match member.poll(Duration::from_millis(100))? {
-        Ok(record) => Some(std::str::from_utf8(record.payload().unwrap()).unwrap().parse().unwrap()),
-        Err(KafkaError::MessageConsumption(error)) if is_passing(error) => None,
-        Err(error) => panic!("the group cannot read: {error}"),
-    }
+    let record = next_record(member, Duration::from_millis(100))?;
+    Some(std::str::from_utf8(record.payload().unwrap()).unwrap().parse().unwrap())
 }
