@@ -71,7 +71,8 @@
 //!   Until then it copies on a lane of its own (`replication/following.rs`), as fast as `partition/copy_throttle.rs`
 //!   allows.
 //! - **A setting is changed**: `controller/configs.rs` decides, `partition/settings.rs` takes it up. The few that all
-//!   nodes must read alike count only in the metadata (`config/agreed.rs`, `broker/agreed.rs`).
+//!   nodes must read alike count only in the metadata (`config/agreed.rs`, `broker/agreed.rs`). A key that nothing
+//!   reads is declared in `config/unread.rs`, with its reason in `config/ignored.rs`; a new feature takes it from both.
 //! - **Controllers come and go**: `quorum/membership.rs` says who should vote, `quorum/voters.rs` has it become so.
 //! - **A release writes something new**: it gets a `FeatureLevel` (`metadata/record.rs`), which is put in force once
 //!   every node understands it (`controller/upgrades.rs`).

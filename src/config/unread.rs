@@ -1,5 +1,6 @@
 //! Kafka's keys that nothing here reads: they are known, checked and shown as in Kafka, and have no effect.
-//! `ignored.rs` has the reasons, which are reported where such a key is set.
+//! `ignored.rs` has the reasons, which are reported where such a key is set. Some still give defaults and bounds to
+//! keys of topics and groups (`topic.rs`, `group.rs`), which have no effect either.
 
 use super::key::{Allowed, INT_MAX, KIB, Key, Kind, LONG_MAX, MIB, MINUTE, SECOND, Scope};
 use super::key::{boolean, class, double, int, list, long, scoped, short, text, unset};

@@ -26,7 +26,7 @@ pub enum PartitionError {
     UnknownTopicId,
     #[error("the client may not do this to the topic")]
     TopicUnauthorized,
-    /// A coordinator could not load what clients write.
+    /// What a client wrote there, a coordinator would be unable to load.
     #[error("only coordinators write to an internal topic")]
     InternalTopic,
     #[error("the offset is not in the log")]
