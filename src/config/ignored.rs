@@ -137,11 +137,13 @@ const KEYS: &[Ignored] = &[
             "background.threads",
             "group.coordinator.threads",
             "group.coordinator.background.threads",
-            "log.cleaner.threads",
         ],
         "Dohle runs one reactor per core and has no such thread pool",
     ),
-    quiet(&["socket.listen.*", "socket.receive.*", "socket.send.*"], "Dohle does not tune its sockets"),
+    quiet(
+        &["socket.listen.backlog.size", "socket.receive.buffer.bytes", "socket.send.buffer.bytes"],
+        "Dohle does not tune its sockets",
+    ),
     quiet(
         &[
             "initial.broker.registration.timeout.ms",
@@ -159,10 +161,14 @@ const KEYS: &[Ignored] = &[
     ),
     quiet(&["group.share.*", "share.coordinator.*"], "share groups are not served yet"),
     quiet(&["group.streams.*"], "streams groups are not served yet; Kafka Streams runs on classic groups"),
+    quiet(&["log.cleaner.threads"], "one thread compacts, unless log.cleaner.enable is false"),
     quiet(&["telemetry.max.bytes"], "clients cannot push their metrics"),
     loud(&["transaction.two.phase.commit.enable"], "transactions cannot be prepared for another coordinator"),
     loud(&["cordoned.log.dirs"], "no log dir is kept from getting new partitions"),
-    quiet(&["replica.alter.log.dirs.*"], "partitions do not move between the log dirs of a broker"),
+    quiet(
+        &["replica.alter.log.dirs.io.max.bytes.per.second"],
+        "partitions do not move between the log dirs of a broker",
+    ),
     quiet(&["queued.max.requests", "queued.max.request.bytes"], "Dohle has no request queue"),
     quiet(
         &["producer.purgatory.*", "fetch.purgatory.*", "delete.records.purgatory.*", "share.fetch.purgatory.*"],
@@ -251,7 +257,8 @@ const KEYS: &[Ignored] = &[
     loud(
         &[
             "remote.*",
-            "log.local.retention.*",
+            "log.local.retention.bytes",
+            "log.local.retention.ms",
             "rlmm.config.*",
             "rsm.config.*",
             "follower.fetch.last.tiered.offset.enable",

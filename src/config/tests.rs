@@ -192,6 +192,14 @@ fn an_ignored_key_that_kafka_has_is_checked_and_kept() {
 }
 
 #[test]
+fn a_misspelt_key_does_not_pass_for_its_ignored_neighbour() {
+    for key in ["socket.receive.max.bytes", "socket.send.bufer.bytes", "log.local.retention.hours"] {
+        let told = checked(&format!("{key}=1\n"));
+        assert!(told.contains("unknown key"), "{told}");
+    }
+}
+
+#[test]
 fn a_listener_may_have_security_settings_of_its_own() {
     assert_eq!(
         checked(
