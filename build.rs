@@ -21,7 +21,8 @@ const INTERNAL_TOPICS: [(&str, &str); 2] =
     [("consumer_offsets", "OffsetsRecord"), ("transaction_state", "TransactionRecord")];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    check_rocksdb()?;
+    detect_unoptimised_build()?;
+    select_rocksdb()?;
     protobuf()?;
     let out = PathBuf::from(env::var("OUT_DIR")?).join("kafka");
     fs::create_dir_all(&out)?;
@@ -31,16 +32,33 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// `deploy/rocksdb.sh` names its folder for the version that it has built, which must be that of the headers.
-fn check_rocksdb() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=Cargo.lock\ncargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
-    let folder = env::var("ROCKSDB_LIB_DIR").unwrap_or_default();
-    let built = folder.rsplit_once("/rocksdb/librocksdb-sys-").and_then(|(_, rest)| rest.rsplit_once('-'));
-    let Some((version, _)) = built else { return Ok(()) };
-    match fs::read_to_string("Cargo.lock")?.contains(&format!("\"librocksdb-sys\"\nversion = \"{version}\"")) {
-        true => Ok(()),
-        false => Err(format!("Cargo.lock wants another RocksDB than {folder}: deploy/run.sh builds it").into()),
+/// Sets `cfg(unoptimised)` at opt-level 0, so that the binary can warn about its own speed.
+fn detect_unoptimised_build() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rustc-check-cfg=cfg(unoptimised)");
+    if env::var("OPT_LEVEL")? == "0" {
+        println!("cargo:rustc-cfg=unoptimised");
     }
+    Ok(())
+}
+
+/// Selects the variant of the RocksDB library that `deploy/rocksdb.sh` built, and checks that its version matches the
+/// headers. Does nothing if the library comes from elsewhere.
+fn select_rocksdb() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed=Cargo.lock\ncargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
+    let root = env::var("ROCKSDB_LIB_DIR").unwrap_or_default();
+    let built = root.rsplit_once("/rocksdb/librocksdb-sys-").and_then(|(_, rest)| rest.rsplit_once('-'));
+    let Some((version, _)) = built else { return Ok(()) };
+    if !fs::read_to_string("Cargo.lock")?.contains(&format!("\"librocksdb-sys\"\nversion = \"{version}\"")) {
+        return Err(format!("Cargo.lock needs a different RocksDB version than {root}; run deploy/setup.sh").into());
+    }
+    println!("cargo:rustc-link-search=native={root}/release");
+    // Fuzzers use the release profile, but never call RocksDB.
+    if env::var("PROFILE")? == "debug" || env::var_os("CARGO_CFG_FUZZING").is_some() {
+        println!("cargo:rustc-link-search=native={root}/debug");
+    } else if !Path::new(&root).join("release").exists() {
+        return Err("a release build needs an optimised RocksDB; run `cargo_profile=release deploy/setup.sh`".into());
+    }
+    Ok(())
 }
 
 /// Compiles every `proto/*.proto`. Byte fields become `Bytes`, so that a decoded frame is sliced and not copied; maps

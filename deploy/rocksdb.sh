@@ -5,6 +5,9 @@
 # of the time. Its crate uses a finished library where `ROCKSDB_LIB_DIR` names one: `target/native/cargo.toml`, which
 # `.cargo/config.toml` includes where it exists, does that for every later `cargo` in this checkout. Where none of this
 # has run, or it fails, the crate builds RocksDB by itself: slower, with the same outcome.
+#
+# There are two variants, in subdirectories of `ROCKSDB_LIB_DIR`: `debug` compiles quickly, and `release` is optimised.
+# build.rs selects the variant, and never links the debug variant into a release build.
 set -euo pipefail
 
 # The most memory that was taken, with some room: for all of RocksDB at once, for a quarter of it, and by Cargo.
@@ -22,8 +25,7 @@ sources_of() {
         sed 's/^"manifest_path":"//; s/\/Cargo.toml"$//; 1q'
 }
 
-# The flags with which the crate compiles for this machine, but for the optimisation: the store of metadata waits for
-# the disk, not for the processor, and -O1 takes a quarter longer to compile.
+# Prints the flags that the crate itself would use on this machine, except for the optimisation level.
 rocksdb_flags() {
     local machine
     case "$(uname -m)" in
@@ -31,7 +33,7 @@ rocksdb_flags() {
         aarch64) machine=-march=armv8-a+crc+crypto ;;
         *) return 1 ;;
     esac
-    echo "-Og -std=c++20 -fPIC -ffunction-sections -fdata-sections $machine -w -include cstdint -DNDEBUG=1 -DLZ4=1" \
+    echo "-std=c++20 -fPIC -ffunction-sections -fdata-sections $machine -w -include cstdint -DNDEBUG=1 -DLZ4=1" \
         "-DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX" \
         "-DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT" \
         "-DROCKSDB_RANGESYNC_PRESENT -DXXH_NO_INLINE_HINTS"
@@ -86,7 +88,7 @@ compile_rocksdb() {
     local crate=$1 lz4=$2 folder=$3 flags=$4 parts=$5 jobs=$6
     rm -f "$folder"/*.cc "$folder"/*.o # of a build that was interrupted, and may have had other parts
     write_rocksdb_parts "$crate" "$folder" "$parts"
-    echo "RocksDB (C++) is compiled once, which takes some minutes. Parts: $parts, at a time: $jobs."
+    echo "Compiling RocksDB (${folder##*/} variant; parts: $parts, jobs: $jobs). This is done once and takes minutes."
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
     flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB: below that, gcc does not stop to collect its garbage
     # Cargo ends with our own crate, on one processor: with this much of a lead, both are done at about the same time.
@@ -95,7 +97,7 @@ compile_rocksdb() {
         flags=$flags nice -n 1 xargs -P "$jobs" -I{} \
             sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
         return 1
-    (cd "$folder" && ar crs librocksdb.part *.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
+    (cd "$folder" && ar crs librocksdb.part ./*.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
 }
 
 # Tells Cargo where the library is, and that LZ4 needs no building.
@@ -105,25 +107,30 @@ cargo_settings() {
 
 build_rocksdb() {
     [ "$(uname -s)" = Linux ] && [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
-    local cargo_packages crate lz4 flags target folder parts jobs is_cargo_beside
+    local cargo_packages crate lz4 flags target root variant parts jobs run_cargo_concurrently
     flags=$(rocksdb_flags) || return 0
     cargo_packages=$(cargo metadata --format-version 1 --locked)
     crate=$(sources_of librocksdb-sys) lz4=$(sources_of lz4-sys)
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-    folder=$target/rocksdb/$(basename "$crate")-$(echo "$flags $rocksdb_unused" | cksum | cut -d' ' -f1)
-    mkdir -p target/native "$folder"
-    cargo_settings "$folder" >"$folder/cargo.toml"
-    if [ ! -e "$folder/librocksdb.a" ]; then
+    root=$target/rocksdb/$(basename "$crate")-$(echo "$flags $rocksdb_unused" | cksum | cut -d' ' -f1)
+    if [ "${cargo_profile:-dev}" = dev ] && [ ! -e "$root/release/librocksdb.a" ]; then
+        variant=$root/debug flags+=" -Og"
+    else
+        variant=$root/release flags+=" -O2"
+    fi
+    mkdir -p target/native "$variant"
+    cargo_settings "$root" >"$root/cargo.toml"
+    if [ ! -e "$variant/librocksdb.a" ]; then
         rm -f target/native/cargo.toml
-        read -r parts jobs is_cargo_beside <<<"$(rocksdb_plan "$(memory_mib)" "$(nproc)")"
-        # Only the linker needs the library, and Cargo by itself leaves a processor idle for a good part of its time.
-        if $is_cargo_beside; then build --lib --config "$folder/cargo.toml" & fi
-        compile_rocksdb "$crate" "$lz4" "$folder" "$flags" "$parts" "$jobs" || rm -rf "$folder"
+        read -r parts jobs run_cargo_concurrently <<<"$(rocksdb_plan "$(memory_mib)" "$(nproc)")"
+        # Only the linker needs the library, so Cargo can compile the Rust code at the same time.
+        if $run_cargo_concurrently; then build --lib --config "$root/cargo.toml" & fi
+        compile_rocksdb "$crate" "$lz4" "$variant" "$flags" "$parts" "$jobs" || rm -rf "$variant"
         wait
     fi
-    if [ -e "$folder/librocksdb.a" ]; then
-        cp "$folder/cargo.toml" target/native/
+    if [ -e "$variant/librocksdb.a" ]; then
+        cp "$root/cargo.toml" target/native/
     else
-        echo "RocksDB could not be compiled in parts: Cargo will build it, which takes a quarter of an hour." >&2
+        echo "warning: failed to compile RocksDB; Cargo will build it instead, which takes much longer" >&2
     fi
 }

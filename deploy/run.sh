@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
-# Builds Dohle and runs it: `deploy/run.sh` starts the lab, `deploy/run.sh ARGS…` runs `dohle ARGS…`.
+# Builds Dohle quickly, without optimisation, and runs it. For an optimised binary, use deploy/install.sh.
+#
+#   deploy/run.sh            starts the lab
+#   deploy/run.sh ARGS...    runs `dohle ARGS...`
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source deploy/setup.sh

@@ -1,55 +1,33 @@
 #!/usr/bin/env bash
-# Installs what the build needs and the machine lacks. Sourced by run.sh and test.sh; does nothing when all is there.
+# Installs the build's prerequisites and compiles RocksDB. Does nothing if that is already done.
+#
+# Other scripts source this file. Before that they may set `cargo_profile` (dev, release or dist), and list more Debian
+# packages in the array `packages`. To prepare for a plain `cargo build --release`, run it like this:
+#
+#   cargo_profile=release deploy/setup.sh
 set -euo pipefail
+source deploy/packages.sh
+source deploy/rocksdb.sh
 
-# RocksDB is C++ and finds its headers with libclang; the test clients need OpenSSL and zlib. The script that sources
-# this one may have begun the list with what it needs besides.
+cargo_profile=${cargo_profile:-dev}
+
+# RocksDB is C++, and its bindings are generated with libclang. The test clients need OpenSSL and zlib.
 packages+=(build-essential pkg-config libclang1-14 libclang-common-14-dev zlib1g-dev libssl-dev)
 
-install_packages() {
-    local missing=()
-    for package in "${packages[@]}"; do
-        dpkg-query -W -f='${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$package")
-    done
-    [ ${#missing[@]} -eq 0 ] && return
-    echo "Installing: ${missing[*]}"
-    local as_root=()
-    [ "$(id -u)" -eq 0 ] || as_root=(sudo)
-    "${as_root[@]}" apt-get update -qq
-    # A Debian that has moved on from version 14 has the same under the names without a version.
-    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends "${missing[@]}" ||
-        "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends \
-            "${missing[@]/#libclang*/libclang-dev}"
-}
-
-check_rust() {
-    command -v cargo >/dev/null && return
-    echo "Rust is missing. Install it as https://rustup.rs says, then run this again." >&2
-    exit 1
-}
-
-# There are no examples. To ask for them gives dependencies the features that they have in tests, which then find them
-# built, and our library too. A release is built without those features.
+# There are no examples. `--examples` gives dependencies the features that they have in tests, so that the tests can
+# reuse this build. Optimised builds do not enable those features.
 build() {
-    if [ "${cargo_profile:-dev}" = dev ]; then
+    if [ "$cargo_profile" = dev ]; then
         cargo build --examples "$@"
     else
-        cargo build --profile "$cargo_profile" "$@"
+        cargo build --locked --profile "$cargo_profile" "$@"
     fi
 }
 
-say_how_long_it_takes() {
-    local target=${CARGO_TARGET_DIR:-target}
-    [ -d "$target/debug" ] && return
-    echo "First build: about 6 minutes on two cores."
-}
-
-if command -v dpkg-query >/dev/null; then
-    install_packages
-else
-    echo "Not a Debian: please see to a C++ compiler, libclang, OpenSSL and zlib yourself (${packages[*]})." >&2
+if ! command -v cargo >/dev/null; then
+    echo "error: Rust is not installed" >&2
+    echo "hint: follow the instructions at https://rustup.rs, then run this command again" >&2
+    exit 1
 fi
-check_rust
-say_how_long_it_takes
-source deploy/rocksdb.sh
+install_packages "${packages[@]}"
 build_rocksdb

@@ -6,7 +6,7 @@ use std::pin::pin;
 use clap::{Args, ValueEnum};
 use tracing::{info, warn};
 
-use super::{Console, Exit};
+use super::{Console, Exit, UNOPTIMISED_WARNING};
 use crate::base::World;
 use crate::config::{File, Given, Level, NodeConfig, Origin, Problem, problem};
 use crate::host;
@@ -128,6 +128,9 @@ pub(super) fn run(arguments: &ServerArguments, world: &World, console: &mut Cons
     config.hostname = host::hostname();
     config.make_paths_absolute(host::absolute);
     start_logging(arguments.log_format(), arguments.log_level());
+    if cfg!(unoptimised) {
+        warn!(event = "process.unoptimised_build", "{UNOPTIMISED_WARNING}");
+    }
     for problem in &problems {
         match problem.level {
             Level::Note => info!(event = "config.note", "{problem}"),

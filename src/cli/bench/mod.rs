@@ -35,7 +35,7 @@ use self::consume::Consuming;
 use self::driver::{PATIENCE, Pace, Tally, Trouble, Work, drive};
 use self::produce::Producing;
 use self::report::{Cost, Phase, Plan, Report};
-use super::{Console, Exit, Output};
+use super::{Console, Exit, Output, UNOPTIMISED_WARNING};
 use crate::base::World;
 use crate::base::executor::{MakeLocal, Reactor};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
@@ -130,6 +130,13 @@ enum BenchError {
 }
 
 pub(super) fn run(arguments: &BenchArguments, world: &World, console: &mut Console) -> Exit {
+    if cfg!(unoptimised) {
+        let warning = match arguments.output {
+            Output::Table => format!("warning: {UNOPTIMISED_WARNING}"),
+            Output::Json => serde_json::json!({ "warning": UNOPTIMISED_WARNING }).to_string(),
+        };
+        console.complain(&warning);
+    }
     let bench = Bench { arguments, world };
     let ended = match host::control_runtime() {
         Ok(runtime) => runtime.block_on(bench.run(console)),

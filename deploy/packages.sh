@@ -1,0 +1,40 @@
+# Installs Debian packages. Sourced by the scripts that need them.
+# shellcheck shell=bash
+
+# Installs those of the given packages that are missing. On a terminal, asks for permission before it uses sudo.
+install_packages() {
+    if ! command -v dpkg-query >/dev/null; then
+        echo "This is not a Debian system. Make sure that the equivalents of these packages are installed: $*" >&2
+        return
+    fi
+    local package missing=() sudo=()
+    for package in "$@"; do
+        # Newer Debian releases have no libclang 14.
+        if [[ $package = libclang* ]] && is_installed libclang-dev; then continue; fi
+        is_installed "$package" || missing+=("$package")
+    done
+    [ ${#missing[@]} -gt 0 ] || return 0
+    if [ "$(id -u)" -ne 0 ]; then
+        sudo=(sudo)
+        if ! confirm "These packages are missing: ${missing[*]}"$'\n'"Install them with sudo apt-get?"; then
+            echo "error: required packages are not installed" >&2
+            echo "hint: sudo apt-get install ${missing[*]}" >&2
+            exit 1
+        fi
+    fi
+    echo "Installing: ${missing[*]}"
+    local install=("${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends)
+    "${sudo[@]}" apt-get update -qq
+    "${install[@]}" "${missing[@]}" || "${install[@]}" "${missing[@]/#libclang*/libclang-dev}"
+}
+
+is_installed() {
+    dpkg-query -W -f='${Status}' "$1" 2>/dev/null | grep -q 'ok installed'
+}
+
+# Asks a question on the terminal and succeeds if the reply is yes. Succeeds without asking if there is no terminal.
+confirm() {
+    [ -t 0 ] || return 0
+    local reply
+    read -r -p "$1 [y/N] " reply && [[ $reply = [yY]* ]]
+}
