@@ -52,8 +52,7 @@ fn select_rocksdb() -> Result<(), Box<dyn Error>> {
         return Err(format!("Cargo.lock needs a different RocksDB version than {root}; run deploy/setup.sh").into());
     }
     println!("cargo:rustc-link-search=native={root}/release");
-    // Fuzzers use the release profile, but never call RocksDB.
-    if env::var("PROFILE")? == "debug" || env::var_os("CARGO_CFG_FUZZING").is_some() {
+    if env::var("PROFILE")? == "debug" {
         println!("cargo:rustc-link-search=native={root}/debug");
     } else if !Path::new(&root).join("release").exists() {
         return Err("a release build needs an optimised RocksDB; run `cargo_profile=release deploy/setup.sh`".into());

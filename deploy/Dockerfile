@@ -1,6 +1,6 @@
 # Dohle as an image, of any base that has the C and C++ libraries:
 #
-#   docker build -f deploy/Dockerfile -t dohle .                        from source, which takes half an hour
+#   docker build -f deploy/Dockerfile -t dohle .                        from source, with an optimised build
 #   docker build -f deploy/Dockerfile -t dohle --target finished .      of target/release/dohle
 #   docker build -f deploy/Dockerfile -t dohle:kafka --build-arg BASE=debian:12-slim .
 #
@@ -38,9 +38,7 @@ COPY LICENSE ${BINARY}* /opt/dohle/
 FROM ${RUST} AS build
 WORKDIR /dohle
 COPY . .
-RUN cargo_profile=release bash deploy/setup.sh && cargo build --release --bins
-# Line numbers for backtraces are two thirds of the binary; the names of functions stay.
-RUN strip --strip-debug target/release/dohle
+RUN deploy/install.sh /usr/local
 
 FROM runtime AS dohle
-COPY --from=build /dohle/LICENSE /dohle/target/release/dohle /opt/dohle/
+COPY --from=build /dohle/LICENSE /usr/local/bin/dohle /opt/dohle/

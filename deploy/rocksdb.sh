@@ -117,6 +117,7 @@ build_rocksdb() {
         variant=$root/debug flags+=" -Og"
     else
         variant=$root/release flags+=" -O2"
+        local whole_mib=6000 quarter_mib=3400 # the optimiser needs more memory
     fi
     mkdir -p target/native "$variant"
     cargo_settings "$root" >"$root/cargo.toml"
