@@ -67,7 +67,8 @@ pub(super) async fn play(
     };
     let (reading, cut) = read_again(world, nodes.bootstrap(), &live.ledger).await;
     let findings = reading.against(&live.ledger, &live.reading);
-    let report = Report { plan, timeline, findings, trouble: trouble.or(cut_live).or(cut) };
+    let trouble = first_panic(&nodes.said()).or(trouble).or(cut_live).or(cut);
+    let report = Report { plan, timeline, findings, trouble };
     console.answer(&match arguments.output {
         Output::Table => report.text(),
         Output::Json => report.json(),
@@ -80,6 +81,12 @@ pub(super) async fn play(
     nodes.keep_folder();
     console.complain(&format!("data and logs of the nodes are kept in {}", nodes.folder().display()));
     Ok(exit)
+}
+
+/// Searches the logs of the nodes for a panic. A scenario that restarts the node would otherwise hide it.
+fn first_panic(logs: &[String]) -> Option<String> {
+    let line = logs.iter().flat_map(|log| log.lines()).find(|line| line.contains(" panicked at "))?;
+    Some(format!("a node crashed: {line}"))
 }
 
 /// Blows after which a run of chaos has shown something.
