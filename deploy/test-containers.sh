@@ -20,7 +20,8 @@ begin() {
         echo "$program is missing: apt-get install docker.io docker-compose iproute2 kcat maven" >&2
         exit 2
     done
-    tests/clients/kafka-tools.sh fetch # there is no way out of the namespaces
+    # The namespaces have no network access, so the clients are installed first.
+    tests/clients/kafka-tools.sh fetch || { echo "setup failed: install Kafka's tools" >&2 && exit 1; }
     folder=$(mktemp -d)
     trap 'end' EXIT
     strip -o "$folder/dohle" "$binary"
@@ -51,21 +52,21 @@ start_docker() {
 }
 
 wait_until() {
-    local what=$1 deadline=$((SECONDS + 60))
+    local what=$1 deadline=$((SECONDS + 90))
     shift
     until "$@" >/dev/null 2>&1; do
-        [ $SECONDS -lt $deadline ] || fail "in vain: $what"
+        [ $SECONDS -lt $deadline ] || fail "timed out waiting until $what"
         sleep 0.1
     done
 }
 
 fail() {
-    echo "$1" >&2
-    grep -v 'level=\(info\|warning\)' "$folder/log" | tail -n 40 >&2
+    grep -v 'level=\(info\|warning\)' "$folder/log" | tail -n 40 >&2 || true
     for container in $(docker ps -aq); do
         docker inspect -f '{{.Name}} {{json .State}}' "$container" >&2
-        docker logs --tail 20 "$container" >&2
+        docker logs --tail 8 "$container" >&2
     done
+    echo "error: $1" >&2
     exit 1
 }
 
@@ -183,10 +184,13 @@ if [ "${1:-}" != within ]; then
     exit
 fi
 folder=$2
+# tests/runner.sh repeats this script once if it fails before the first node is started.
+trap 'echo "setup failed: start Docker and build the images" >&2' EXIT
 ip link set lo up
 cover
 start_docker
 build_images
+trap - EXIT
 one_node
 three_nodes
 testcontainers

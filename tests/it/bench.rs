@@ -45,7 +45,9 @@ fn a_cluster_that_is_not_there_is_told_by_the_exit_code() {
     let output = Command::new(DOHLE).args(["bench", "--bootstrap", "127.0.0.1:1"]).output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(3), "{said}");
-    let first = said.lines().next().unwrap();
+    let (warnings, errors): (Vec<_>, Vec<_>) = said.lines().partition(|line| line.contains("deploy/install.sh"));
+    assert_eq!(warnings.len(), usize::from(cfg!(unoptimised)), "{said}");
+    let first = errors[0];
     assert!(first.starts_with("127.0.0.1:1 cannot be reached: "), "{said}");
     assert!(first.ends_with("; trying again for 5 s"), "{said}");
 }

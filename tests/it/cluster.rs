@@ -18,6 +18,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::harness;
 use crate::health::json_at;
 use crate::process::{DOHLE, Server, http_get, look_until};
 
@@ -51,7 +52,7 @@ impl Cluster {
     /// Starts `size` nodes that form one cluster, and waits until every one of them serves clients. In a setting,
     /// `{data}` is the folder of the node.
     pub fn start(size: usize, settings: &[&str]) -> Self {
-        Self::start_in(size, settings, |_, _| {})
+        harness::setup("start a cluster", || Self::start_in(size, settings, |_, _| {}))
     }
 
     /// The same, once the folder of each node was prepared.
@@ -65,7 +66,7 @@ impl Cluster {
     pub fn of_program(program: impl Into<PathBuf>) -> Self {
         let mut cluster = Self::planned(1, &[]);
         cluster.program = Some(program.into());
-        cluster.restart(1);
+        harness::setup("start Kafka", || cluster.restart(1));
         cluster
     }
 
@@ -83,6 +84,7 @@ impl Cluster {
 
     /// Nodes of which none runs yet.
     pub fn planned(size: usize, settings: &[&str]) -> Self {
+        harness::acquire_process_permit();
         let nodes = (0..size).map(|_| Node::new()).collect();
         let settings = settings.iter().map(ToString::to_string).collect();
         Self { program: other_server(), only_seed: None, nodes, settings, folder: TempDir::new().unwrap() }
@@ -224,7 +226,8 @@ impl Cluster {
         for setting in self.settings.iter().chain(&node.settings) {
             command.args(["--set", &setting.replace("{data}", directory.to_str().unwrap())]);
         }
-        self.node(id).server = Some(Server::start(&format!("node {id}"), &mut command));
+        let name = format!("{} {id}", if self.program.is_some() { "Kafka" } else { "node" });
+        self.node(id).server = Some(Server::start(&name, &mut command));
     }
 
     /// A node is ready when its probe says so, and when it is among the brokers that it tells clients about.

@@ -3,16 +3,32 @@
 //! Longer, and with another seed each time: `dohle lab --headless chaos --seconds 600`.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
+use tempfile::TempDir;
 
+use crate::harness::{self, print_log_line};
 use crate::process::DOHLE;
 
-/// Runs a scenario to its end; its report and how it exits.
+/// Runs a scenario to its end, and returns its report and exit code.
 fn lab(arguments: &[&str]) -> (Value, Option<i32>) {
-    let output = Command::new(DOHLE).args(["lab", "-o", "json", "--headless"]).args(arguments).output().unwrap();
+    harness::acquire_process_permit();
+    let temporary = TempDir::new().unwrap();
+    let mut command = Command::new(DOHLE);
+    command.args(["lab", "-o", "json", "--headless"]).args(arguments).env("TMPDIR", temporary.path());
+    let output = command.output().unwrap();
+    // The lab keeps the logs of its nodes unless the verdict is `valid`.
+    let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
+    for path in entries(temporary.path()).flat_map(|directory| entries(&directory)) {
+        if path.extension().is_some_and(|extension| extension == "log") {
+            let name = path.file_stem().unwrap().to_string_lossy();
+            fs::read_to_string(&path).unwrap().lines().for_each(|line| print_log_line(&name, line));
+        }
+    }
     let report = serde_json::from_slice(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     (report.unwrap_or_else(|error| panic!("{arguments:?}: {error}: {errors}")), output.status.code())
@@ -21,15 +37,13 @@ fn lab(arguments: &[&str]) -> (Value, Option<i32>) {
 #[test]
 fn nothing_is_lost_whatever_is_done_to_the_nodes() {
     let (report, exit) = lab(&["chaos", "--seconds", "15", "--seed", "1"]);
-    println!("{report:#}");
-    assert_eq!((report["verdict"].as_str(), exit), (Some("valid"), Some(0)));
+    assert_eq!((report["verdict"].as_str(), exit), (Some("valid"), Some(0)), "{report}");
 }
 
 #[test]
 fn a_cluster_grows_shrinks_and_moves_while_it_is_used() {
     let (report, exit) = lab(&["scale", "--seconds", "1", "--seed", "1"]);
-    println!("{report:#}");
-    assert_eq!((report["verdict"].as_str(), exit), (Some("valid"), Some(0)));
+    assert_eq!((report["verdict"].as_str(), exit), (Some("valid"), Some(0)), "{report}");
     let timeline = report["timeline"].as_array().unwrap();
     let changes: Vec<&str> = timeline.iter().filter_map(|it| it["change"].as_str()).collect();
     assert_eq!(changes, ["join", "join", "leave", "lose_disk", "move"]);
@@ -45,6 +59,7 @@ fn a_run_in_which_nothing_happened_shows_nothing() {
 
 #[test]
 fn a_rolling_restart_stops_one_node_after_the_other_and_waits_for_every_replica() {
+    harness::acquire_process_permit();
     let mut command = Command::new(DOHLE);
     command.arg("lab").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut lab = Running(command.spawn().unwrap());

@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
+use crate::harness;
+
 /// Set for a process that may mount. Nodes take what begins with `DOHLE_` for a setting.
 const MAY_MOUNT: &str = "TEST_MAY_MOUNT";
 
@@ -30,13 +32,19 @@ pub fn run_again_on(file_system: &str, tests: &[&str]) {
         assert!(!is_ci, "CI needs `unshare --mount`, as root or with user namespaces allowed");
         return println!("skipped: nothing can be mounted here, neither as root nor in a user namespace");
     };
+    harness::acquire_process_permit();
     let folder = TempDir::new().unwrap();
     let mut command = Command::new("unshare");
     command.args(way).args(["sh", "-c", PREPARE, file_system]).arg(std::env::current_exe().unwrap());
     command.arg("--exact").args(tests).env("TMPDIR", folder.path()).env(MAY_MOUNT, "1");
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "on {file_system}:\n{said}");
+    if !output.status.success() {
+        eprintln!("the tests on {file_system} ended with {}", output.status);
+        said.lines().for_each(|line| eprintln!("  {line}"));
+        // A second panic message would keep the runner from recognising a setup failure of the inner test.
+        std::panic::resume_unwind(Box::new(()));
+    }
     assert!(said.contains(&format!("{} passed", tests.len())), "these are not the names of all of {tests:?}: {said}");
 }
 

@@ -1,23 +1,26 @@
-//! A server as a child process: its log is read while it is written, and shown when the test that owns it fails.
+//! Child processes of tests, and functions that wait for a condition.
 //!
-//! Invariants: the process ends with the value that stands for it; nothing waits without a deadline.
+//! A process is killed when its [`Server`] is dropped. A test fails if one of its nodes crashed, whether or not the
+//! test noticed. Every wait has a timeout.
 
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::Value;
+
+use crate::harness::{self, ProcessLog};
 
 pub const DOHLE: &str = env!("CARGO_BIN_EXE_dohle");
 
-/// How long anything may take that a test waits for; far more than it needs on a busy machine.
+/// How long a test waits for a single step, such as an election or the next record, before it reports a stall. Use
+/// [`wait_for_count`] for work that takes many steps.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-
-/// How many lines of a log are shown when a test fails.
-const LINES_SHOWN: usize = 60;
 
 /// How long a wait for a state of the world goes without looking.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -30,7 +33,7 @@ pub fn eventually<T, E: Debug>(what: &str, mut attempt: impl FnMut() -> Result<T
     loop {
         match attempt() {
             Ok(value) => return value,
-            Err(error) => assert!(Instant::now() < deadline, "in vain: {what}: {error:?}"),
+            Err(error) => assert!(Instant::now() < deadline, "timed out waiting until {what}: {error:?}"),
         }
         std::thread::sleep(LOOK_AGAIN);
     }
@@ -43,6 +46,42 @@ pub fn look_until<T: Debug>(what: &str, mut look: impl FnMut() -> T, is_wanted: 
         let seen = look();
         if is_wanted(&seen) { Ok(seen) } else { Err(seen) }
     })
+}
+
+/// Waits until `count` reaches `target`. Fails only if the count stops rising, so a slow machine does not cause a
+/// failure.
+#[track_caller]
+pub fn wait_for_count(what: &str, target: usize, count: impl FnMut() -> usize) {
+    if let Err(reached) = wait_while_rising(target, PATIENCE, count) {
+        panic!("no progress for {PATIENCE:?} while waiting until {what}: reached {reached} of {target}");
+    }
+}
+
+/// Returns the highest count as an error if it was not exceeded for `stall_timeout`.
+fn wait_while_rising(target: usize, stall_timeout: Duration, mut count: impl FnMut() -> usize) -> Result<(), usize> {
+    let (mut highest, mut last_progress) = (0, Instant::now());
+    loop {
+        // The clock is read first, so that a pause of this thread is not mistaken for a stall.
+        let is_overdue = last_progress.elapsed() >= stall_timeout;
+        match count() {
+            current if current >= target => return Ok(()),
+            current if current > highest => (highest, last_progress) = (current, Instant::now()),
+            _ if is_overdue => return Err(highest),
+            _ => {}
+        }
+        std::thread::sleep(LOOK_AGAIN);
+    }
+}
+
+#[test]
+fn a_wait_outlasts_its_timeout_only_while_the_count_reaches_new_highs() {
+    let wait = |counts: &[usize]| {
+        let mut counts = counts.iter().copied();
+        wait_while_rising(4, Duration::ZERO, || counts.next().unwrap())
+    };
+    assert_eq!(wait(&[1, 2, 3, 4]), Ok(()));
+    assert_eq!(wait(&[1, 2, 2, 4]), Err(2));
+    assert_eq!(wait(&[1, 3, 2, 4]), Err(3));
 }
 
 /// A running server, or what is left of it.
@@ -58,9 +97,7 @@ impl Server {
     pub fn start(name: &str, command: &mut Command) -> Self {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        let log = Arc::new(Log::default());
-        let (stderr, copy) = (process.stderr.take().unwrap(), Arc::clone(&log));
-        std::thread::spawn(move || copy.fill(stderr));
+        let log = Log::capture(name, command.get_program() == DOHLE, process.stderr.take().unwrap());
         Self { name: name.to_owned(), process, log, read: 0 }
     }
 
@@ -87,7 +124,10 @@ impl Server {
             if holds() {
                 return Ok(());
             }
-            assert!(self.ended().is_none(), "{} ended before this was true: {what}", self.name);
+            if let Some(status) = self.ended() {
+                self.collect_log();
+                panic!("{} ended with {status} while the test waited until {what}", self.name);
+            }
             Err("not yet")
         });
     }
@@ -103,32 +143,45 @@ impl Server {
 
     /// `kill -9`.
     pub fn kill(&mut self) {
+        harness::record_fault();
         self.process.kill().unwrap();
         self.process.wait().unwrap();
     }
 
     /// Asks the process to stop and waits until it has.
     pub fn stop(&mut self, signal: &str) -> ExitStatus {
+        harness::record_fault();
         let id = self.process.id().to_string();
         assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
         assert!(self.log.ends(Instant::now() + PATIENCE), "{} does not stop", self.name);
         self.process.wait().unwrap()
+    }
+
+    /// Records the exit status of a process that has ended, and waits for the rest of its log.
+    fn collect_log(&mut self) {
+        self.log.written.lock().unwrap().status = self.process.wait().ok();
+        if self.log.is_node {
+            self.log.ends(Instant::now() + PATIENCE);
+        }
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
         drop(self.process.kill());
-        drop(self.process.wait());
-        if std::thread::panicking() {
-            eprintln!("the last of the log of {}:\n{}", self.name, self.log.tail());
+        self.collect_log();
+        match self.log.crash() {
+            Some(evidence) if std::thread::panicking() => eprintln!("{} crashed: {evidence}", self.name),
+            Some(evidence) => panic!("{} crashed: {evidence}", self.name),
+            None => {}
         }
     }
 }
 
-/// What a process has written so far.
+/// The lines that a process has written to standard error.
 #[derive(Default)]
-struct Log {
+pub struct Log {
+    is_node: bool,
     written: Mutex<Written>,
     more: Condvar,
 }
@@ -137,11 +190,36 @@ struct Log {
 struct Written {
     lines: Vec<String>,
     ended: bool,
+    status: Option<ExitStatus>,
+}
+
+impl ProcessLog for Log {
+    fn lines(&self) -> Vec<String> {
+        self.written.lock().unwrap().lines.clone()
+    }
+
+    fn crash(&self) -> Option<String> {
+        let Written { lines, status, .. } = &*self.written.lock().unwrap();
+        let panic = lines.iter().position(|line| line.contains(" panicked at "));
+        let panic = panic.map(|at| lines[at..lines.len().min(at + 2)].join(" "));
+        let sent_by_tests = [Signal::KILL, Signal::TERM, Signal::INT].map(Signal::as_raw);
+        let signal = status.filter(|status| status.signal().is_some_and(|signal| !sent_by_tests.contains(&signal)));
+        panic.or(signal.map(|status| status.to_string())).filter(|_| self.is_node)
+    }
 }
 
 impl Log {
+    /// Reads a log in the background, and registers it so that it is shown if the test fails.
+    pub fn capture(name: &str, is_node: bool, source: impl Read + Send + 'static) -> Arc<Self> {
+        let log = Arc::new(Self { is_node, ..Self::default() });
+        harness::register_log(name, log.clone());
+        let writer = Arc::clone(&log);
+        std::thread::spawn(move || writer.fill(source));
+        log
+    }
+
     /// Reads to the end of the pipe, which is the end of the process.
-    fn fill(&self, pipe: ChildStderr) {
+    fn fill(&self, pipe: impl Read) {
         for line in BufReader::new(pipe).lines().map_while(Result::ok) {
             self.written.lock().unwrap().lines.push(line);
             self.more.notify_all();
@@ -164,12 +242,6 @@ impl Log {
         let waits = |written: &mut Written| !written.ended;
         self.more.wait_timeout_while(self.written.lock().unwrap(), left, waits).unwrap().0.ended
     }
-
-    fn tail(&self) -> String {
-        let mut lines = self.written.lock().unwrap().lines.clone();
-        lines.dedup();
-        lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n")
-    }
 }
 
 /// The status and the JSON body that an admin port answers, if one answers.
@@ -190,6 +262,7 @@ pub fn http_put(address: &str, path: &str, body: &Value) -> std::io::Result<u16>
 
 fn http(address: &str, what: &str, body: &str) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
     let about = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
     write!(stream, "{what} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{about}\r\n\r\n{body}")?;
     let mut answer = String::new();

@@ -25,17 +25,16 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::transport::Server;
 
-use crate::process::look_until;
+use crate::process::{PATIENCE, look_until};
 
-/// Far beyond [`SOON`].
+/// Election timeouts far beyond [`PATIENCE`], so that no test can pass because one of them expired.
 const SLOW: Tuning = Tuning {
     heartbeat_ms: 60,
-    election_ms_min: 120_000,
-    election_ms_max: 240_000,
+    election_ms_min: 1_200_000,
+    election_ms_max: 2_400_000,
     snapshot_after_entries: 100_000,
     kept_entries: 200_000,
 };
-const SOON: Duration = Duration::from_secs(20);
 
 /// What is seen of a controller from outside.
 #[derive(Default)]
@@ -89,7 +88,7 @@ struct Process {
 
 impl Process {
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        let within = async { timeout(SOON, future).await.expect("done long before any timer") };
+        let within = async { timeout(PATIENCE, future).await.expect("done long before any timer") };
         self.runtime.as_ref().expect("it is not dropped yet").block_on(within)
     }
 
@@ -184,9 +183,7 @@ fn quorum_founded_by(founders: usize, tuning: Tuning) -> Vec<Process> {
 
 /// Waits until all of them know the same leader, who is one of them, and says which.
 fn until_led(processes: &[Process]) -> usize {
-    let begun = Instant::now();
     let agreed = || {
-        assert!(begun.elapsed() < SOON, "they do not agree on a leader");
         let leader = processes.iter().position(Process::leads)?;
         let known = |process: &Process| LeaderTerm { is_ours: false, ..process.quorum.leader_term() };
         processes.iter().all(|process| known(process) == known(&processes[leader])).then_some(leader)

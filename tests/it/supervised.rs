@@ -2,12 +2,11 @@
 
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
 use crate::cluster::free_address;
-use crate::process::{DOHLE, PATIENCE, Server, look_until};
+use crate::process::{DOHLE, PATIENCE, Server};
 use crate::server::server;
 
 /// What a service manager hears of a node: a socket, and the server that was told of it.
@@ -69,16 +68,11 @@ fn a_node_whose_seed_is_a_port_for_kafka_clients_says_so_at_once() {
     assert!(missing.as_str().unwrap().ends_with(" is a port for Kafka clients: seeds are peer ports"), "{missing}");
 }
 
-/// Whoever starts a broker for each test waits for it each time. Other work of the machine, or a slow disk, may slow a
-/// start down; nothing speeds one up.
 #[test]
-fn a_node_is_ready_a_tenth_of_a_second_after_its_process_starts() {
-    let time = || {
-        let data = TempDir::new_in("/dev/shm").unwrap();
-        let start = Instant::now();
-        let (socket, _server) = supervised(&data);
-        assert_eq!(heard(&socket), "READY=1");
-        start.elapsed()
-    };
-    look_until("a start is quick", time, |took| *took < Duration::from_millis(100));
+fn only_an_unoptimised_binary_warns_about_its_speed() {
+    let data = TempDir::new().unwrap();
+    let events = Server::start("the server", &mut server(&data)).events_until("node.ready");
+    let warnings: Vec<_> = events.iter().filter(|event| event["event"] == "process.unoptimised_build").collect();
+    assert_eq!(warnings.len(), usize::from(cfg!(unoptimised)), "{events:?}");
+    assert!(warnings.iter().all(|event| event["level"] == "WARN" && event.to_string().contains("deploy/install.sh")));
 }

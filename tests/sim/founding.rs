@@ -60,7 +60,7 @@ struct Death {
 
 type Story = fn(&mut Hosts<'_>) -> Result<(), String>;
 
-const STORIES: [(&str, Story); 7] = [
+const STORIES: [(&str, Story); 8] = [
     ("a founder is gone for good once all know the plan", a_founder_is_gone),
     ("a cluster of one grows", a_cluster_of_one_grows),
     ("a newcomer names itself first among its seeds", a_newcomer_names_itself_first),
@@ -68,6 +68,7 @@ const STORIES: [(&str, Story); 7] = [
     ("a node of one cluster is given seeds of another", seeds_are_of_another_cluster),
     ("a founder is started anew with other seeds", a_founder_changes_its_mind),
     ("most brokers of controllers that are far apart fall silent", most_brokers_fall_silent),
+    ("a single node starts without waiting for a timeout", a_single_node_starts_at_once),
 ];
 
 const DEATHS: u64 = (FOUNDER_COUNT * STAGES.len() * FOUNDER_COUNT * HARMS.len()) as u64;
@@ -121,6 +122,17 @@ fn a_founder_is_gone(hosts: &mut Hosts<'_>) -> Result<(), String> {
     hosts.until("all know the plan", |all| all[..FOUNDER_COUNT].iter().all(keeps_plan))?;
     hosts.kill(0);
     hosts.until("the others serve", |all| serve(all, &[(1, 2), (2, 3)]))
+}
+
+/// Simulated time advances only while the node waits, so the result does not depend on the speed of the machine.
+fn a_single_node_starts_at_once(hosts: &mut Hosts<'_>) -> Result<(), String> {
+    const MAX_STARTUP: Duration = Duration::from_millis(100);
+    hosts.start(0, "");
+    hosts.until("the node serves clients", |all| serve(all, &[(0, 1)]))?;
+    match hosts.sim.elapsed() {
+        elapsed if elapsed < MAX_STARTUP => Ok(()),
+        elapsed => Err(format!("the node needed {elapsed:?} of simulated time to start")),
+    }
 }
 
 fn a_cluster_of_one_grows(hosts: &mut Hosts<'_>) -> Result<(), String> {

@@ -10,7 +10,8 @@ use tempfile::TempDir;
 
 use super::tools::{fetched, is_missing};
 use crate::cluster::{Cluster, free_address};
-use crate::process::{Server, http_get, http_put, look_until};
+use crate::harness;
+use crate::process::{Server, http_get, http_put, look_until, wait_for_count};
 
 /// One worker copies a file to a topic and from there to another file. A second one takes a share of that, and all of
 /// it when the first one stops.
@@ -29,17 +30,17 @@ fn connect_workers_copy_a_file_and_take_over_from_each_other() {
         (json!({ "file": source, "topic": "copied" }), json!({ "file": sink, "topics": "copied" }));
     first.configure("source", "FileStreamSource", &of_source);
     first.configure("sink", "FileStreamSink", &of_sink);
-    first.until_equal(&source, &sink);
+    assert_copied(&source, &sink);
 
-    let mut second = Worker::start(&cluster, folder.path(), &[]);
+    let second = Worker::start(&cluster, folder.path(), &[]);
     let workers = || ["source", "sink"].map(|name| second.status(name)["tasks"][0]["worker_id"].take());
     look_until("the second worker has a share", workers, |workers| workers.iter().any(|it| *it == second.address));
     write_lines(&source, 100..200);
-    second.until_equal(&source, &sink);
+    assert_copied(&source, &sink);
 
     first.process.stop("-TERM");
     write_lines(&source, 200..300);
-    second.until_equal(&source, &sink);
+    assert_copied(&source, &sink);
 }
 
 fn write_lines(path: &Path, numbers: std::ops::Range<u32>) {
@@ -73,8 +74,8 @@ impl Worker {
         let mut command = Command::new(fetched("kafka-tools.sh"));
         command.arg("connect-distributed").arg(&settings);
         let mut process = Server::start(&format!("the worker at {address}"), &mut command);
-        process
-            .until("the worker answers", || http_get(&address, "/connectors").is_ok_and(|(status, _)| status == 200));
+        let responds = || http_get(&address, "/connectors").is_ok_and(|(status, _)| status == 200);
+        harness::setup("start a Connect worker", || process.until("the worker responds", responds));
         Self { address, process }
     }
 
@@ -92,9 +93,10 @@ impl Worker {
     pub fn status(&self, connector: &str) -> Value {
         http_get(&self.address, &format!("/connectors/{connector}/status")).unwrap_or_default().1
     }
+}
 
-    fn until_equal(&mut self, source: &Path, sink: &Path) {
-        let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-        self.process.until("all lines have arrived, each once", || read(source) == read(sink));
-    }
+fn assert_copied(source: &Path, sink: &Path) {
+    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
+    wait_for_count("all bytes are in the sink", read(source).len(), || read(sink).len());
+    assert_eq!(read(sink), read(source));
 }

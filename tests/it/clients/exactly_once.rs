@@ -24,7 +24,7 @@ use super::transactions::{fill, fill_and_abort, found};
 use super::{consumer, consumer_of_all, count, create_topic, numbered, observer};
 use crate::cluster::Cluster;
 use crate::health::json_at;
-use crate::process::{PATIENCE, Server, look_until};
+use crate::process::{PATIENCE, Server, look_until, wait_for_count};
 
 const INPUT: &str = TOPIC;
 const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
@@ -97,15 +97,15 @@ fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_kil
     let (load, observer) = (Load::of_librdkafka(&client), observer(&client));
     let mut times = [Vec::new(), Vec::new()];
     for id in (1..=NODES).cycle().take(kills()) {
-        until_copied(&mut cluster, &readers, load.sent() + 100);
+        until_copied(&readers, load.sent() + 100);
         cluster.kill(id);
-        let waited = until_copied(&mut cluster, &readers, load.sent() + 1);
+        let waited = until_copied(&readers, load.sent() + 1);
         times.iter_mut().zip(waited).for_each(|(times, ms)| times.push(ms));
         cluster.restart(id);
-        until_all_are_in_sync(&mut cluster, &observer);
+        until_all_are_in_sync(&observer);
     }
     let (sent, _) = load.finish();
-    until_copied(&mut cluster, &readers, sent);
+    until_copied(&readers, sent);
     let admin = cluster.admin(1).to_owned();
     cluster.until("no transaction is open", || {
         let listed = json_at(&admin, "transaction list");
@@ -119,13 +119,14 @@ fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_kil
 }
 
 /// Waits until both readers have found so many records; says how many milliseconds each has taken.
-fn until_copied(cluster: &mut Cluster, readers: &[Reader; 2], count: u64) -> [u128; 2] {
-    let (begun, mut waited) = (Instant::now(), [None; 2]);
-    cluster.until("the input is copied", || {
-        for (reader, waited) in readers.iter().zip(&mut waited) {
-            *waited = waited.or((reader.count() as u64 >= count).then(|| begun.elapsed().as_millis()));
+fn until_copied(readers: &[Reader; 2], count: u64) -> [u128; 2] {
+    let (begun, mut waited, count) = (Instant::now(), [None; 2], count as usize);
+    wait_for_count("the input is copied", 2 * count, || {
+        let copied = readers.each_ref().map(|reader| reader.count().min(count));
+        for (copied, waited) in copied.iter().zip(&mut waited) {
+            *waited = waited.or((*copied == count).then(|| begun.elapsed().as_millis()));
         }
-        waited.iter().all(Option::is_some)
+        copied.iter().sum()
     });
     waited.map(Option::unwrap)
 }

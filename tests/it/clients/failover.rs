@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -22,7 +22,7 @@ use super::load::{Load, Stop};
 use super::tools::{dump_log, fetched, files, is_missing, of_clients};
 use super::{consumer, count, create_topic, numbered, observer};
 use crate::cluster::Cluster;
-use crate::process::PATIENCE;
+use crate::process::wait_for_count;
 
 pub(super) const NODES: usize = 3;
 pub(super) const PARTITIONS: i32 = 12;
@@ -87,7 +87,7 @@ fn survives(end: fn(&mut Cluster, usize), producer: impl FnOnce(&Cluster) -> Loa
     let settings = [("min.insync.replicas", "2"), ("segment.bytes", SEGMENT_BYTES)];
     create_topic(&client, TOPIC, (PARTITIONS, 3), &settings);
     let observer = observer(&client);
-    until_all_are_in_sync(&mut cluster, &observer);
+    until_all_are_in_sync(&observer);
 
     let quiet = if std::env::var("DOHLE_KILLS").is_ok() { QUIET_WHEN_MEASURED } else { QUIET };
     let mut dice = Dice::thrown();
@@ -107,7 +107,7 @@ fn survives(end: fn(&mut Cluster, usize), producer: impl FnOnce(&Cluster) -> Loa
         println!("node {id} ended: gaps between acks by partition, in ms: {gaps:?}");
         longest.extend(gaps.into_iter().max());
         cluster.restart(id);
-        until_all_are_in_sync(&mut cluster, &observer);
+        until_all_are_in_sync(&observer);
     }
     println!("{controllers} were the active controller; the worst partition of each end: {}", spread(longest));
     judge(load, reader, &client);
@@ -136,10 +136,18 @@ pub(super) fn judge(load: Load, reader: Reader, client: &ClientConfig) {
     let untold = acked.iter().filter(|record| record.offset == Record::UNTOLD).count();
     println!("{sent} records sent, {} acked ({untold} without an offset), {} found", acked.len(), live.len());
     assert_eq!(acks.failures(), [""; 0], "with a quorum alive at all times, every record is acked in the end");
-    assert_eq!(faults(&acked, &live), [], "as read meanwhile");
+    assert_no_faults(&acked, &live, "a consumer that ran during the test");
     let afterwards = Reader::start(consumer(client, TOPIC)).finish(count(&observer, TOPIC));
-    assert_eq!(faults(&acked, &afterwards), [], "as read afterwards");
+    assert_no_faults(&acked, &afterwards, "a consumer that started after the test");
     assert_eq!(afterwards.len(), live.len(), "a reader saw records that are gone, or did not see some that are there");
+}
+
+#[track_caller]
+fn assert_no_faults(acked: &[Record], found: &[Record], reader: &str) {
+    let faults = faults(acked, found);
+    let first: Vec<_> = faults.iter().take(5).map(|fault| format!("{fault:?}")).collect();
+    let (count, first) = (faults.len(), first.join("\n"));
+    assert!(count == 0, "{reader} found {count} lost, duplicated, reordered or moved records; the first are:\n{first}");
 }
 
 /// Whom to kill and when, from one seed.
@@ -209,11 +217,11 @@ fn batches(cluster: &Cluster, id: usize) -> BTreeMap<String, Vec<String>> {
 }
 
 /// Waits until every partition has all its replicas in sync again.
-pub(super) fn until_all_are_in_sync(cluster: &mut Cluster, observer: &BaseConsumer) {
-    cluster.until("every replica is in sync", || {
-        let Ok(metadata) = observer.fetch_metadata(Some(TOPIC), Duration::from_secs(1)) else { return false };
-        let partitions = metadata.topics()[0].partitions();
-        partitions.len() == PARTITIONS as usize && partitions.iter().all(|partition| partition.isr().len() == NODES)
+#[track_caller]
+pub(super) fn until_all_are_in_sync(observer: &BaseConsumer) {
+    wait_for_count("every replica is in sync", PARTITIONS as usize * NODES, || {
+        let Ok(metadata) = observer.fetch_metadata(Some(TOPIC), Duration::from_secs(5)) else { return 0 };
+        metadata.topics()[0].partitions().iter().map(|partition| partition.isr().len()).sum()
     });
 }
 
@@ -225,37 +233,34 @@ pub(super) fn led_by(observer: &BaseConsumer, id: usize) -> usize {
 
 /// A consumer that notes what it finds, in a thread of its own.
 pub(super) struct Reader {
-    found: Arc<(Mutex<Vec<Record>>, Condvar)>,
+    found: Arc<Mutex<Vec<Record>>>,
     stop: Stop,
     thread: JoinHandle<()>,
 }
 
 impl Reader {
     pub(super) fn start(consumer: BaseConsumer) -> Self {
-        let (found, stop) = (Arc::<(Mutex<Vec<Record>>, Condvar)>::default(), Stop::default());
+        let (found, stop) = (Arc::<Mutex<Vec<Record>>>::default(), Stop::default());
         let (notes, told) = (Arc::clone(&found), Arc::clone(&stop.0));
         let thread = std::thread::spawn(move || {
             while !told.load(Ordering::Relaxed) {
                 if let Some(message) = next_record(&consumer, Duration::from_millis(100)) {
-                    notes.0.lock().unwrap().push(numbered(&message));
+                    notes.lock().unwrap().push(numbered(&message));
                 }
-                notes.1.notify_all();
             }
         });
         Self { found, stop, thread }
     }
 
     pub(super) fn count(&self) -> usize {
-        self.found.0.lock().unwrap().len()
+        self.found.lock().unwrap().len()
     }
 
     /// What was found once there are so many records.
     fn finish(self, count: usize) -> Vec<Record> {
-        let (found, more) = &*self.found;
-        let waits = |found: &mut Vec<Record>| found.len() < count && !self.thread.is_finished();
-        let (found, _) = more.wait_timeout_while(found.lock().unwrap(), PATIENCE, waits).unwrap();
-        let all = found.clone();
-        drop(found);
+        // If the reader has panicked, the join below reports it.
+        wait_for_count("all records are read", count, || if self.thread.is_finished() { count } else { self.count() });
+        let all = self.found.lock().unwrap().clone();
         self.stop.now();
         self.thread.join().unwrap();
         assert!(all.len() >= count, "{} of {count} records were read", all.len());

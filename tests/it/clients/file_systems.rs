@@ -33,7 +33,7 @@ fn what_is_only_in_files_is_copied_and_read_and_survives_a_leader() {
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     let observer = observer(&client);
-    until_all_are_in_sync(&mut cluster, &observer);
+    until_all_are_in_sync(&observer);
     let load = Load::of_librdkafka(&client);
     load.acks.wait_for(200);
 
@@ -45,7 +45,7 @@ fn what_is_only_in_files_is_copied_and_read_and_survives_a_leader() {
         cluster.restart(id);
     }
     cluster.restart(3);
-    until_all_are_in_sync(&mut cluster, &observer);
+    until_all_are_in_sync(&observer);
 
     let reader = Reader::start(consumer(&client, TOPIC));
     cluster.kill(1);

@@ -26,9 +26,12 @@ use super::tools::{fetched, is_missing, of_clients};
 use super::{consumer, count, create_topic, numbered, observer, partitions};
 use crate::cluster::Cluster;
 use crate::kafka_api::coordinators::coordinator;
-use crate::process::{PATIENCE, eventually};
+use crate::process::{PATIENCE, eventually, wait_for_count};
 
 const MEMBERS: usize = 3;
+
+/// The number of offsets by which a group must advance in each partition after a node has ended.
+const ADVANCE: usize = 11;
 
 /// How many records are acked between a node's end and the next.
 const QUIET: usize = 500;
@@ -60,7 +63,7 @@ fn read_on(cluster: &mut Cluster, end: fn(&mut Cluster, usize), assignor: &str) 
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     let observer = observer(&client);
-    until_all_are_in_sync(cluster, &observer);
+    until_all_are_in_sync(&observer);
 
     let mut groups = vec![Group::of_librdkafka(&client, assignor)];
     if !is_missing(&["java", "mvn"]) {
@@ -68,7 +71,8 @@ fn read_on(cluster: &mut Cluster, end: fn(&mut Cluster, usize), assignor: &str) 
     }
     let mut gaps = vec![Vec::new(); groups.len()];
     let load = Load::of_librdkafka(&client);
-    cluster.until("every member has its share", || groups.iter().all(Group::is_complete));
+    let active_members = || groups.iter().map(Group::active_members).sum();
+    wait_for_count("every member has read a record", groups.len() * MEMBERS, active_members);
     for id in (1..=NODES).cycle().take(kills()) {
         load.acks.wait_for(load.acks.count() + QUIET);
         let (ended, processed) = (Instant::now(), groups.iter().map(Group::progress).collect::<Vec<_>>());
@@ -76,14 +80,14 @@ fn read_on(cluster: &mut Cluster, end: fn(&mut Cluster, usize), assignor: &str) 
         println!("node {id} ends; it leads {} partitions", led_by(&observer, id));
         end(cluster, id);
         for (group, processed) in groups.iter().zip(&processed) {
-            cluster.until("the group reads on in every partition", || {
+            wait_for_count("the group has advanced in every partition", PARTITIONS as usize * ADVANCE, || {
                 let now = group.progress();
-                processed.iter().all(|(partition, offset)| now[partition] > *offset + 10)
+                processed.iter().map(|(partition, offset)| ADVANCE.min((now[partition] - offset) as usize)).sum()
             });
             println!("node {id} ended: {} had read on in every partition after {:?}", group.id, ended.elapsed());
         }
         cluster.restart(id);
-        until_all_are_in_sync(cluster, &observer);
+        until_all_are_in_sync(&observer);
         for ((group, gaps), _) in groups.iter().zip(&mut gaps).zip(coordinated).filter(|(_, coordinated)| *coordinated)
         {
             gaps.extend(group.members.iter().map(|member| member.gap(ended).as_millis()));
@@ -96,7 +100,7 @@ fn read_on(cluster: &mut Cluster, end: fn(&mut Cluster, usize), assignor: &str) 
     let (all, acked) = (count(&observer, TOPIC), acks.records());
     println!("{sent} records sent, {} acked", acked.len());
     let finish = |group: Group| {
-        cluster.until("every record is processed", || group.found().len() >= all);
+        wait_for_count("every record is processed", all, || group.found().len());
         let (id, found) = (group.id, group.found());
         let missing: Vec<_> = acked.iter().filter(|it| !found.contains(&(it.partition, it.number))).collect();
         assert!(missing.is_empty(), "acked, but not processed by {id}: {missing:?}");
@@ -192,9 +196,9 @@ impl Group {
         Self { id: protocol, members, running: Running::Elsewhere(program) }
     }
 
-    /// Whether each member has something to read.
-    fn is_complete(&self) -> bool {
-        self.members.iter().all(|member| !member.found.lock().unwrap().is_empty())
+    /// Returns the number of members that have read a record.
+    fn active_members(&self) -> usize {
+        self.members.iter().filter(|member| !member.found.lock().unwrap().is_empty()).count()
     }
 
     /// How far it has read in each partition.

@@ -2,7 +2,7 @@
 //! producer, and reading back what was sent.
 //!
 //! Python's run wherever there is Python. Those of Node and Go run too where they are installed, and must run with
-//! `DOHLE_TEST_CLIENTS=all`: what they need is large, and a fresh machine gets it from nobody but its owner.
+//! `TEST_CLIENTS=all`: what they need is large, and a fresh machine gets it from nobody but its owner.
 
 use super::tools::{command, fetched, is_missing, on_path, run};
 use crate::cluster::Cluster;
@@ -36,9 +36,9 @@ fn franz_go_tells_its_story() {
 
 /// Whether a story is not told because its language is not spoken here, and need not be.
 pub(super) fn is_left_out(programs: &[&str]) -> bool {
-    let must_run = std::env::var("DOHLE_TEST_CLIENTS").is_ok_and(|which| which == "all");
+    let must_run = std::env::var("TEST_CLIENTS").is_ok_and(|which| which == "all");
     let missing: Vec<_> = programs.iter().filter(|program| !on_path(program)).collect();
-    assert!(missing.is_empty() || !must_run, "DOHLE_TEST_CLIENTS=all needs {missing:?}");
+    assert!(missing.is_empty() || !must_run, "TEST_CLIENTS=all needs {missing:?}");
     if !missing.is_empty() {
         println!("skipped for want of {missing:?}");
     }

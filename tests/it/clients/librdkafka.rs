@@ -2,7 +2,6 @@
 
 use std::io::Read;
 use std::sync::Mutex;
-use std::time::Duration;
 
 use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -171,5 +170,5 @@ fn producers_and_consumers_are_told_what_is_wrong() {
     let said = consumer.poll(PATIENCE).expect("an offset past the end is an error").map(|record| record.offset());
     // librdkafka gives OFFSET_OUT_OF_RANGE this name when it was told not to jump by itself.
     assert_eq!(said, Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
-    assert_eq!(consumer.fetch_watermarks("small", 0, Duration::from_secs(10)), Ok((0, 2)));
+    assert_eq!(consumer.fetch_watermarks("small", 0, PATIENCE), Ok((0, 2)));
 }

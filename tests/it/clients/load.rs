@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,9 @@ use rdkafka::{ClientConfig, ClientContext};
 
 use super::checker::Record;
 use super::failover::{PARTITIONS, RECORD_BYTES, TOPIC};
-use super::numbered;
-use crate::process::PATIENCE;
+use super::{flush, numbered};
+use crate::harness::{self, print_log_line};
+use crate::process::{Log, wait_for_count};
 
 const INTERVAL: Duration = Duration::from_millis(2);
 
@@ -53,9 +54,13 @@ impl Load {
     pub fn of_program(command: &mut Command, bootstrap: &str) -> Self {
         command.args([bootstrap, TOPIC, &PARTITIONS.to_string()]);
         command.args([INTERVAL.as_millis().to_string(), RECORD_BYTES.to_string()]);
-        let (acks, sent) = (Acks::default(), Arc::default());
+        let (acks, sent) = (Acks::default(), Arc::<AtomicU64>::default());
         let (notes, counter) = (acks.clone(), Arc::clone(&sent));
         let program = Program::start(command, move |line| take_down(line, &notes, &counter));
+        // The program reports a record as sent before it passes the record to its client library.
+        harness::setup("start a producer", || {
+            wait_for_count("the producer has started", 1, || sent.load(Ordering::Relaxed) as usize);
+        });
         Self { acks, sent, producer: Producing::Elsewhere(program) }
     }
 
@@ -86,9 +91,7 @@ pub struct Program {
 impl Program {
     pub fn start(command: &mut Command, mut take_down: impl FnMut(&str) + Send + 'static) -> Self {
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // As the test's own output, which is shown only if it fails.
-        let errors = BufReader::new(process.stderr.take().unwrap());
-        std::thread::spawn(|| errors.lines().map_while(Result::ok).for_each(|line| eprintln!("{line}")));
+        Log::capture(&format!("client {}", process.id()), false, process.stderr.take().unwrap());
         let output = BufReader::new(process.stdout.take().unwrap());
         let reader = std::thread::spawn(move || output.lines().map_while(Result::ok).for_each(|line| take_down(&line)));
         Self { process, reader }
@@ -125,7 +128,7 @@ fn send_until(producer: &ThreadedProducer<Acks>, sent: &AtomicU64, told: &Atomic
             Err((error, _)) => panic!("{error}"),
         }
     }
-    producer.flush(PATIENCE).unwrap();
+    flush(producer);
 }
 
 /// Ends a thread at its next look, also when the test has failed.
@@ -146,7 +149,7 @@ impl Drop for Stop {
 
 /// What the producer was told, and when.
 #[derive(Clone, Default)]
-pub struct Acks(Arc<(Mutex<Told>, Condvar)>);
+pub struct Acks(Arc<Mutex<Told>>);
 
 #[derive(Default)]
 struct Told {
@@ -166,55 +169,53 @@ impl ProducerContext for Acks {
 
 impl Acks {
     fn note(&self, outcome: Result<Record, String>) {
-        let (told, more) = &*self.0;
-        let mut told = told.lock().unwrap();
+        let mut told = self.0.lock().unwrap();
         match outcome {
             Ok(record) => told.acks.push((Instant::now(), record)),
-            Err(error) => told.failures.push(error),
+            Err(error) => {
+                print_log_line("the producer", &error);
+                told.failures.push(error);
+            }
         }
-        more.notify_all();
     }
 
     pub fn count(&self) -> usize {
-        self.0.0.lock().unwrap().acks.len()
+        self.0.lock().unwrap().acks.len()
     }
 
+    #[track_caller]
     pub fn wait_for(&self, count: usize) {
-        self.wait_until("records are acked before a kill", |acks| acks.len() >= count);
+        wait_for_count("more records are acknowledged", count, || self.count());
     }
 
+    /// Waits until every partition has acknowledged a record with at least this number. A backlog that shrinks counts
+    /// as progress, but a partition that is already past the number cannot hide one that is stuck.
+    #[track_caller]
     pub fn wait_for_every_partition_past(&self, number: u64) {
-        self.wait_until("every partition takes records again", |acks| {
-            let is_new = |(_, record): &&(Instant, Record)| record.number >= number;
-            let mut partitions: Vec<_> = acks.iter().filter(is_new).map(|(_, record)| record.partition).collect();
-            partitions.sort_unstable();
-            partitions.dedup();
-            partitions.len() == PARTITIONS as usize
+        let per_partition = number as usize + 1;
+        wait_for_count("every partition acknowledges new records", PARTITIONS as usize * per_partition, || {
+            let mut reached = [0; PARTITIONS as usize];
+            for (_, record) in &self.0.lock().unwrap().acks {
+                let reached = &mut reached[record.partition as usize];
+                *reached = per_partition.min(record.number as usize + 1).max(*reached);
+            }
+            reached.iter().sum()
         });
     }
 
-    fn wait_until(&self, what: &str, holds: impl Fn(&[(Instant, Record)]) -> bool) {
-        let (told, more) = &*self.0;
-        let waits = |told: &mut Told| !holds(&told.acks);
-        let (told, waited) = more.wait_timeout_while(told.lock().unwrap(), PATIENCE, waits).unwrap();
-        let (acks, failures) = (told.acks.len(), told.failures.clone());
-        drop(told);
-        assert!(!waited.timed_out(), "in vain: {what}; {acks} acks, failures: {failures:?}");
-    }
-
     pub fn records(&self) -> Vec<Record> {
-        self.0.0.lock().unwrap().acks.iter().map(|(_, record)| *record).collect()
+        self.0.lock().unwrap().acks.iter().map(|(_, record)| *record).collect()
     }
 
     pub fn failures(&self) -> Vec<String> {
-        self.0.0.lock().unwrap().failures.clone()
+        self.0.lock().unwrap().failures.clone()
     }
 
     /// The longest time without an ack in each partition, of those that reach into a span of time.
     pub fn gaps(&self, from: Instant, to: Instant) -> Vec<u128> {
         let mut before = BTreeMap::new();
         let mut gaps = BTreeMap::<i32, Duration>::new();
-        for (at, record) in &self.0.0.lock().unwrap().acks {
+        for (at, record) in &self.0.lock().unwrap().acks {
             let last = before.insert(record.partition, *at).unwrap_or(*at);
             let longest = gaps.entry(record.partition).or_default();
             if *at >= from && last <= to {

@@ -17,7 +17,7 @@ use super::transactions::{fill, found};
 use super::{count_within, create_topic, partitions};
 use crate::cluster::Cluster;
 use crate::health::json_at;
-use crate::process::{PATIENCE, eventually, look_until};
+use crate::process::{PATIENCE, eventually, wait_for_count};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "readers";
@@ -57,7 +57,7 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
         new.restart(id);
     }
     let arrived = || found(&new.client(), TOPIC, "read_committed");
-    worker.process.until("every record is here", || arrived().len() >= RECORDS);
+    wait_for_count("every record is mirrored", RECORDS, || arrived().len());
     assert_eq!(arrived().into_values().sum::<usize>(), RECORDS, "each of them once");
 
     commit_to_the_end(&member(&old.client()));
@@ -80,7 +80,7 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
 fn until_more_have_arrived(observer: &BaseConsumer) {
     let count = || count_within(Duration::from_secs(1), observer, TOPIC);
     let goal = RECORDS.min(eventually("the topic is counted", count) + QUIET);
-    look_until(&format!("{goal} records are here"), || count().ok(), |now| *now >= Some(goal));
+    wait_for_count("more records are mirrored", goal, || count().unwrap_or(0));
 }
 
 /// What both connectors are told, and what only one of them is.

@@ -37,9 +37,10 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::metadata::Metadata;
+use rdkafka::producer::{Producer, ProducerContext};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
-use crate::process::{PATIENCE, eventually};
+use crate::process::{PATIENCE, eventually, wait_for_count};
 use checker::Record;
 
 /// Creates a topic as its owner would.
@@ -77,6 +78,17 @@ where
     let mut answers = runtime.block_on(request(options)).unwrap();
     assert_eq!(answers.len(), 1);
     answers.remove(0)
+}
+
+/// Waits until the producer knows the outcome of every record.
+#[track_caller]
+fn flush<C: ProducerContext>(producer: &impl Producer<C>) {
+    let in_flight = || usize::try_from(producer.in_flight_count()).unwrap();
+    let total = in_flight() + 1;
+    wait_for_count("the producer is flushed", total, || match producer.flush(Duration::from_secs(1)) {
+        Ok(()) => total,
+        Err(_) => total.saturating_sub(in_flight() + 1),
+    });
 }
 
 /// A client that only asks. A consumer's questions would each wait behind a fetch, for half a second.

@@ -22,7 +22,7 @@ use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{Wire, create, topic, topic_on};
-use crate::process::{DOHLE, http_text, look_until};
+use crate::process::{DOHLE, http_text, look_until, wait_for_count};
 
 const NODES: usize = 4;
 
@@ -46,7 +46,7 @@ fn partitions_move_from_node_to_node_under_load() {
         let staying: Vec<i32> = (1..=NODES).filter(|id| *id != leaving).map(|id| id as i32).collect();
         let begun = Instant::now();
         reassign_all(&mut wire, &staying);
-        cluster.until("no partition moves any more", || ongoing(&mut wire) == 0);
+        wait_for_count("all partitions have moved", PARTITIONS as usize, || PARTITIONS as usize - ongoing(&mut wire));
         let took = begun.elapsed().as_millis();
         load.acks.wait_for_every_partition_past(load.sent());
         let gaps = load.acks.gaps(begun, Instant::now());
@@ -144,9 +144,10 @@ fn moves_from_two_leaders_are_together_as_slow_as_their_follower_is_told_to_be()
     moves_slowly(&[1, 2], "follower.replication.throttled.rate", "3");
 }
 
-/// At 4 MB/s, 8 MB take 2 s on their way to node 3. A busy machine may slow one move down, but speeds none up.
+/// At 4 MB/s, moving 8 MB to node 3 takes at least 2 s. A slow machine cannot break this lower bound. The unit tests of
+/// `CopyThrottle` check the upper bound with a paused clock.
 fn moves_slowly(leaders: &[i32], key: &'static str, node: &'static str) {
-    let seconds = look_until("a move takes its rate", || seconds_to_move(leaders, key, node), |seconds| *seconds < 4.0);
+    let seconds = seconds_to_move(leaders, key, node);
     // Each leader sends its first megabyte at once.
     assert!(seconds >= 1.85 - 0.25 * leaders.len() as f64, "8 MB took {seconds} s");
 }
@@ -252,8 +253,9 @@ fn a_broker_that_joins_is_offered_its_share_or_gets_it_by_itself() {
     cluster.configure(1, &["dohle.auto.rebalance.enable=true"]);
     cluster.restart(1);
     let admin = cluster.admin(1).to_owned();
-    let is_shared = || json_at(&admin, "node list").as_array().unwrap().iter().all(|node| node["replicas"] == 60);
-    cluster.until("both have half", is_shared);
+    let replicas = |index: usize| json_at(&admin, "node list")[index]["replicas"].as_u64();
+    wait_for_count("the new broker has half of the replicas", 60, || replicas(1).unwrap_or(0) as usize);
+    cluster.until("both brokers have half", || [0, 1].map(replicas) == [Some(60); 2]);
 }
 
 /// Groups that were there when the cluster was one node outlive that node.

@@ -12,6 +12,7 @@ use tempfile::NamedTempFile;
 
 use super::create_topic;
 use crate::cluster::Cluster;
+use crate::harness;
 use crate::process::look_until;
 
 /// What a program said that did what it was asked for.
@@ -293,7 +294,7 @@ fn a_generic_grpc_client_finds_what_there_is_and_calls_it() {
     }
     let cluster = Cluster::start(1, &[]);
     let grpcurl =
-        |arguments: &[&str]| run(command(&of_clients("grpcurl.sh")).arg("-plaintext").args(arguments), "").output;
+        |arguments: &[&str]| run(command(&fetched("grpcurl.sh")).arg("-plaintext").args(arguments), "").output;
     let services = grpcurl(&[cluster.admin(1), "list"]);
     assert!(services.contains("dohle.admin.v1.Topics\n"), "{services}");
     let described = grpcurl(&[cluster.admin(1), "describe", "dohle.admin.v1.Topics.Create"]);
@@ -305,13 +306,16 @@ fn a_generic_grpc_client_finds_what_there_is_and_calls_it() {
     assert_eq!(found["partitions"].as_array().map(Vec::len), Some(3), "{found}");
 }
 
-/// Whether a test must be skipped for want of a program. Missing programs are allowed only where nobody relies on it.
+/// Returns whether the test must be skipped because a program is missing, or fails if `CI=true`. A test that needs
+/// Java also waits here for its permit to run a JVM.
 pub(super) fn is_missing(programs: &[&str]) -> bool {
     let missing: Vec<_> = programs.iter().filter(|program| !on_path(program)).collect();
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
-    assert!(missing.is_empty() || !is_ci, "CI needs {missing:?}; deploy/setup.sh installs them");
+    assert!(missing.is_empty() || !is_ci, "CI needs {missing:?}; deploy/test.sh installs them");
     if !missing.is_empty() {
-        println!("skipped for want of {missing:?}; deploy/setup.sh installs them");
+        println!("skipped for want of {missing:?}; deploy/test.sh installs them");
+    } else if programs.contains(&"java") {
+        harness::acquire_jvm_permit();
     }
     !missing.is_empty()
 }
@@ -334,7 +338,7 @@ fn kafka_tools() -> Command {
 /// A script that runs clients, once it has fetched what it needs.
 pub(super) fn fetched(script: &str) -> String {
     let script = of_clients(script);
-    run(command(&script).arg("fetch"), "");
+    harness::setup("install a client", || run(command(&script).arg("fetch"), ""));
     script
 }
 

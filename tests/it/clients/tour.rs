@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use super::tools::is_missing;
 use crate::cluster::own_host;
+use crate::harness;
 use crate::process::DOHLE;
 
 #[test]
@@ -13,6 +14,7 @@ fn the_tour_of_the_readme_can_be_pasted_as_one_block() {
     if is_missing(&["kcat", "bash"]) {
         return;
     }
+    harness::acquire_process_permit();
     let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
     let (_, by_hand) = readme.split_once("By hand, on one machine:").expect("the tour is there");
     let (tour, _) = by_hand.split_once("```sh\n").and_then(|(_, rest)| rest.split_once("```")).expect("it is a block");
@@ -25,5 +27,6 @@ fn the_tour_of_the_readme_can_be_pasted_as_one_block() {
     let output = Command::new("bash").args(["-c", &script]).env("PATH", path).current_dir(&folder).output().unwrap();
     let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{script}\n{said}\n{errors}");
+    assert!(!errors.contains(" panicked at "), "a node crashed:\n{errors}");
     assert!(said.lines().any(|line| line.trim() == "1000"), "not all records were read:\n{said}\n{errors}");
 }

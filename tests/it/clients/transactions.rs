@@ -18,11 +18,11 @@ use serde_json::json;
 use super::failover::is_passing;
 use super::load::Stop;
 use super::tools::{is_missing, tool};
-use super::{create_topic, partitions};
+use super::{create_topic, flush, partitions};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::kafka_api::coordinators::{TRANSACTION, coordinator, coordinator_of};
-use crate::process::{PATIENCE, http_text, look_until};
+use crate::process::{PATIENCE, eventually, http_text, look_until, wait_for_count};
 
 const INPUT: &str = "orders";
 const OUTPUT: &str = "bills";
@@ -246,16 +246,16 @@ fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<String> {
     for id in 1..=3 {
         let before = copier.copied();
         feed(INPUTS);
-        cluster.until("it goes on", || copier.copied() >= before + QUIET);
+        wait_for_count("more records are copied", before + QUIET, || copier.copied());
         let ended = Instant::now();
         end(&mut cluster, id);
         let before = copier.copied();
         feed(2 * TOGETHER); // however long the end took, something is left to do
-        cluster.until("it goes on without the node", || copier.copied() > before + TOGETHER);
+        wait_for_count("records are copied without the node", before + TOGETHER + 1, || copier.copied());
         println!("node {id} ended: transactions went on after {:?}", ended.elapsed());
         cluster.restart(id);
     }
-    cluster.until("all is copied", || copier.copied() >= inputs);
+    wait_for_count("all records are copied", inputs, || copier.copied());
     let errors = copier.finish();
     drop(transactional(&client, "copier").unwrap()); // which waits for the markers of the last transaction
     let found = found(&client, OUTPUT, "read_committed");
@@ -285,10 +285,10 @@ fn send_all(producer: &Transactional, topic: &str, numbers: Range<usize>) {
         let last_digit = &payload[payload.len() - 1..];
         while let Err((error, _)) = producer.send(BaseRecord::to(topic).key(last_digit).payload(&payload)) {
             assert_eq!(error.rdkafka_error_code(), Some(RDKafkaErrorCode::QueueFull));
-            producer.flush(PATIENCE).unwrap();
+            flush(producer);
         }
     }
-    producer.flush(PATIENCE).unwrap();
+    flush(producer);
 }
 
 /// Copies what comes in, in transactions that hold the offsets too. After an error it begins anew, as a process that is
@@ -373,10 +373,8 @@ fn poll(consumer: &BaseConsumer<DefaultConsumerContext>, wait: Duration) -> Kafk
 /// Whether a transaction was committed is not known before this has succeeded: so it is asked again, as long as that
 /// may help.
 fn commit(producer: &Transactional) -> KafkaResult<()> {
-    loop {
-        match producer.commit_transaction(PATIENCE) {
-            Err(KafkaError::Transaction(error)) if error.is_retriable() => {}
-            done => return done,
-        }
-    }
+    eventually("the outcome of the commit is known", || match producer.commit_transaction(PATIENCE) {
+        Err(KafkaError::Transaction(error)) if error.is_retriable() => Err(error),
+        outcome => Ok(outcome),
+    })
 }

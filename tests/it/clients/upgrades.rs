@@ -43,7 +43,7 @@ fn upgrade_waits_for_every_node_while_clients_go_on() {
         cluster.kill(behind);
         cluster.configure(behind, &[]);
         cluster.restart(behind);
-        until_all_are_in_sync(&mut cluster, &observer);
+        until_all_are_in_sync(&observer);
     }
     assert_eq!((level(&cluster), sized(&admin)), (1.into(), 0), "nothing changes before it is asked for");
     assert_eq!(json(&cluster, 1, "cluster upgrade finalize")["feature_level"], FeatureLevel::MAX.0);

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::TcpStream;
+use std::time::Instant;
 
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
@@ -136,6 +137,7 @@ fn metrics_of_the_survivors_tell_of_a_killed_node() {
     let sum = |name: &str| -> f64 {
         survivors.iter().map(|admin| sample(admin, name).expect("a broker tells of its partitions")).sum()
     };
+    let killed = Instant::now();
     cluster.kill(3);
     cluster.until("six partitions are led, and each lacks its third replica", || {
         sum("kafka_server_replicamanager_leadercount") == 6.0
@@ -148,7 +150,8 @@ fn metrics_of_the_survivors_tell_of_a_killed_node() {
     };
     cluster.until("the failover is counted", || refused("dohle_failovers_total") == 1.0);
     let seconds = refused("dohle_failover_seconds_total");
-    assert!(seconds > 0.0 && seconds < 60.0, "others led after {seconds} s");
+    let elapsed = killed.elapsed().as_secs_f64();
+    assert!(seconds > 0.0 && seconds <= elapsed, "a failover of {seconds} s was reported {elapsed} s after the kill");
 }
 
 #[test]

@@ -119,11 +119,10 @@ fn connections_are_accepted_no_faster_than_the_broker_and_the_listener_allow() {
         let limited = accepted(2 * PER_SECOND);
         println!("{} connections take {free:?}, and with {key}={PER_SECOND} {limited:?}", 2 * PER_SECOND);
         assert!(limited >= SECOND, "{limited:?}");
+        // If the last limit stayed in force, these connections would take twice the timeout.
+        set(&mut administrator, &key, Some("1"));
         set(&mut administrator, &key, None);
-        let deadline = Instant::now() + PATIENCE;
-        while accepted(2 * PER_SECOND) >= SECOND {
-            assert!(Instant::now() < deadline, "what was taken away holds no longer");
-        }
+        assert!(accepted(2 * PATIENCE.as_secs() as usize) < PATIENCE, "{key} still applies after it was deleted");
     }
 }
 

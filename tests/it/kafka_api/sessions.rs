@@ -1,6 +1,6 @@
 //! Fetch sessions (KIP-227): a reader says what has changed, and is told what has changed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dohle::base::ids::Uuid;
 use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
@@ -155,17 +155,19 @@ fn an_idle_session_of_many_partitions_costs_no_more_than_one_of_few() {
     let cluster = Cluster::start(1, &[]);
     let mut wire = Wire::to(&cluster.bootstrap());
     let topic = create(&mut wire, "wide", MANY);
+    // The CPU time of the node, unlike wall-clock time, does not include waiting for a busy machine.
+    let cpu_time = || dohle::host::cpu_time(cluster.process(1)).unwrap();
     let mut time = |partitions: i32| {
         let wanted: Vec<_> = (0..partitions).map(|partition| (partition, 0)).collect();
         let id = wire.ask(NEWEST, &fetch((0, 0), topic, &wanted)).session_id;
         assert!(told(&wire.ask(NEWEST, &fetch((id, 1), topic, &[]))).is_empty());
-        let start = Instant::now();
+        let start = cpu_time();
         for epoch in 2..2 + REQUESTS {
             assert!(told(&wire.ask(NEWEST, &fetch((id, epoch), topic, &[]))).is_empty());
         }
-        start.elapsed()
+        cpu_time() - start
     };
-    // Other work of the machine slows some rounds down; the quickest ones tell the cost.
+    // Some rounds include background work of the node, so the cheapest ones are compared.
     let rounds = (0..5).map(|_| (time(1), time(MANY)));
     let (few, many) = rounds.reduce(|best, round| (best.0.min(round.0), best.1.min(round.1))).unwrap();
     println!("{REQUESTS} requests: {few:?} with one partition, {many:?} with {MANY}");

@@ -1,0 +1,149 @@
+//! State that belongs to the running test: its process logs, its concurrency permits, and whether it is still in setup.
+//!
+//! The test framework runs each test on a thread of its own, so this state is thread-local and is released when the
+//! test ends. `tests/runner.sh` parses the log lines and the setup marker that this module prints.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, Once};
+
+/// The number of log lines that are printed for each process when a test fails.
+const LOG_TAIL_LINES: usize = 60;
+
+static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+
+/// Limits the tests that run several processes to one per core.
+static PROCESS_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*CORES));
+
+/// Limits the tests that run a JVM to one per two cores.
+static JVM_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new((*CORES / 2).max(1)));
+
+thread_local! {
+    static TEST: RefCell<TestState> = RefCell::default();
+}
+
+#[derive(Default)]
+struct TestState {
+    /// Logs by process name. A process that was restarted has several.
+    logs: BTreeMap<String, Vec<Arc<dyn ProcessLog>>>,
+    process_permit: Option<Permit>,
+    jvm_permit: Option<Permit>,
+    /// Set when the test first kills or stops a process. From then on, starting a process is part of recovery.
+    has_injected_fault: bool,
+}
+
+/// The log of a process that a test started.
+pub trait ProcessLog {
+    fn lines(&self) -> Vec<String>;
+
+    /// Returns the evidence if the process is a Dohle node that panicked or died from a signal that no test sends.
+    fn crash(&self) -> Option<String>;
+}
+
+/// Registers a log, whose last lines are printed if the test fails.
+pub fn register_log(name: &str, log: Arc<dyn ProcessLog>) {
+    static INSTALL: Once = Once::new();
+    INSTALL.call_once(|| {
+        let previous = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            previous(info);
+            print_logs();
+        }));
+        log::set_logger(&LibrdkafkaLogger).expect("no other logger is installed");
+        log::set_max_level(log::LevelFilter::Warn);
+    });
+    TEST.with_borrow_mut(|test| test.logs.entry(name.to_owned()).or_default().push(log));
+}
+
+fn print_logs() {
+    let logs = TEST.try_with(|test| test.borrow().logs.clone()).unwrap_or_default();
+    for (name, logs) in logs {
+        let mut lines: Vec<_> = logs.iter().flat_map(|log| log.lines()).collect();
+        lines.dedup();
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].iter().for_each(|line| print_log_line(&name, line));
+    }
+}
+
+/// Adds a log line to the output of the test, which is shown only if the test fails.
+pub fn print_log_line(name: &str, line: &str) {
+    eprintln!("log of {name} | {line}");
+}
+
+/// Captures the warnings of the librdkafka clients that run inside the test process.
+struct LibrdkafkaLogger;
+
+impl log::Log for LibrdkafkaLogger {
+    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        print_log_line("librdkafka", &record.args().to_string());
+    }
+
+    fn flush(&self) {}
+}
+
+/// Runs a setup step: installing a client, or the first start of a node, a client or Kafka.
+///
+/// If the step fails, the test is marked so that the runner repeats it once. The test is not marked if a node crashed,
+/// or if the test has already injected a fault. The step must not contain checks of data or responses.
+pub fn setup<T>(what: &str, step: impl FnOnce() -> T) -> T {
+    panic::catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|payload| {
+        let has_crashed = |test: &TestState| test.logs.values().flatten().any(|log| log.crash().is_some());
+        if !TEST.with_borrow(|test| test.has_injected_fault || has_crashed(test)) {
+            eprintln!("setup failed: {what}");
+        }
+        panic::resume_unwind(payload)
+    })
+}
+
+/// Records that the test has killed or stopped a process.
+pub fn record_fault() {
+    TEST.with_borrow_mut(|test| test.has_injected_fault = true);
+}
+
+/// Waits until this test may run several processes. The permit lasts until the test ends.
+pub fn acquire_process_permit() {
+    TEST.with_borrow_mut(|test| {
+        test.process_permit.get_or_insert_with(|| PROCESS_TESTS.acquire());
+    });
+}
+
+/// Waits until this test may run a JVM, as well as other processes.
+pub fn acquire_jvm_permit() {
+    TEST.with_borrow_mut(|test| {
+        if test.jvm_permit.is_none() {
+            // The JVM permit is always acquired first. Otherwise two tests could wait for each other.
+            test.process_permit = None;
+            test.jvm_permit = Some(JVM_TESTS.acquire());
+        }
+    });
+    acquire_process_permit();
+}
+
+struct Semaphore {
+    available: Mutex<usize>,
+    released: Condvar,
+}
+
+struct Permit(&'static Semaphore);
+
+impl Semaphore {
+    fn new(permits: usize) -> Self {
+        Self { available: Mutex::new(permits), released: Condvar::new() }
+    }
+
+    fn acquire(&'static self) -> Permit {
+        *self.released.wait_while(self.available.lock().unwrap(), |available| *available == 0).unwrap() -= 1;
+        Permit(self)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        *self.0.available.lock().unwrap() += 1;
+        self.0.released.notify_one();
+    }
+}
