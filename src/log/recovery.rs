@@ -28,6 +28,10 @@ use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 use crate::record::{AbortedTransaction, BatchHeader, EndTxnMarker};
 
+/// The largest base offset that recovery accepts. The checksum does not cover this field, and a damaged value near
+/// `i64::MAX` would overflow later offset arithmetic. No partition can grow this far.
+const MAX_BASE_OFFSET: i64 = i64::MAX / 2;
+
 /// How the last run ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LastShutdown {
@@ -267,7 +271,7 @@ impl<'a> Recovery<'a> {
     }
 
     fn continues_with(&mut self, header: &BatchHeader) -> Result<(), Defect> {
-        if header.last_offset_delta < 0 || header.base_offset < Offset(0) {
+        if header.last_offset_delta < 0 || !(0..=MAX_BASE_OFFSET).contains(&header.base_offset.0) {
             return Err(Defect::Damaged("its offsets cannot be".into()));
         }
         if let Some(last) = self.epochs.last().filter(|last| header.leader_epoch < *last) {

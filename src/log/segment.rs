@@ -172,7 +172,9 @@ impl Segment {
         if self.size == 0 {
             self.first_timestamp = Some(header.max_timestamp);
         }
-        if self.since_entry > u64::from(options.index_interval_bytes) {
+        // After a gap left by compaction, an offset can be too far from the base for the index's 32-bit field.
+        let fits_index = header.last_offset().0.saturating_sub(self.base.0) <= i64::from(i32::MAX);
+        if fits_index && self.since_entry > u64::from(options.index_interval_bytes) {
             self.offsets.push(OffsetEntry { last_offset: header.last_offset(), position: self.size as u32 });
             self.note_time();
             self.since_entry = 0;

@@ -389,6 +389,41 @@ fn a_batch_of_an_older_epoch_is_no_part_of_the_log() {
 }
 
 #[test]
+fn reads_skip_no_batch_after_a_gap_that_overflows_the_offset_index() {
+    let disk = MemoryDisk::default();
+    let mut log = create(&disk, LogOptions::default());
+    // The last batch is due for an index entry. Its relative offset, truncated to 32 bits, would be 0.
+    let batches = [0, 1, 1 << 32].map(|offset| {
+        let mut batch = batch(3000);
+        batch.assign(Offset(offset), EPOCH);
+        batch
+    });
+    log.append_as_follower(&batches, NOW).expect("gaps are allowed");
+    log.close().expect("the disk works").run().expect("the disk works");
+
+    let (mut log, ..) = open(&disk, LastShutdown::MachineCrash, 0).expect("the log is intact");
+    for batch in &batches {
+        let header = batch.header();
+        assert_eq!(read(&mut log, header.base_offset.0, 1, true).next, header.next_offset());
+    }
+}
+
+#[test]
+fn recovery_truncates_a_batch_whose_base_offset_would_overflow() {
+    let disk = MemoryDisk::default();
+    let mut log = create(&disk, LogOptions::default());
+    let position = append(&mut log, batch(100)).bytes;
+    append(&mut log, batch(100));
+    let damage = i64::MAX.to_be_bytes();
+    let segment = file(&disk, "00000000000000000000.log");
+    segment.write_at(&[std::io::IoSlice::new(&damage)], position).expect("the disk works");
+
+    let (mut log, cut, _) = open(&disk, LastShutdown::MachineCrash, 0).expect("the batch was not durable");
+    assert_eq!(cut.map(|cut| cut.position), Some(position));
+    assert_eq!(append(&mut log, batch(100)).base, Offset(1));
+}
+
+#[test]
 fn indexes_that_make_no_sense_are_made_again() {
     let disk = MemoryDisk::default();
     let mut log = create(&disk, LogOptions::default());
