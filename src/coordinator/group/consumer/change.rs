@@ -34,6 +34,13 @@ pub struct GroupEpoch {
     pub topics_hash: i64,
 }
 
+impl GroupEpoch {
+    /// Returns the following epoch. It saturates, because a replayed record may contain any value.
+    pub fn next(self) -> i32 {
+        self.epoch.saturating_add(1)
+    }
+}
+
 /// The group epoch that the targets were computed for.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct AssignmentEpoch {

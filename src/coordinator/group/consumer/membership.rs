@@ -156,7 +156,7 @@ impl ConsumerGroup {
         changes.extend(self.next_epoch(env, &gone, None));
         if gone.len() == self.state.members.len() {
             // Nobody is left to assign to. That this is done tells since when the group is empty.
-            changes.push(Change::Assignment(Some(AssignmentEpoch { epoch: self.state.group.epoch + 1, at: env.wall })));
+            changes.push(Change::Assignment(Some(AssignmentEpoch { epoch: self.state.group.next(), at: env.wall })));
         }
         self.write(env, changes)
     }

@@ -38,7 +38,7 @@ impl ConsumerGroup {
             let names: BTreeSet<&Text> = subscriptions.iter().flat_map(|it| self.subscribed_names(it)).collect();
             topics_hash = hash(names, env.image);
         }
-        changes.push(Change::Group(Some(GroupEpoch { epoch: self.state.group.epoch + 1, topics_hash })));
+        changes.push(Change::Group(Some(GroupEpoch { epoch: self.state.group.next(), topics_hash })));
         changes
     }
 
@@ -60,7 +60,7 @@ impl ConsumerGroup {
         let mut changes = Vec::new();
         let topics_hash = self.match_patterns(env, &mut changes);
         if !changes.is_empty() || topics_hash != self.state.group.topics_hash {
-            changes.push(Change::Group(Some(GroupEpoch { epoch: self.state.group.epoch + 1, topics_hash })));
+            changes.push(Change::Group(Some(GroupEpoch { epoch: self.state.group.next(), topics_hash })));
         }
         self.write(env, changes)?;
         self.topics_changed = false;

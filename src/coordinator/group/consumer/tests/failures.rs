@@ -1,6 +1,7 @@
 //! What becomes of a group while its log cannot be written, or not as much at once.
 
 use super::*;
+use crate::coordinator::group::consumer::change::GroupEpoch;
 
 const LONG: usize = 20_000;
 
@@ -110,4 +111,16 @@ fn member_that_waits_for_partitions_may_miss_several_answers() {
     settle(&mut world, std::slice::from_mut(&mut bob));
     settle(&mut world, std::slice::from_mut(&mut ada));
     assert_eq!((ada.owned.len(), bob.owned.len()), (2, 1));
+}
+
+#[test]
+fn the_largest_group_epoch_does_not_overflow() {
+    let mut world = World::with_topics(&[]);
+    world.group.replay(Offset(0), Change::Group(Some(GroupEpoch { epoch: i32::MAX, topics_hash: 0 })));
+    world.group.replay(Offset(1), Change::Profile("member".into(), Some(Default::default())));
+    world.step(ConsumerGroup::take_over);
+
+    world.pass(world.settings.consumer.session_timeout_ms);
+    assert!(world.group.is_empty(), "the member's session has expired");
+    assert_eq!(world.replayed(false).group.epoch, i32::MAX);
 }
