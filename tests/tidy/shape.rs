@@ -107,11 +107,15 @@ fn check_modules(tree: &Tree, sources: &[Source<'_>], report: &mut Report) {
     }
 }
 
-/// Where crates begin: what Cargo.toml gives as a `path`, and what Cargo finds by itself.
+/// Returns the crate roots: each `path` in a Cargo.toml, and the files that Cargo finds by convention.
 fn roots(tree: &Tree) -> Vec<String> {
-    let manifest = tree.text("Cargo.toml").unwrap_or_default();
-    let named = manifest.lines().filter_map(|line| line.strip_prefix("path = \"")?.strip_suffix('"'));
-    named.chain(["src/lib.rs", "src/main.rs", "build.rs"]).map(str::to_owned).collect()
+    let mut roots = Vec::new();
+    for package in ["", "tests/fuzz/"] {
+        let manifest = tree.text(&format!("{package}Cargo.toml")).unwrap_or_default();
+        let named = manifest.lines().filter_map(|line| line.strip_prefix("path = \"")?.strip_suffix('"'));
+        roots.extend(named.chain(["src/lib.rs", "src/main.rs", "build.rs"]).map(|path| format!("{package}{path}")));
+    }
+    roots
 }
 
 /// The files that the `mod` lines of a file may mean.

@@ -1,0 +1,46 @@
+//! Helpers shared by the fuzz targets: seed files, input splitting and checksum repair.
+
+#![allow(dead_code, reason = "each target uses only some of the helpers")]
+
+use std::path::Path;
+use std::{env, fs, iter};
+
+/// Writes the seeds to the directory in `DOHLE_FUZZ_CORPUS`, if it is set. libFuzzer loads the corpus afterwards.
+pub fn write_seeds(seeds: fn() -> Vec<Vec<u8>>) {
+    let Some(corpus) = env::var_os("DOHLE_FUZZ_CORPUS") else { return };
+    for (index, seed) in seeds().iter().enumerate() {
+        fs::write(Path::new(&corpus).join(format!("seed-{index}")), seed).unwrap();
+    }
+}
+
+/// Reads the files with this extension in a directory below `tests/`, in the order of their names.
+pub fn read_fixtures(directory: &str, extension: &str) -> Vec<Vec<u8>> {
+    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(directory)).unwrap();
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|found| found == extension));
+    assert!(!paths.is_empty(), "tests/{directory} has no .{extension} files");
+    paths.sort();
+    paths.iter().map(|path| fs::read(path).unwrap()).collect()
+}
+
+/// Splits an input at each separator. Unlike length prefixes, separators survive insertions and deletions.
+pub fn split(input: &[u8], separator: [u8; 4]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = Some(input);
+    iter::from_fn(move || {
+        let bytes = rest?;
+        // Finds the first byte separately: tracing a wide comparison at every position would dominate the run time.
+        let end = (0..bytes.len()).find(|&at| bytes[at] == separator[0] && bytes[at..].starts_with(&separator));
+        rest = end.map(|end| &bytes[end + separator.len()..]);
+        Some(&bytes[..end.unwrap_or(bytes.len())])
+    })
+}
+
+/// Stores the CRC-32C of everything after the four-byte field at `position` in that field.
+pub fn repair_crc(bytes: &mut [u8], position: usize) {
+    if let Some((field, rest)) = bytes.get_mut(position..).and_then(<[u8]>::split_first_chunk_mut) {
+        *field = crc32c::crc32c(rest).to_be_bytes();
+    }
+}
+
+/// The position of the checksum in a record batch.
+pub const BATCH_CRC_POSITION: usize = 17;

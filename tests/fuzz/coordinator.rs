@@ -1,0 +1,295 @@
+//! Fuzzes the group and transaction coordinators. The input is a partition of their internal topic.
+//!
+//! Every record that decodes must survive a round trip. A coordinator that loads the partition must serve its members,
+//! expire idle members and finish transactions with the logged outcome. After all of its writes, the next
+//! coordinator must load the same state.
+
+#![no_main]
+
+mod common;
+#[allow(dead_code, reason = "shared with the unit tests")]
+#[path = "../../src/coordinator/tests/fixtures.rs"]
+mod fixtures;
+
+use std::fmt::Debug;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use dohle::base::clock::WallMillis;
+use dohle::base::ids::{MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId, Uuid};
+use dohle::base::time::Millis;
+use dohle::coordinator::group::{self, Client, ConsumerSettings, GroupSettings, Groups, Migration};
+use dohle::coordinator::transaction::{self, TransactionFilter, TransactionSettings, Transactions};
+use dohle::coordinator::{self, LogRecord};
+use dohle::metadata::{Fact, Image, partitions::Partition};
+use dohle::wire::internal_topics::consumer_offsets::OffsetsRecord;
+use dohle::wire::internal_topics::transaction_state::TransactionRecord;
+use dohle::wire::internal_topics::transaction_state::transaction_log::{
+    PartitionsSchema, TransactionLogKey, TransactionLogValue,
+};
+use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use dohle::wire::messages::describe_transactions::TransactionState;
+use dohle::wire::{DecodeError, EncodeError, Writer};
+use dohle::{base, record};
+use libfuzzer_sys::fuzz_target;
+
+use fixtures::{Log, Logged, Origin};
+
+/// Precedes each record in the input. It is followed by a byte that selects the `Origin`, and by the key.
+const RECORD_SEPARATOR: [u8; 4] = *b"#KEY";
+/// Separates the key from the value. A record without it is a tombstone.
+const VALUE_SEPARATOR: [u8; 4] = *b"=VAL";
+
+const START: WallMillis = WallMillis(1_800_000_000_000);
+/// Longer than any timeout that a record can contain.
+const TICK_MS: u64 = 1 << 31;
+/// When the coordinators first delete expired offsets and transactional ids: after all timeouts have been checked.
+const CLEANUP_MS: u64 = 4 * TICK_MS;
+
+/// Cluster metadata with one of the topics that the recorded groups consume.
+static IMAGE: LazyLock<Image> = LazyLock::new(|| {
+    let topic = TopicId(Uuid(0x4a77_3816_d4de_414d_b722_61af_f2a8_66c8_u128.to_be_bytes()));
+    let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: Default::default() }; 3];
+    let mut image = Image::default();
+    image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: "crows".to_owned() });
+    image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic, first: PartitionIndex(0), partitions });
+    image
+});
+
+fuzz_target!(init: common::write_seeds(seeds), |input: &[u8]| run(input));
+
+fn run(input: &[u8]) {
+    let [topic, records @ ..] = input else { return };
+    let log = parse_log(records);
+    if topic % 2 == 0 {
+        check_round_trips(&log, OffsetsRecord::decode, OffsetsRecord::encode);
+        check_groups(log);
+    } else {
+        check_round_trips(&log, TransactionRecord::decode, TransactionRecord::encode);
+        check_transactions(log);
+    }
+}
+
+fn parse_log(input: &[u8]) -> Log {
+    let mut log = Log::default();
+    for entry in common::split(input, RECORD_SEPARATOR) {
+        let [selector, bytes @ ..] = entry else { continue };
+        let producer = ProducerId((selector >> 2).into());
+        let origin = match selector & 3 {
+            0 => Origin::Plain,
+            1 => Origin::Transaction(producer),
+            outcome => Origin::Marker(producer, outcome == 2),
+        };
+        let mut parts = common::split(bytes, VALUE_SEPARATOR).map(Bytes::copy_from_slice);
+        let record = LogRecord { key: parts.next().unwrap(), value: parts.next() };
+        log.records.push(Logged { at: log.end(), origin, record });
+    }
+    log
+}
+
+type EncodeResult = Result<(Bytes, Option<Bytes>), EncodeError>;
+
+/// Checks that encoding is stable. The first pass may drop fields, because a record is written in a fixed version.
+fn check_round_trips<R: PartialEq + Debug>(
+    log: &Log,
+    decode: fn(Bytes, Option<Bytes>) -> Result<Option<R>, DecodeError>,
+    encode: fn(&R, &mut Writer) -> EncodeResult,
+) {
+    let round_trip = |record: &R| {
+        let (key, value) = encode(record, &mut Writer::new()).expect("a decoded record can be encoded");
+        decode(key, value).expect("an encoded record can be decoded").expect("the record type is known")
+    };
+    for Logged { record, .. } in &log.records {
+        if let Ok(Some(decoded)) = decode(record.key.clone(), record.value.clone()) {
+            let normalized = round_trip(&decoded);
+            assert_eq!(round_trip(&normalized), normalized, "the round trip changed the record");
+        }
+    }
+}
+
+fn check_groups(mut log: Log) {
+    let mut groups = load_groups(&mut log, 0);
+    for listed in groups.list(&Default::default()) {
+        with_group_env(&mut log, 0, |env| send_heartbeats(&mut groups, env, &listed.group_id));
+    }
+    let mut successor = load_groups(&mut log, 0);
+    assert_eq!(successor.committed_offsets(), groups.committed_offsets(), "the next coordinator has other offsets");
+    with_group_env(&mut log, 0, |env| {
+        for listed in groups.list(&Default::default()) {
+            let [old, new] = [&groups, &successor].map(|groups| groups.describe_consumer_group(env, &listed.group_id));
+            assert_eq!(new.response, old.response, "the next coordinator has another consumer group");
+        }
+    });
+
+    for now in (TICK_MS..=CLEANUP_MS).step_by(TICK_MS as usize) {
+        with_group_env(&mut log, now, |env| groups.tick(env));
+        assert!(groups.next_deadline() > Some(Millis(now)), "a tick left overdue work");
+    }
+    let listed = groups.list(&Default::default());
+    assert!(listed.iter().all(|group| group.group_state == "Empty"), "idle members did not expire: {listed:?}");
+    successor = load_groups(&mut log, CLEANUP_MS);
+    assert_eq!(successor.list(&Default::default()), listed, "the next coordinator has other groups");
+    assert_eq!(successor.committed_offsets(), groups.committed_offsets(), "the next coordinator has other offsets");
+}
+
+/// Sends a heartbeat for each member. Groups whose id starts with `c` also get a new member, which upgrades a classic
+/// group to the consumer protocol.
+fn send_heartbeats(groups: &mut Groups, env: &mut group::Env<'_>, group_id: &dohle::wire::Text) {
+    let mut members: Vec<_> = groups.describe_consumer_group(env, group_id).response.members;
+    if group_id.starts_with('c') {
+        members.push(Default::default());
+    }
+    for member in members {
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id: group_id.clone(),
+            member_id: member.member_id,
+            member_epoch: member.member_epoch,
+            rebalance_timeout_ms: 60_000,
+            subscribed_topic_names: (member.member_epoch == 0).then(|| vec!["crows".into()]),
+            topic_partitions: Some(Vec::new()),
+            ..Default::default()
+        };
+        groups.consumer_heartbeat(env, Client { id: "fuzz", host: "/127.0.0.1" }, 0, &request);
+    }
+}
+
+/// Replays the log and becomes the coordinator. Like the broker, it skips records that cannot be decoded.
+fn load_groups(log: &mut Log, now: u64) -> Groups {
+    let mut groups = Groups::default();
+    for Logged { at, origin, record } in &log.records {
+        let (key, value) = (&record.key, record.value.as_deref());
+        match *origin {
+            Origin::Plain => drop(groups.replay(*at, key, value)),
+            Origin::Transaction(producer) => drop(groups.replay_in_transaction(*at, producer, key, value)),
+            Origin::Marker(producer, is_commit) => groups.replay_marker(*at, producer, is_commit),
+        }
+    }
+    with_group_env(log, now, |env| groups.take_over(env));
+    groups
+}
+
+fn with_group_env(log: &mut Log, now: u64, step: impl FnOnce(&mut group::Env<'_>)) {
+    let settings = GroupSettings {
+        initial_rebalance_delay_ms: None,
+        min_session_timeout_ms: 6_000,
+        max_session_timeout_ms: 1_800_000,
+        max_size: 4,
+        offsets_retention_ms: TICK_MS as i64,
+        offsets_retention_check_ms: CLEANUP_MS,
+        offset_metadata_max_bytes: 4096,
+        consumer: ConsumerSettings {
+            session_timeout_ms: 45_000,
+            heartbeat_interval_ms: None,
+            assignment_interval_ms: 0,
+            max_size: 4,
+            assignors: Vec::new(),
+            migration: Migration::Bidirectional,
+            regex_refresh_interval_ms: 600_000,
+        },
+    };
+    step(&mut group::Env {
+        now: Millis(now),
+        wall: WallMillis(START.0 + now as i64),
+        image: &IMAGE,
+        settings: &settings,
+        log,
+        new_id: &mut || Uuid([1; 16]),
+        answers: &mut Vec::new(),
+    });
+}
+
+fn check_transactions(mut log: Log) {
+    let mut transactions = replay_transactions(&log);
+    let before = describe_transactions(&transactions);
+    step_transactions(&mut transactions, &mut log, 0, Transactions::take_over);
+    step_transactions(&mut transactions, &mut log, TICK_MS, Transactions::tick);
+    let after = describe_transactions(&transactions);
+    assert_eq!(after.len(), before.len(), "a transactional id was lost");
+    for (before, after) in before.iter().zip(&after) {
+        let expected = match before.transaction_state.as_str() {
+            "PrepareCommit" => "CompleteCommit",
+            "PrepareAbort" => "CompleteAbort",
+            "Ongoing" if before.transaction_timeout_ms != i32::MAX => "CompleteAbort",
+            unchanged => unchanged,
+        };
+        assert_eq!(after.transaction_state, expected, "the transaction has the wrong outcome: {before:?}");
+    }
+    assert_eq!(describe_transactions(&replay_transactions(&log)), after, "the next coordinator has another state");
+
+    step_transactions(&mut transactions, &mut log, CLEANUP_MS, Transactions::tick);
+    let after = describe_transactions(&transactions);
+    assert_eq!(describe_transactions(&replay_transactions(&log)), after, "the next coordinator has other ids");
+}
+
+fn replay_transactions(log: &Log) -> Transactions {
+    let mut transactions = Transactions::default();
+    for Logged { at, record, .. } in &log.records {
+        let _ = transactions.replay(*at, &record.key, record.value.as_deref());
+    }
+    transactions
+}
+
+fn describe_transactions(transactions: &Transactions) -> Vec<TransactionState> {
+    let all = transactions.list(START, &TransactionFilter::new(&Default::default()).unwrap());
+    all.iter().map(|listed| transactions.describe(&listed.transactional_id).response).collect()
+}
+
+/// Runs one step, then acknowledges the markers that it requested.
+fn step_transactions(
+    transactions: &mut Transactions,
+    log: &mut Log,
+    now: u64,
+    step: fn(&mut Transactions, &mut transaction::Env<'_>),
+) {
+    let settings =
+        TransactionSettings { max_timeout_ms: 900_000, id_expiration_ms: 1_000, id_expiration_check_ms: CLEANUP_MS };
+    let mut env = transaction::Env {
+        now: Millis(now),
+        wall: WallMillis(START.0 + now as i64),
+        image: &IMAGE,
+        settings: &settings,
+        log,
+        coordinator_epoch: 1,
+        new_producer_id: &mut || Some(ProducerId(1_000)),
+        answers: &mut Vec::new(),
+        markers: &mut Vec::new(),
+    };
+    step(transactions, &mut env);
+    while let Some(pending) = env.markers.pop() {
+        transactions.markers_written(&mut env, &pending.transactional_id, &pending.marker, &pending.partitions);
+    }
+}
+
+/// Returns each prefix of a log recorded from Apache Kafka, and a transaction in each state.
+fn seeds() -> Vec<Vec<u8>> {
+    let entry = |selector: u8, key: &[u8], value: Option<&[u8]>| {
+        let value = value.map(|value| [&VALUE_SEPARATOR, value].concat()).unwrap_or_default();
+        [&RECORD_SEPARATOR[..], &[selector], key, &value].concat()
+    };
+    let hex = |text: &str| -> Vec<u8> {
+        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    };
+    let (mut seeds, mut log) = (Vec::new(), vec![0]);
+    for line in include_str!("../frames/records/consumer_offsets.txt").lines().filter(|line| !line.starts_with('#')) {
+        let (key, value) = line.split_once(' ').unwrap();
+        let (key, value) = (hex(key), (value != "-").then(|| hex(value)));
+        log.extend(entry(0, &key, value.as_deref()));
+        seeds.push(log.clone());
+        seeds.push([vec![0], entry(1, &key, value.as_deref()), entry(2, &[], None)].concat());
+    }
+    for transaction_status in 0..6 {
+        let partitions = PartitionsSchema { topic: "crows".into(), partition_ids: vec![0, 1], ..Default::default() };
+        let value = TransactionLogValue {
+            transaction_status,
+            transaction_timeout_ms: 60_000,
+            transaction_partitions: Some(vec![partitions]),
+            previous_producer_id: 0,
+            client_transaction_version: 2,
+            ..Default::default()
+        };
+        let record = TransactionRecord::TransactionLog(TransactionLogKey { transactional_id: "t".into() }, Some(value));
+        let (key, value) = record.encode(&mut Writer::new()).unwrap();
+        seeds.push([vec![1], entry(0, &key, value.as_deref())].concat());
+    }
+    seeds
+}
