@@ -12,7 +12,8 @@
 //!
 //! Invariants: every violation is reported at once, as `path:line: what is wrong; what to do`; every rule has a test in
 //! `tidy/planted.rs` that plants a violation.
-//! Absent on purpose: what rustfmt and clippy check already, unless a line of a table is clearer than their setting.
+//!
+//! Clippy checks function length, `unwrap()`, `todo!`, `unimplemented!` and `dbg!`; see `[lints]` in Cargo.toml.
 
 #![allow(clippy::disallowed_methods, reason = "it reads the repository, on a real disk")]
 #![allow(unreachable_pub, reason = "nothing outside reaches into a test")]
@@ -67,7 +68,7 @@ fn check(tree: &Tree, law: &Law) -> Vec<Violation> {
     let mut report = Report::default();
     let sources: Vec<Source<'_>> =
         tree.texts().filter(|(path, _)| path.ends_with(".rs")).map(|(path, text)| Source::read(path, text)).collect();
-    shape::check(tree, &sources, law, &mut report);
+    shape::check(tree, &sources, &mut report);
     let files: Vec<(Source<'_>, Vec<Named>)> = sources
         .into_iter()
         .map(|source| {
@@ -144,10 +145,6 @@ impl Tree {
 
     fn text(&self, path: &str) -> Option<&str> {
         std::str::from_utf8(self.0.get(path)?).ok()
-    }
-
-    fn has(&self, path: &str) -> bool {
-        self.0.contains_key(path)
     }
 }
 

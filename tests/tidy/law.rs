@@ -1,7 +1,7 @@
 //! The rules of this project as data: who may import whom, which words are banned where, how large things may grow.
 //!
 //! To change the law, change a line here and say why in the commit. To be excused from it, add an [`Excuse`] with its
-//! reason; to outgrow a size, which only old code may, an [`Oversize`].
+//! reason.
 
 /// The modules of `src/`, from the lowest layer up. A module imports only modules that stand above it in this table.
 ///
@@ -89,7 +89,6 @@ pub const HEADERS: &[(&str, &str)] = &[
 pub const NARROW: &[&str] = &[".rs", ".proto", ".wire", ".sh"];
 
 pub const FILE_LINES_MAX: usize = 800;
-pub const FUNCTION_LINES_MAX: usize = 70;
 pub const LINE_COLUMNS_MAX: usize = 120;
 /// How many files may need one another.
 pub const CIRCLE_FILES_MAX: usize = 3;
@@ -105,6 +104,7 @@ pub const TOP_LEVEL: &[&str] = &[
     "rust-toolchain.toml",
     "benches",
     "deploy",
+    "docs",
     "proto",
     "src",
     "tests",
@@ -128,17 +128,6 @@ const EXCUSES: &[Excuse] = &[
     Excuse { path: "src/log/model.rs", word: "std::env", why: "a test: DOHLE_SEED replays one seed" },
 ];
 
-/// A file or function that is over its limit. The number is its present size: it must be lowered when the thing
-/// shrinks, and is never raised.
-pub struct Oversize {
-    pub path: &'static str,
-    /// Empty for the file itself.
-    pub function: &'static str,
-    pub lines: usize,
-}
-
-const OVERSIZE: &[Oversize] = &[];
-
 /// What a module may touch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Nature {
@@ -160,7 +149,6 @@ pub struct Module {
 pub struct Law {
     pub modules: Vec<Module>,
     pub excuses: &'static [Excuse],
-    pub oversize: &'static [Oversize],
 }
 
 impl Law {
@@ -169,7 +157,7 @@ impl Law {
         for line in MODULES.trim().lines().skip(1) {
             modules.push(module(line, &modules));
         }
-        Self { modules, excuses: EXCUSES, oversize: OVERSIZE }
+        Self { modules, excuses: EXCUSES }
     }
 
     pub fn module(&self, name: &str) -> Option<&Module> {

@@ -2,7 +2,7 @@
 //!
 //! In a planted file the lines that break the law end with `//~`. Without those lines the same file must be tidy.
 
-use super::law::{Excuse, FILE_LINES_MAX, FUNCTION_LINES_MAX, LINE_COLUMNS_MAX, Law, Oversize};
+use super::law::{Excuse, FILE_LINES_MAX, LINE_COLUMNS_MAX, Law};
 use super::{Tree, check};
 
 /// Breaks the law exactly where it says so.
@@ -168,10 +168,6 @@ fn a_file_says_what_it_is() {
 
 #[test]
 fn nothing_is_too_large() {
-    let function = |lines: usize| format!("//! A file.\nfn long() {{\n{}}}\n", "\n".repeat(lines - 2));
-    clean("src/wire/frame.rs", &function(FUNCTION_LINES_MAX));
-    assert_eq!(lines("src/wire/frame.rs", &function(FUNCTION_LINES_MAX + 1)), [2]);
-
     let file = |lines: usize| format!("//! A file.\n{}", "\n".repeat(lines - 1));
     clean("src/wire/frame.rs", &file(FILE_LINES_MAX));
     assert_eq!(lines("src/wire/frame.rs", &file(FILE_LINES_MAX + 1)), [1]);
@@ -182,39 +178,15 @@ fn nothing_is_too_large() {
 }
 
 #[test]
-fn what_is_too_large_may_only_shrink() {
-    const LISTED: &[Oversize] = &[Oversize { path: "src/wire/frame.rs", function: "long", lines: 90 }];
-    let fixes = |path: &str, lines: usize| {
-        let text = format!("//! A file.\nfn long() {{\n{}}}\n", "\n".repeat(lines - 2));
-        report(&project(path, &text), &Law { oversize: LISTED, ..Law::of_the_project() })
-    };
-    let remove = "remove it from OVERSIZE in tests/tidy/law.rs";
-    let at = "src/wire/frame.rs";
-    assert_eq!(fixes(at, 90), [] as [&str; 0]);
-    assert_eq!(fixes(at, 91), [format!("{at}:2: `long` grew from 90 to 91 lines; it may only shrink")]);
-    assert_eq!(
-        fixes(at, 89),
-        [format!("{at}:2: `long` shrank from 90 lines; lower it to 89 in OVERSIZE in tests/tidy/law.rs")]
-    );
-    assert_eq!(fixes(at, 60), [format!("{at}:2: `long` is no longer oversize; {remove}")]);
-    assert_eq!(fixes("src/wire/other.rs", 60), [format!("{at}:1: an oversize file that is gone; {remove}")]);
-}
-
-#[test]
 fn finished_code_has_no_marks_of_work() {
     planted(
         "src/log/index.rs",
         "
-        fn a() { b.unwrap() } //~
-        fn c() { d.unwrap_or(0).expect(\"unwrap()\") }
-        fn e() { todo!() } //~
-        fn f() { unimplemented!() } //~
-        fn g() { dbg!(1); } //~
         // FIXME //~
         // XXXL is a size
         #[cfg(test)]
-        mod tests { fn h() { i.unwrap(); todo!() } } // FIXME
-        fn j() { k.unwrap() } //~
+        mod tests { fn a() {} } // FIXME
+        fn b() {} // XXX //~
         ",
     );
 }
@@ -287,6 +259,7 @@ fn the_top_level_is_short() {
     assert_eq!(lines("notes.txt", ""), [1]);
     clean(".github/workflows/test.yml", "# Runs the tests.\n");
     clean("deploy/grafana.json", "{}");
+    clean("docs/install.md", "# Install\n");
 }
 
 #[test]

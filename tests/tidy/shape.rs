@@ -2,26 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use super::law::{FILE_LINES_MAX, FUNCTION_LINES_MAX, HEADERS, LINE_COLUMNS_MAX, Law, NARROW};
+use super::law::{FILE_LINES_MAX, HEADERS, LINE_COLUMNS_MAX, NARROW};
 use super::source::Source;
 use super::{Report, Tree};
 
-pub fn check(tree: &Tree, sources: &[Source<'_>], law: &Law, report: &mut Report) {
+pub fn check(tree: &Tree, sources: &[Source<'_>], report: &mut Report) {
     for (path, text) in tree.texts() {
         check_header(path, text, report);
         check_columns(path, text, report);
     }
     for source in sources {
-        check_sizes(source, law, report);
-    }
-    for listed in law.oversize.iter().filter(|listed| !tree.has(listed.path)) {
-        report.add(listed.path, 1, "an oversize file that is gone", REMOVE);
+        check_length(source, report);
     }
     check_modules(tree, sources, report);
     check_scripts(tree, sources, report);
 }
-
-const REMOVE: &str = "remove it from OVERSIZE in tests/tidy/law.rs";
 
 fn check_header(path: &str, text: &str, report: &mut Report) {
     let Some((_, opener)) = HEADERS.iter().find(|(ending, _)| path.ends_with(ending)) else { return };
@@ -46,43 +41,11 @@ fn check_columns(path: &str, text: &str, report: &mut Report) {
     }
 }
 
-fn check_sizes(source: &Source<'_>, law: &Law, report: &mut Report) {
-    let file_lines = source.text.lines().count();
-    check_size(source.path, ("", 1, file_lines), FILE_LINES_MAX, law, report);
-
-    let functions = source.functions();
-    for function in &functions {
-        let size = (function.name.as_str(), *function.lines.start(), function.lines.clone().count());
-        check_size(source.path, size, FUNCTION_LINES_MAX, law, report);
-    }
-    let is_gone = |name: &str| !name.is_empty() && functions.iter().all(|function| function.name != name);
-    for listed in law.oversize.iter().filter(|listed| listed.path == source.path && is_gone(listed.function)) {
-        report.add(source.path, 1, format!("an oversize function `{}` that is gone", listed.function), REMOVE);
-    }
-}
-
-/// What is over its limit may only shrink, and what has shrunk is listed as such.
-fn check_size(path: &str, (name, line, size): (&str, usize, usize), most: usize, law: &Law, report: &mut Report) {
-    let listed = law.oversize.iter().find(|listed| listed.path == path && listed.function == name);
-    let thing = if name.is_empty() { "the file".to_owned() } else { format!("`{name}`") };
-    match listed.map(|listed| listed.lines) {
-        None if size > most => {
-            report.add(
-                path,
-                line,
-                format!("{thing} has {size} lines"),
-                format!("cut it where its ideas part: {most} are plenty"),
-            );
-        }
-        Some(_) if size <= most => report.add(path, line, format!("{thing} is no longer oversize"), REMOVE),
-        Some(before) if size > before => {
-            report.add(path, line, format!("{thing} grew from {before} to {size} lines"), "it may only shrink");
-        }
-        Some(before) if size < before => {
-            let fix = format!("lower it to {size} in OVERSIZE in tests/tidy/law.rs");
-            report.add(path, line, format!("{thing} shrank from {before} lines"), fix);
-        }
-        _ => {}
+fn check_length(source: &Source<'_>, report: &mut Report) {
+    let lines = source.text.lines().count();
+    if lines > FILE_LINES_MAX {
+        let fix = format!("split it into files of at most {FILE_LINES_MAX} lines");
+        report.add(source.path, 1, format!("the file has {lines} lines"), fix);
     }
 }
 

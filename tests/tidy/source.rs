@@ -18,13 +18,6 @@ pub struct Source<'a> {
     test_lines: Vec<RangeInclusive<usize>>,
 }
 
-/// A function that has a body.
-pub struct Function {
-    pub name: String,
-    /// From the line of `fn` to the line of the closing brace.
-    pub lines: RangeInclusive<usize>,
-}
-
 impl<'a> Source<'a> {
     pub fn read(path: &'a str, text: &'a str) -> Self {
         let code = blank(text);
@@ -86,18 +79,6 @@ impl<'a> Source<'a> {
             }
         }
         self.len()
-    }
-
-    pub fn functions(&self) -> Vec<Function> {
-        let is_named = |token: &usize| self.word(*token) == "fn" && is_word(self.word(token + 1));
-        let with_body = |token| {
-            let body = self.body_of(token);
-            (self.word(body) == "{").then(|| Function {
-                name: self.word(token + 1).to_owned(),
-                lines: self.line(token)..=self.line(self.close_of(body)),
-            })
-        };
-        (0..self.len()).filter(is_named).filter_map(with_body).collect()
     }
 
     /// The modules written inside this file: their names and tokens, outer ones first.
@@ -309,13 +290,5 @@ mod tests {
 
         let declared = Source::read("src/wire/frame.rs", "#[cfg(test)]\nmod tests;\nfn b() {}");
         assert_eq!((1..=3).filter(|line| declared.is_test(*line)).collect::<Vec<_>>(), [1, 2]);
-    }
-
-    #[test]
-    fn a_function_ends_with_its_body() {
-        let text = "fn a(x: [u8; 2]) -> fn(u8)\n{\n  '}';\n}\ntrait T {\n  fn declared(&self);\n  fn b() {}\n}";
-        let functions = Source::read("src/wire/frame.rs", text).functions();
-        let found: Vec<_> = functions.iter().map(|function| (function.name.as_str(), function.lines.clone())).collect();
-        assert_eq!(found, [("a", 1..=4), ("b", 7..=7)]);
     }
 }

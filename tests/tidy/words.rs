@@ -6,7 +6,7 @@ use super::paths::Named;
 use super::source::Source;
 
 pub fn check(source: &Source<'_>, paths: &[Named], law: &Law, report: &mut Report) {
-    check_unfinished(source, law, report);
+    check_unfinished(source, report);
     check_bounds(source, paths, law, report);
     check_tests(source, law, report);
     check_selects(source, report);
@@ -14,22 +14,8 @@ pub fn check(source: &Source<'_>, paths: &[Named], law: &Law, report: &mut Repor
     check_views(source, report);
 }
 
-/// Marks of work that is not done; tests may panic as they like.
-fn check_unfinished(source: &Source<'_>, law: &Law, report: &mut Report) {
-    const BANNED: &[(&str, &str)] = &[
-        (". unwrap ( )", "handle it, or `expect(\"why it cannot fail\")`"),
-        ("todo !", "finish it or take it out"),
-        ("unimplemented !", "finish it or take it out"),
-        ("dbg !", "take it out"),
-    ];
-    for (pattern, fix) in BANNED {
-        let word = pattern.replace(' ', "");
-        for line in lines_of(source, pattern) {
-            if !source.is_test(line) && !law.excuses(source.path, &word) {
-                report.add(source.path, line, format!("`{word}` outside of tests"), *fix);
-            }
-        }
-    }
+/// Reports `FIXME` and `XXX` markers outside of tests.
+fn check_unfinished(source: &Source<'_>, report: &mut Report) {
     for (index, text) in source.text.lines().enumerate() {
         let mut words = text.split(|sign: char| !sign.is_alphanumeric() && sign != '_');
         if let Some(mark) = words.find(|word| matches!(*word, "FIXME" | "XXX")).filter(|_| !source.is_test(index + 1)) {
