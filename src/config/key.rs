@@ -15,7 +15,7 @@ pub const GIB: i64 = 1 << 30;
 pub const INT_MAX: i64 = i32::MAX as i64;
 pub const LONG_MAX: i64 = i64::MAX;
 
-/// One key of the vocabulary. Rows are made by [`boolean`], [`int`] and their siblings below.
+/// The definition of one configuration key, created by `boolean`, `int` or one of the similar functions below.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
     pub name: &'static str,

@@ -8,7 +8,7 @@
 //! spliced                        ^ 64 KiB ^ 1 MiB
 //! ```
 //!
-//! Writing never fails half-way. What cannot be said makes [`Writer::finish`] refuse the whole frame.
+//! Writing never fails half-way. If a value cannot be encoded, `Writer::finish` rejects the whole frame.
 
 use std::collections::BTreeMap;
 
