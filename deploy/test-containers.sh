@@ -114,14 +114,14 @@ another_than() {
 }
 
 produce() {
-    seq "$1" "$2" | kcat -b $bootstrap -P -t orders -X acks=all -X enable.idempotence=true 2>>"$folder/log" ||
+    seq "$1" "$2" | kcat -b "$bootstrap" -P -t orders -X acks=all -X enable.idempotence=true 2>>"$folder/log" ||
         fail "not all records were taken"
 }
 
 # Whether all records up to a number are there, each once.
 expect() {
     local found
-    found=$(kcat -b $bootstrap -C -t orders -e -q 2>>"$folder/log" | sort -n | cksum)
+    found=$(kcat -b "$bootstrap" -C -t orders -e -q 2>>"$folder/log" | sort -n | cksum)
     [ "$found" = "$(seq 1 "$1" | cksum)" ] || fail "not all of the $1 records are there once"
     echo "  $1 records acknowledged, and found again"
 }

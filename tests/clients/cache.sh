@@ -1,21 +1,25 @@
 # Clients are installed once, outside the tree. Sourced by the scripts that run them.
+# shellcheck shell=bash
+
+# shellcheck disable=SC2034 # used by the scripts that source this file
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/dohle
 
-# `install_once FOLDER COMMAND…` runs the command in the folder, unless it has succeeded there before. Tests run side by
-# side: whoever comes meanwhile waits for it.
+# `install_once DIR COMMAND...` runs the command in the directory, unless it has already succeeded there. Concurrent
+# callers wait for the first one.
 install_once() {
-    local folder=$1
+    local dir=$1
     shift
-    [ ! -e "$folder/complete" ] || return 0
-    mkdir -p "$folder"
+    [ ! -e "$dir/complete" ] || return 0
+    mkdir -p "$dir"
     (
         flock 9
-        cd "$folder"
+        cd "$dir" || exit
         [ ! -e complete ] || exit 0
         "$@" >&2 9>&-
         touch complete
-    ) 9>"$folder/lock"
+    ) 9>"$dir/lock"
 }
 
 # Go's compiler is quicker if it does not optimise; with the same flags, its programs share what they import.
+# shellcheck disable=SC2034 # used by the scripts that source this file
 go_flags=(-gcflags='all=-N -l -dwarf=false')

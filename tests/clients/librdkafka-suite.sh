@@ -84,12 +84,13 @@ install_tools() {
     for tool in kafka-topics kafka-acls; do
         printf '#!/bin/sh\nexec "%s/kafka-tools.sh" %s "$@"\n' "$here" $tool >"$bin/$tool.sh"
     done
+    # shellcheck disable=SC2016 # the generated script expands the variable
     printf '#!/bin/sh\nexec java -cp "$CLASSPATH:%s/*" "$@"\n' "$jars" >"$bin/kafka-run-class.sh"
     chmod +x "$bin"/*.sh
 }
 
 stop() {
-    [ ${#servers[@]} = 0 ] || { kill "${servers[@]}" 2>/dev/null && wait "${servers[@]}" || true; }
+    if [ ${#servers[@]} -gt 0 ] && kill "${servers[@]}" 2>/dev/null; then wait "${servers[@]}" || true; fi
     rm -rf "$folder"
 }
 
@@ -137,7 +138,8 @@ install_tools
 surprises=0
 while IFS='|' read -r _ name only expected _; do
     read -r name <<<"$name" && read -r only <<<"$only" && read -r expected <<<"$expected"
-    [[ $expected = pass || $expected = fail ]] && is_wanted "$name" "$@" || continue
+    [[ $expected = pass || $expected = fail ]] || continue
+    is_wanted "$name" "$@" || continue
     began=$SECONDS
     scenario=$(scenario_of "$name")
     [ -e "$folder/$scenario/test.conf" ] || start "$scenario"
