@@ -1,0 +1,102 @@
+#!/usr/bin/env bash
+# Builds the files of a release: a tarball, a Debian package and their checksums.
+#
+#   deploy/package.sh [--binary FILE] [--output DIR]
+#
+#   --binary FILE   Package this binary instead of building one. It must have been built from this checkout, because
+#                   the third-party licences are collected from the dependencies in Cargo.lock.
+#   --output DIR    Write the files to this directory. The default is `artifacts` in Cargo's target directory.
+#
+# The binary needs a C library at least as new as the one it was built with, so build on the oldest supported system.
+set -euo pipefail
+
+usage() {
+    echo "usage: deploy/package.sh [--binary FILE] [--output DIR]" >&2
+    exit 2
+}
+
+write_tarball() {
+    local name=${tarball%.tar.gz}
+    install -D -t "$staging/$name" "$staging/dohle"
+    install -m 644 -t "$staging/$name" README.md LICENSE "$licenses" "$std_licenses" \
+        deploy/dohle.service deploy/package/server.properties
+    tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner -czf "$output/$tarball" "$name"
+}
+
+write_deb() {
+    local root=$staging/debian/dohle depends
+    install -D -t "$root/usr/bin" "$staging/dohle"
+    install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/dohle.service
+    install -D -m 644 -t "$root/usr/share/doc/dohle" README.md "$std_licenses"
+    # Minimal installations delete everything in /usr/share/doc except files with this name.
+    cat LICENSE "$licenses" >"$root/usr/share/doc/dohle/copyright"
+    install -D -m 644 -t "$root/etc/dohle" deploy/package/server.properties
+    install -D -m 644 deploy/package/needrestart.conf "$root/etc/needrestart/conf.d/dohle.conf"
+
+    install -D -t "$root/DEBIAN" deploy/package/{postinst,prerm,postrm}
+    find "$root/etc" -type f -printf '/etc/%P\n' | sort >"$root/DEBIAN/conffiles"
+    (cd "$root" && find usr -type f -exec md5sum {} +) >"$root/DEBIAN/md5sums"
+    # dpkg-shlibdeps finds the packages that provide the shared libraries. It expects to run in a source package.
+    touch "$staging/debian/control"
+    depends=$(cd "$staging" && dpkg-shlibdeps -O "$root/usr/bin/dohle" | sed -n 's/^shlibs:Depends=//p')
+    # In a Debian version, a tilde makes a pre-release sort before the release.
+    cat >"$root/DEBIAN/control" <<CONTROL
+Package: dohle
+Version: ${version/-/\~}
+Architecture: $(dpkg --print-architecture)
+Maintainer: The Dohle maintainers
+Installed-Size: $(du -sk "$root" | cut -f1)
+Depends: $depends
+Section: net
+Priority: optional
+Description: Kafka-compatible message broker
+ Dohle is a replicated message broker that speaks the Apache Kafka protocol.
+ One binary contains the broker, the controller and the administration tool.
+CONTROL
+    dpkg-deb --root-owner-group -Zxz --build "$root" "$output/$deb" >/dev/null
+}
+
+binary='' output=''
+while [ $# -gt 0 ]; do
+    [ $# -ge 2 ] || usage
+    case $1 in
+        --binary) binary=$(realpath -e "$2") ;;
+        --output) output=$(realpath -m "$2") ;;
+        *) usage ;;
+    esac
+    shift 2
+done
+
+cd "$(dirname "$0")/.."
+source deploy/packages.sh
+install_packages binutils dpkg-dev jq
+output=${output:-${CARGO_TARGET_DIR:-target}/artifacts}
+if [ -z "$binary" ]; then
+    cargo_profile=dist
+    source deploy/setup.sh
+    build --bins
+    binary=${CARGO_TARGET_DIR:-target}/dist/dohle
+fi
+
+version=$(cargo metadata --format-version 1 --no-deps | jq -r '.packages[0].version')
+read -r _ binary_version _ < <("$binary" --version)
+if [ "$binary_version" != "$version" ]; then
+    echo "error: $binary has version $binary_version, but this checkout has version $version" >&2
+    exit 1
+fi
+tarball=dohle-$version-$(uname -m)-linux.tar.gz
+deb=dohle_${version}_$(dpkg --print-architecture).deb
+
+umask 022
+staging=$(mktemp -d)
+trap 'rm -rf "$staging"' EXIT
+strip -o "$staging/dohle" "$binary"
+licenses=$staging/THIRD-PARTY-LICENSES.txt
+std_licenses=$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html
+deploy/package/licenses.sh >"$licenses"
+
+mkdir -p "$output"
+write_tarball
+write_deb
+(cd "$output" && sha256sum "$tarball" "$deb" >SHA256SUMS)
+printf '%s\n' "$output"/{"$tarball","$deb",SHA256SUMS}
