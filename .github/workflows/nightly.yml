@@ -1,0 +1,31 @@
+# Runs the long tests every night. To reproduce a failure, run the `.ci/nightly` command at the end of the job's log.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    name: ${{ matrix.job }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [sim, mutants, fuzz, chaos, clients, librdkafka, advisories]
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: .ci/nightly ${{ matrix.job }}
+
+  package:
+    uses: ./.github/workflows/package.yml
