@@ -7,6 +7,10 @@ use clap::ValueEnum;
 use crate::config::report;
 use std::fmt::Display;
 
+/// The warning that `server` and `bench` print if they were compiled at opt-level 0.
+pub(super) const UNOPTIMISED_WARNING: &str =
+    "this binary is not optimised and is several times slower than a release; build one with `deploy/install.sh`";
+
 /// How an answer is written.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum, Debug)]
 pub(super) enum Output {

@@ -40,10 +40,6 @@ const EXAMPLES: &str = "Examples:
   dohle config check server.properties            would a node start with this file?
   dohle config explain log.retention.hours        what a setting means and where it is set";
 
-/// The warning that `server` and `bench` print if they were compiled at opt-level 0.
-const UNOPTIMISED_WARNING: &str =
-    "this binary is not optimised and is several times slower than a release; build one with `deploy/install.sh`";
-
 #[derive(Subcommand)]
 enum Command {
     /// Runs a node until it is told to stop (SIGTERM or Ctrl-C)

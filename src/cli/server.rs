@@ -6,7 +6,7 @@ use std::pin::pin;
 use clap::{Args, ValueEnum};
 use tracing::{info, warn};
 
-use super::{Console, Exit, UNOPTIMISED_WARNING};
+use super::console::{Console, Exit, UNOPTIMISED_WARNING};
 use crate::base::World;
 use crate::config::{File, Given, Level, NodeConfig, Origin, Problem, problem};
 use crate::host;

@@ -35,7 +35,7 @@ use self::consume::Consuming;
 use self::driver::{PATIENCE, Pace, Tally, Trouble, Work, drive};
 use self::produce::Producing;
 use self::report::{Cost, Phase, Plan, Report};
-use super::{Console, Exit, Output, UNOPTIMISED_WARNING};
+use super::console::{Console, Exit, Output, UNOPTIMISED_WARNING};
 use crate::base::World;
 use crate::base::executor::{MakeLocal, Reactor};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
