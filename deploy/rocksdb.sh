@@ -77,7 +77,7 @@ rocksdb_plan() {
         echo 4 4 true
     elif [ "$mib" -ge $((whole_mib + cargo_mib)) ]; then
         echo 1 1 true
-    elif [ "$mib" -ge $whole_mib ]; then
+    elif [ "$mib" -ge "$whole_mib" ]; then
         echo 1 1 false
     else
         echo 4 1 false
