@@ -28,7 +28,7 @@ use tokio::net::TcpListener;
 use tokio::time::{interval, timeout};
 use tonic::Status;
 
-use crate::process::PATIENCE;
+use crate::process::TIMEOUT;
 
 pub const CLUSTER: ClusterId = ClusterId(Uuid([5; 16]));
 const NODE: NodeId = NodeId(1);
@@ -50,7 +50,7 @@ async fn opened(world: &World, folder: &Path) -> Arc<dyn Store> {
     loop {
         match world.stores.open(folder) {
             Ok(store) => return store,
-            Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(begun.elapsed() < TIMEOUT, "{error}"),
         }
         tokio::task::yield_now().await;
     }
@@ -97,7 +97,7 @@ impl Alone {
                 }
             }
         };
-        timeout(PATIENCE, submit).await.unwrap()
+        timeout(TIMEOUT, submit).await.unwrap()
     }
 
     /// A live node, at a port where nobody listens.
@@ -117,7 +117,7 @@ impl Alone {
                 assert!(self.controller.changed((self.controller.image().applied(), self.quorum.leader_term())).await);
             }
         };
-        timeout(PATIENCE, wait).await.unwrap();
+        timeout(TIMEOUT, wait).await.unwrap();
     }
 }
 
@@ -152,7 +152,7 @@ async fn follow(feed: impl Stream<Item = std::io::Result<proto::FeedFrame>>, ima
     let mut parts = Vec::new();
     let mut feed = std::pin::pin!(feed);
     loop {
-        let frame = timeout(PATIENCE, feed.next()).await.unwrap().unwrap().unwrap().frame.unwrap();
+        let frame = timeout(TIMEOUT, feed.next()).await.unwrap().unwrap().unwrap().frame.unwrap();
         match frame {
             Frame::Batches(batches) => {
                 for entry in batches.entries {
@@ -299,7 +299,7 @@ async fn an_entry_that_was_decided_on_another_state_ends_the_node_with_a_sentenc
     let leader_term = alone.quorum.leader_term();
     let outcome = alone.quorum.propose(leader_term, Bytes::from_static(&[0x52, 0x02, 0x7a, 0x00])).await;
     assert!(matches!(outcome, Err(ProposeError::Unknown(_))), "{outcome:?}");
-    let why = timeout(PATIENCE, alone.quorum.ended()).await.unwrap();
+    let why = timeout(TIMEOUT, alone.quorum.ended()).await.unwrap();
     assert!(why.contains("metadata has diverged before entry"), "{why}");
 }
 
@@ -341,7 +341,7 @@ async fn a_node_whose_port_outlives_its_stream_is_fenced_once_the_port_refuses()
     assert_eq!(alone.controller.session(up).count().await, 1);
     // It is looked for, and found; then once more.
     for _ in 0..2 {
-        timeout(PATIENCE, port.accept()).await.unwrap().unwrap();
+        timeout(TIMEOUT, port.accept()).await.unwrap().unwrap();
         assert!(alone.controller.image().nodes().is_active(NODE));
     }
     drop(port);

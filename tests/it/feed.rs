@@ -35,7 +35,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::controller::{Alone, CLUSTER, registration, topics};
-use crate::process::PATIENCE;
+use crate::process::TIMEOUT;
 
 /// What one feed says.
 #[derive(Clone)]
@@ -158,7 +158,7 @@ impl Story {
     }
 
     async fn until_it_knows(&self, image: &Image) {
-        timeout(PATIENCE, self.running.broker.image_at(image.applied())).await.expect("the broker has read all");
+        timeout(TIMEOUT, self.running.broker.image_at(image.applied())).await.expect("the broker has read all");
         assert!(*self.running.broker.image() == *image);
     }
 }
@@ -243,7 +243,7 @@ async fn a_snapshot_that_broke_off_begins_anew() {
 async fn metadata_of_a_later_version_ends_the_broker_with_a_sentence() {
     let (_, later) = entry(FeatureLevel(99));
     let story = Story::begin(1, [Script { frames: vec![later], breaks_off: false }]).await;
-    let why = timeout(PATIENCE, story.world.executor.failure().told()).await.expect("it does not try for ever");
+    let why = timeout(TIMEOUT, story.world.executor.failure().told()).await.expect("it does not try for ever");
     assert!(why.contains("entry 7") && why.contains("start a newer version"), "{why}");
 }
 
@@ -293,7 +293,7 @@ async fn a_broker_that_was_removed_ends_although_a_replica_is_offline() {
         Box::pin(ready(Ok(proto::SubmitReply { index: 8, result: Some(result) })))
     };
     let story = Story::begin_on(folder, 1, [script], Arc::new(decide)).await;
-    let why = timeout(PATIENCE, story.world.executor.failure().told()).await.expect("it does not try for ever");
+    let why = timeout(TIMEOUT, story.world.executor.failure().told()).await.expect("it does not try for ever");
     assert!(why.contains("removed from the cluster"), "{why}");
     assert_eq!(story.running.broker.offline().len(), 1);
 }
@@ -311,7 +311,7 @@ async fn a_stop_before_the_logs_were_opened_is_no_clean_one() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, registered).await.expect("it is registered");
+    timeout(TIMEOUT, registered).await.expect("it is registered");
     assert_eq!(story.running.stop().await, None);
 }
 
@@ -339,7 +339,7 @@ async fn a_deletion_whose_answer_is_lost_spares_the_next_topic_of_that_name() {
     let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(decide) as Decide)).await;
     let link = ControllerLink::new(world, CLUSTER, vec![address]);
     let delete = DeleteTopics { topics: vec![TopicName::Name("orders".to_owned())], validate_only: false };
-    let (reply, _) = link.submit(&Command::DeleteTopics(delete), &Origin::default(), PATIENCE).await.unwrap();
+    let (reply, _) = link.submit(&Command::DeleteTopics(delete), &Origin::default(), TIMEOUT).await.unwrap();
     let Reply::DeletedTopics(deleted) = reply else { panic!("{reply:?}") };
     assert_eq!(deleted, [DeletedTopic { name: Some("orders".to_owned()), id: first, outcome: Ok(()) }]);
     assert!(named(&alone).is_some_and(|next| Some(next) != first));
@@ -362,6 +362,6 @@ async fn isr_change_is_in_doubt_if_it_is_refused_after_an_attempt_without_an_ans
     let link = ControllerLink::new(world, CLUSTER, vec![address]);
     let command =
         Command::AlterPartitions(AlterPartitions { leader: NodeId(1), epoch: BrokerEpoch(1), partitions: Vec::new() });
-    assert!(matches!(link.submit(&command, &Origin::default(), PATIENCE).await, Err(SubmitError::Unknown(_))));
-    assert!(link.submit(&command, &Origin::default(), PATIENCE).await.is_ok(), "a refusal of the only attempt is told");
+    assert!(matches!(link.submit(&command, &Origin::default(), TIMEOUT).await, Err(SubmitError::Unknown(_))));
+    assert!(link.submit(&command, &Origin::default(), TIMEOUT).await.is_ok(), "a refusal of the only attempt is told");
 }

@@ -20,7 +20,7 @@ pub const DOHLE: &str = env!("CARGO_BIN_EXE_dohle");
 
 /// How long a test waits for a single step, such as an election or the next record, before it reports a stall. Use
 /// [`wait_for_count`] for work that takes many steps.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How long a wait for a state of the world goes without looking.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -29,7 +29,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// moving, a machine that is busy. The last refusal is shown if there is none.
 #[track_caller]
 pub fn eventually<T, E: Debug>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt() {
             Ok(value) => return value,
@@ -52,8 +52,8 @@ pub fn look_until<T: Debug>(what: &str, mut look: impl FnMut() -> T, is_wanted: 
 /// failure.
 #[track_caller]
 pub fn wait_for_count(what: &str, target: usize, count: impl FnMut() -> usize) {
-    if let Err(reached) = wait_while_rising(target, PATIENCE, count) {
-        panic!("no progress for {PATIENCE:?} while waiting until {what}: reached {reached} of {target}");
+    if let Err(reached) = wait_while_rising(target, TIMEOUT, count) {
+        panic!("no progress for {TIMEOUT:?} while waiting until {what}: reached {reached} of {target}");
     }
 }
 
@@ -108,7 +108,7 @@ impl Server {
 
     /// All that comes in the log up to an event.
     pub fn events_until(&mut self, name: &str) -> Vec<Value> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut events = Vec::<Value>::new();
         while events.last().is_none_or(|event| event["event"] != name) {
             let Some(line) = self.log.line(self.read, deadline) else { panic!("no {name} from {}", self.name) };
@@ -153,7 +153,7 @@ impl Server {
         harness::record_fault();
         let id = self.process.id().to_string();
         assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
-        assert!(self.log.ends(Instant::now() + PATIENCE), "{} does not stop", self.name);
+        assert!(self.log.ends(Instant::now() + TIMEOUT), "{} does not stop", self.name);
         self.process.wait().unwrap()
     }
 
@@ -161,7 +161,7 @@ impl Server {
     fn collect_log(&mut self) {
         self.log.written.lock().unwrap().status = self.process.wait().ok();
         if self.log.is_node {
-            self.log.ends(Instant::now() + PATIENCE);
+            self.log.ends(Instant::now() + TIMEOUT);
         }
     }
 }
@@ -262,7 +262,7 @@ pub fn http_put(address: &str, path: &str, body: &Value) -> std::io::Result<u16>
 
 fn http(address: &str, what: &str, body: &str) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let about = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
     write!(stream, "{what} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{about}\r\n\r\n{body}")?;
     let mut answer = String::new();

@@ -25,9 +25,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::transport::Server;
 
-use crate::process::{PATIENCE, look_until};
+use crate::process::{TIMEOUT, look_until};
 
-/// Election timeouts far beyond [`PATIENCE`], so that no test can pass because one of them expired.
+/// Election timeouts far beyond [`TIMEOUT`], so that no test can pass because one of them expired.
 const SLOW: Tuning = Tuning {
     heartbeat_ms: 60,
     election_ms_min: 1_200_000,
@@ -88,7 +88,7 @@ struct Process {
 
 impl Process {
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        let within = async { timeout(PATIENCE, future).await.expect("done long before any timer") };
+        let within = async { timeout(TIMEOUT, future).await.expect("done long before any timer") };
         self.runtime.as_ref().expect("it is not dropped yet").block_on(within)
     }
 

@@ -6,14 +6,14 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::cluster::free_address;
-use crate::process::{DOHLE, PATIENCE, Server};
+use crate::process::{DOHLE, Server, TIMEOUT};
 use crate::server::server;
 
 /// What a service manager hears of a node: a socket, and the server that was told of it.
 fn supervised(data: &TempDir) -> (UnixDatagram, Server) {
     let path = data.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let server = Server::start("the server", server(data).env("NOTIFY_SOCKET", &path));
     (socket, server)
 }

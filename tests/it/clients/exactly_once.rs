@@ -24,7 +24,7 @@ use super::transactions::{fill, fill_and_abort, found};
 use super::{consumer, consumer_of_all, count, create_topic, numbered, observer};
 use crate::cluster::Cluster;
 use crate::health::json_at;
-use crate::process::{PATIENCE, Server, look_until, wait_for_count};
+use crate::process::{Server, TIMEOUT, look_until, wait_for_count};
 
 const INPUT: &str = TOPIC;
 const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
@@ -170,7 +170,7 @@ impl Programs {
 
     /// Patience is for the next output, not for all of them: a slow machine is no failure, a standstill is one.
     fn read_one(&mut self, wanted: usize) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             let Some(record) = next_record(&self.reader, Duration::from_millis(200)) else {
                 self.running.iter_mut().for_each(Program::keep_running);

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::create_topic;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
-use crate::process::PATIENCE;
+use crate::process::TIMEOUT;
 
 const TOPIC: &str = "orders";
 
@@ -72,7 +72,7 @@ fn produce(client: &ClientConfig, counts: &[(i32, usize)]) {
             producer.send(record).map_err(|(error, _)| error).unwrap();
         }
     }
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(TIMEOUT).unwrap();
 }
 
 /// A member of the group that has read and committed so many records.

@@ -26,7 +26,7 @@ use super::tools::{fetched, is_missing, of_clients};
 use super::{consumer, count, create_topic, numbered, observer, partitions};
 use crate::cluster::Cluster;
 use crate::kafka_api::coordinators::coordinator;
-use crate::process::{PATIENCE, eventually, wait_for_count};
+use crate::process::{TIMEOUT, eventually, wait_for_count};
 
 const MEMBERS: usize = 3;
 
@@ -253,7 +253,7 @@ pub(super) fn committed(client: &ClientConfig, group: &str) -> i64 {
     let observer: BaseConsumer = config.set("group.id", group).create().unwrap();
     let mut asked = TopicPartitionList::new();
     asked.add_partition_range(TOPIC, 0, *partitions(&observer, TOPIC).iter().max().unwrap());
-    let told = eventually("a coordinator answers", || observer.committed_offsets(asked.clone(), PATIENCE));
+    let told = eventually("a coordinator answers", || observer.committed_offsets(asked.clone(), TIMEOUT));
     told.elements().iter().filter_map(|partition| partition.offset().to_raw()).sum()
 }
 
@@ -263,7 +263,7 @@ fn commits_that_went_back(client: &ClientConfig) -> Vec<String> {
     let reader = consumer(client, COMMITS);
     let (mut committed, mut faults) = (BTreeMap::new(), Vec::new());
     for _ in 0..count(&reader, COMMITS) {
-        let message = reader.poll(PATIENCE).expect("there is more").unwrap();
+        let message = reader.poll(TIMEOUT).expect("there is more").unwrap();
         let [key, value] = [message.key(), message.payload()].map(|bytes| bytes.map(Bytes::copy_from_slice));
         if let Ok(Some(OffsetsRecord::OffsetCommit(key, Some(value)))) = OffsetsRecord::decode(key.unwrap(), value) {
             let (now, who) = (value.offset, format!("{} in {}-{}", key.group, key.topic, key.partition));

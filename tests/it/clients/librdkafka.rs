@@ -12,7 +12,7 @@ use rdkafka::{ClientConfig, ClientContext, Offset, TopicPartitionList};
 
 use super::{ask_for_topic, consumer, create_topic, delete_topic};
 use crate::cluster::Cluster;
-use crate::process::PATIENCE;
+use crate::process::TIMEOUT;
 
 /// The codecs with their numbers in a batch's attributes.
 const CODECS: [(&str, u8); 5] = [("none", 0), ("gzip", 1), ("snappy", 2), ("lz4", 3), ("zstd", 4)];
@@ -49,7 +49,7 @@ fn producer(client: &ClientConfig, settings: &[(&str, &str)]) -> BaseProducer<To
 /// Sends one record and returns what the producer is told about it.
 fn send(producer: &BaseProducer<Told>, topic: &str, payload: &[u8]) -> Result<i64, RDKafkaErrorCode> {
     producer.send(BaseRecord::<(), _>::to(topic).partition(0).payload(payload)).map_err(|(error, _)| error).unwrap();
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(TIMEOUT).unwrap();
     producer.context().0.lock().unwrap().pop().expect("every record has an outcome")
 }
 
@@ -81,7 +81,7 @@ fn produce(producer: &BaseProducer<Told>, topic: &str) {
         let record = BaseRecord::to(topic).key(&key).payload(&payload).headers(headers);
         producer.send(record).map_err(|(error, _)| error).unwrap();
     }
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(TIMEOUT).unwrap();
     let told = std::mem::take(&mut *producer.context().0.lock().unwrap());
     let offsets: Vec<_> = (0..RECORDS).map(|offset| Ok(i64::try_from(offset).unwrap())).collect();
     assert!(told == offsets, "{topic}: each record is acked once, at the offset of its turn");
@@ -89,14 +89,14 @@ fn produce(producer: &BaseProducer<Told>, topic: &str) {
 
 fn check_what_is_read(consumer: &BaseConsumer, topic: &str) {
     for number in 0..RECORDS {
-        let record = consumer.poll(PATIENCE).unwrap_or_else(|| panic!("{topic} ends before {number}")).unwrap();
+        let record = consumer.poll(TIMEOUT).unwrap_or_else(|| panic!("{topic} ends before {number}")).unwrap();
         assert_eq!((record.partition(), record.offset()), (0, i64::try_from(number).unwrap()), "{topic}");
         assert_eq!(record.key(), Some(key(number).as_bytes()), "{topic}");
         assert_eq!(record.payload(), Some(payload(number).as_bytes()), "{topic}");
         let headers = record.headers().unwrap();
         assert_eq!(headers.get(0).value, Some(number.to_string().as_bytes()), "{topic}");
     }
-    let ends = consumer.fetch_watermarks(topic, 0, PATIENCE).unwrap();
+    let ends = consumer.fetch_watermarks(topic, 0, TIMEOUT).unwrap();
     assert_eq!(ends, (0, i64::try_from(RECORDS).unwrap()), "{topic}");
 }
 
@@ -115,7 +115,7 @@ fn metadata_names_the_node_and_where_partitions_are() {
     let client = cluster.client();
     create_topic(&client, "seen", (3, 1), &[]);
     let consumer = consumer(&client, "seen");
-    let metadata = consumer.fetch_metadata(Some("seen"), PATIENCE).unwrap();
+    let metadata = consumer.fetch_metadata(Some("seen"), TIMEOUT).unwrap();
     let brokers: Vec<_> =
         metadata.brokers().iter().map(|at| (at.id(), format!("{}:{}", at.host(), at.port()))).collect();
     assert_eq!(brokers, [(1, cluster.bootstrap())]);
@@ -126,7 +126,7 @@ fn metadata_names_the_node_and_where_partitions_are() {
         assert_eq!((partition.leader(), partition.replicas(), partition.isr()), (1, &[1][..], &[1][..]));
         assert!(partition.error().is_none());
     }
-    let unknown = consumer.fetch_metadata(Some("unseen"), PATIENCE).unwrap();
+    let unknown = consumer.fetch_metadata(Some("unseen"), TIMEOUT).unwrap();
     assert_eq!(
         unknown.topics()[0].error().map(RDKafkaErrorCode::from),
         Some(RDKafkaErrorCode::UnknownTopicOrPartition)
@@ -167,8 +167,8 @@ fn producers_and_consumers_are_told_what_is_wrong() {
     let mut far = TopicPartitionList::new();
     far.add_partition_offset("small", 0, Offset::Offset(1_000)).unwrap();
     consumer.assign(&far).unwrap();
-    let said = consumer.poll(PATIENCE).expect("an offset past the end is an error").map(|record| record.offset());
+    let said = consumer.poll(TIMEOUT).expect("an offset past the end is an error").map(|record| record.offset());
     // librdkafka gives OFFSET_OUT_OF_RANGE this name when it was told not to jump by itself.
     assert_eq!(said, Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
-    assert_eq!(consumer.fetch_watermarks("small", 0, PATIENCE), Ok((0, 2)));
+    assert_eq!(consumer.fetch_watermarks("small", 0, TIMEOUT), Ok((0, 2)));
 }

@@ -17,7 +17,7 @@ use super::transactions::{fill, found};
 use super::{count_within, create_topic, partitions};
 use crate::cluster::Cluster;
 use crate::health::json_at;
-use crate::process::{PATIENCE, eventually, wait_for_count};
+use crate::process::{TIMEOUT, eventually, wait_for_count};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "readers";
@@ -130,7 +130,7 @@ fn member(client: &ClientConfig) -> BaseConsumer {
 
 /// Where the partitions of the topic end.
 fn ends(observer: &BaseConsumer) -> KafkaResult<Vec<(i32, i64)>> {
-    let end = |partition| Ok((partition, observer.fetch_watermarks(TOPIC, partition, PATIENCE)?.1));
+    let end = |partition| Ok((partition, observer.fetch_watermarks(TOPIC, partition, TIMEOUT)?.1));
     partitions(observer, TOPIC).into_iter().map(end).collect()
 }
 
@@ -150,7 +150,7 @@ fn is_at_the_end(member: &BaseConsumer) -> KafkaResult<bool> {
     ends.iter().for_each(|(partition, _)| {
         asked.add_partition(TOPIC, *partition);
     });
-    let committed = member.committed_offsets(asked, PATIENCE)?;
+    let committed = member.committed_offsets(asked, TIMEOUT)?;
     let is_near = |(partition, end): &(i32, i64)| {
         let found = committed.find_partition(TOPIC, *partition).unwrap();
         found.offset().to_raw().is_some_and(|offset| offset >= end - 1)

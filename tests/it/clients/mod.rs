@@ -40,7 +40,7 @@ use rdkafka::metadata::Metadata;
 use rdkafka::producer::{Producer, ProducerContext};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
-use crate::process::{PATIENCE, eventually, wait_for_count};
+use crate::process::{TIMEOUT, eventually, wait_for_count};
 use checker::Record;
 
 /// Creates a topic as its owner would.
@@ -73,7 +73,7 @@ fn admin<F>(request: impl FnOnce(AdminOptions) -> F) -> TopicResult
 where
     F: Future<Output = KafkaResult<Vec<TopicResult>>>,
 {
-    let options = AdminOptions::new().request_timeout(Some(PATIENCE)).operation_timeout(Some(PATIENCE));
+    let options = AdminOptions::new().request_timeout(Some(TIMEOUT)).operation_timeout(Some(TIMEOUT));
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let mut answers = runtime.block_on(request(options)).unwrap();
     assert_eq!(answers.len(), 1);

@@ -22,7 +22,7 @@ use super::{create_topic, flush, partitions};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::kafka_api::coordinators::{TRANSACTION, coordinator, coordinator_of};
-use crate::process::{PATIENCE, eventually, http_text, look_until, wait_for_count};
+use crate::process::{TIMEOUT, eventually, http_text, look_until, wait_for_count};
 
 const INPUT: &str = "orders";
 const OUTPUT: &str = "bills";
@@ -41,7 +41,7 @@ fn transactional(client: &ClientConfig, id: &str) -> KafkaResult<Transactional> 
     let mut config = client.clone();
     config.set("transactional.id", id).set("transaction.timeout.ms", "300000");
     let producer: Transactional = config.create()?;
-    producer.init_transactions(PATIENCE)?;
+    producer.init_transactions(TIMEOUT)?;
     Ok(producer)
 }
 
@@ -62,7 +62,7 @@ pub(super) fn found(client: &ClientConfig, topic: &str, isolation: &str) -> BTre
     consumer.assign(&assigned).unwrap();
     let (mut found, mut ends) = (BTreeMap::new(), BTreeSet::new());
     while ends.len() < all.len() {
-        match consumer.poll(PATIENCE).expect("the end of each partition is found") {
+        match consumer.poll(TIMEOUT).expect("the end of each partition is found") {
             Ok(record) => {
                 let payload = String::from_utf8(record.payload().unwrap().to_vec()).unwrap();
                 *found.entry(payload).or_default() += 1;
@@ -87,28 +87,28 @@ fn transaction_is_read_once_it_is_committed_and_never_if_it_is_aborted() {
     };
     producer.begin_transaction().unwrap();
     send(&producer, OUTPUT, "given up").unwrap();
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(TIMEOUT).unwrap();
     committed(&[]);
     assert_eq!(found(&client, OUTPUT, "read_uncommitted").len(), 1);
-    producer.abort_transaction(PATIENCE).unwrap();
+    producer.abort_transaction(TIMEOUT).unwrap();
     producer.begin_transaction().unwrap();
     send(&producer, OUTPUT, "kept").unwrap();
-    producer.commit_transaction(PATIENCE).unwrap();
+    producer.commit_transaction(TIMEOUT).unwrap();
     // Whoever begins after that has to wait for the markers; so they are there when this returns.
     producer.begin_transaction().unwrap();
     send(&producer, OUTPUT, "lost with its producer").unwrap();
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(TIMEOUT).unwrap();
     committed(&["kept"]);
 
     let successor = transactional(&client, "till").unwrap();
-    let fenced = producer.commit_transaction(PATIENCE).unwrap_err();
+    let fenced = producer.commit_transaction(TIMEOUT).unwrap_err();
     assert!(matches!(&fenced, KafkaError::Transaction(error) if error.is_fatal()), "{fenced:?}");
     successor.begin_transaction().unwrap();
     send(&successor, OUTPUT, "kept by the next").unwrap();
-    successor.commit_transaction(PATIENCE).unwrap();
+    successor.commit_transaction(TIMEOUT).unwrap();
     successor.begin_transaction().unwrap();
     send(&successor, OUTPUT, "open").unwrap();
-    successor.flush(PATIENCE).unwrap();
+    successor.flush(TIMEOUT).unwrap();
     committed(&["kept", "kept by the next"]);
 }
 
@@ -121,7 +121,7 @@ fn transaction_is_listed_described_and_aborted() {
     let producer = transactional(&client, "till").unwrap();
     producer.begin_transaction().unwrap();
     send(&producer, OUTPUT, "an order").unwrap();
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(TIMEOUT).unwrap();
 
     for node in 1..=3 {
         let listed = json(&cluster, node, "transaction list");
@@ -135,7 +135,7 @@ fn transaction_is_listed_described_and_aborted() {
     let (code, said) = dohle(&cluster, 3, "transaction abort till");
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(json(&cluster, 1, "transaction list")[0]["state"], "Empty");
-    assert!(producer.commit_transaction(PATIENCE).is_err());
+    assert!(producer.commit_transaction(TIMEOUT).is_err());
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn kafkas_own_tool_lists_describes_and_ends_transactions() {
     let producer = transactional(&client, "till").unwrap();
     producer.begin_transaction().unwrap();
     send(&producer, OUTPUT, "an order").unwrap();
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(TIMEOUT).unwrap();
     let transactions = |arguments: &[&str]| tool("kafka-transactions", &cluster.bootstrap(), arguments, "").output;
     let of_till = ["--transactional-id", "till"];
     let of_partition = ["--topic", OUTPUT, "--partition", "0"];
@@ -166,7 +166,7 @@ fn kafkas_own_tool_lists_describes_and_ends_transactions() {
         assert!(output.contains(said), "{arguments:?}: {output}");
     }
     assert!(!transactions(&["list"]).contains("Ongoing"));
-    assert!(producer.commit_transaction(PATIENCE).is_err());
+    assert!(producer.commit_transaction(TIMEOUT).is_err());
 }
 
 #[test]
@@ -187,9 +187,9 @@ fn offsets_are_sent_after_the_groups_coordinator_has_died_for_good() {
         for partition in 0..PARTITIONS {
             assert!(producer.send(BaseRecord::<(), _>::to(INPUT).partition(partition).payload("one")).is_ok());
         }
-        producer.flush(PATIENCE).unwrap();
-        producer.send_offsets_to_transaction(&offsets, &member.group_metadata().unwrap(), PATIENCE / 3).unwrap();
-        producer.commit_transaction(PATIENCE).unwrap();
+        producer.flush(TIMEOUT).unwrap();
+        producer.send_offsets_to_transaction(&offsets, &member.group_metadata().unwrap(), TIMEOUT / 3).unwrap();
+        producer.commit_transaction(TIMEOUT).unwrap();
     };
     commit(1);
     cluster.kill(dying);
@@ -235,7 +235,7 @@ fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<String> {
     }
     // On a busy machine the offsets topic may take longer to be made than a request waits for it.
     let observer = super::consumer(&client, INPUT);
-    cluster.until("groups are coordinated", || observer.committed(PATIENCE).is_ok());
+    cluster.until("groups are coordinated", || observer.committed(TIMEOUT).is_ok());
     drop(observer);
     let copier = Copier::start(&client);
     let mut inputs = 0;
@@ -276,7 +276,7 @@ pub(super) fn fill_and_abort(client: &ClientConfig, topic: &str, numbers: Range<
     let producer = transactional(client, "given up").unwrap();
     producer.begin_transaction().unwrap();
     send_all(&producer, topic, numbers);
-    producer.abort_transaction(PATIENCE).unwrap();
+    producer.abort_transaction(TIMEOUT).unwrap();
 }
 
 fn send_all(producer: &Transactional, topic: &str, numbers: Range<usize>) {
@@ -334,7 +334,7 @@ fn copy(client: &ClientConfig, copied: &Mutex<usize>, stop: &AtomicBool) -> Kafk
     }
     consumer.assign(&assigned)?;
     // Whether the last transaction was committed may not have been told: the offsets say it.
-    let known = consumer.committed_offsets(assigned, PATIENCE)?;
+    let known = consumer.committed_offsets(assigned, TIMEOUT)?;
     let known =
         known.elements().into_iter().filter_map(|element| element.offset().to_raw()).filter(|offset| *offset > 0);
     *copied.lock().unwrap() = usize::try_from(known.sum::<i64>()).unwrap();
@@ -355,7 +355,7 @@ fn copy(client: &ClientConfig, copied: &Mutex<usize>, stop: &AtomicBool) -> Kafk
             committed.add_partition_offset(INPUT, partition, Offset::Offset(offset))?;
         }
         let group = consumer.group_metadata().expect("the consumer has a group");
-        producer.send_offsets_to_transaction(&committed, &group, PATIENCE)?;
+        producer.send_offsets_to_transaction(&committed, &group, TIMEOUT)?;
         commit(&producer)?;
         *copied.lock().unwrap() += count;
     }
@@ -373,7 +373,7 @@ fn poll(consumer: &BaseConsumer<DefaultConsumerContext>, wait: Duration) -> Kafk
 /// Whether a transaction was committed is not known before this has succeeded: so it is asked again, as long as that
 /// may help.
 fn commit(producer: &Transactional) -> KafkaResult<()> {
-    eventually("the outcome of the commit is known", || match producer.commit_transaction(PATIENCE) {
+    eventually("the outcome of the commit is known", || match producer.commit_transaction(TIMEOUT) {
         Err(KafkaError::Transaction(error)) if error.is_retriable() => Err(error),
         outcome => Ok(outcome),
     })

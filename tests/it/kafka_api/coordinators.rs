@@ -26,7 +26,7 @@ use dohle::wire::{ErrorCode, Text};
 use super::admin::{create, topic};
 use super::wire::{Wire, batch, now};
 use crate::cluster::Cluster;
-use crate::process::{PATIENCE, look_until};
+use crate::process::{TIMEOUT, look_until};
 
 const GROUP: &str = "readers";
 const TOPIC: &str = "orders";
@@ -177,7 +177,7 @@ pub fn coordinator(address: &str, group: &str) -> usize {
 /// Like `coordinator`, of a group or of a transactional id.
 pub fn coordinator_of(address: &str, key_type: i8, key: &str) -> usize {
     let request = FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let found = Wire::to(address).ask(3, &request);
         // The first question makes the internal topic. Who is named may not have heard of that yet, or be loading.

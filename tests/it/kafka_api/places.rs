@@ -12,7 +12,7 @@ use super::admin::{BROKER, DELETE, SET, alter, change};
 use super::limits::greet;
 use super::wire::{Wire, header};
 use crate::cluster::Cluster;
-use crate::process::PATIENCE;
+use crate::process::TIMEOUT;
 
 #[test]
 fn there_are_only_so_many_places() {
@@ -27,7 +27,7 @@ fn there_are_only_so_many_places() {
     assert!(places >= 10, "only {places} were let in");
     wires.truncate(places / 2);
     // The server hears of those that left when it gets round to it.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let_in(&cluster).is_none() {
         assert!(Instant::now() < deadline, "there is room again, and nobody is let in");
     }
@@ -122,7 +122,7 @@ fn connections_are_accepted_no_faster_than_the_broker_and_the_listener_allow() {
         // If the last limit stayed in force, these connections would take twice the timeout.
         set(&mut administrator, &key, Some("1"));
         set(&mut administrator, &key, None);
-        assert!(accepted(2 * PATIENCE.as_secs() as usize) < PATIENCE, "{key} still applies after it was deleted");
+        assert!(accepted(2 * TIMEOUT.as_secs() as usize) < TIMEOUT, "{key} still applies after it was deleted");
     }
 }
 

@@ -15,7 +15,7 @@ use dohle::wire::messages::metadata::{
 use dohle::wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use dohle::wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Writer};
 
-use crate::process::PATIENCE;
+use crate::process::TIMEOUT;
 
 pub struct Wire {
     stream: TcpStream,
@@ -25,7 +25,7 @@ pub struct Wire {
 impl Wire {
     pub fn to(address: &str) -> Self {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         Self { stream, correlation_id: 0 }
     }

@@ -44,7 +44,7 @@ use tonic::Status;
 use tonic::transport::Server;
 
 pub const TOPIC: TopicId = TopicId(Uuid([7; 16]));
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What metadata would say, and the brokers that run.
 pub struct Cluster {
@@ -169,7 +169,7 @@ impl Cluster {
             cluster_id: self.image.cluster().id.unwrap().0.0.to_vec().into(),
             topic_id: TOPIC.0.0.to_vec().into(),
             partition: index,
-            patience_ms: u32::try_from(PATIENCE.as_millis()).unwrap(),
+            patience_ms: u32::try_from(TIMEOUT.as_millis()).unwrap(),
             appends: vec![append.clone(), append],
         }
     }
@@ -341,7 +341,7 @@ impl Broker {
 
     /// Waits for what a partition has promised to tell.
     pub fn told(&self, promise: Receiver<Result<(), PartitionError>>) -> Result<(), PartitionError> {
-        let waited = waiting(async { timeout(PATIENCE, promise).await });
+        let waited = waiting(async { timeout(TIMEOUT, promise).await });
         waited.expect("it comes in time").expect("the partition answers")
     }
 }
@@ -357,7 +357,7 @@ pub fn batch(index: i32, records: usize, bytes: usize) -> Batch {
 
 /// What became of a parked batch.
 pub fn outcome(mut parked: Parked) -> Result<Offset, PartitionError> {
-    let outcome = waiting(async { timeout(PATIENCE, parked.outcome()).await });
+    let outcome = waiting(async { timeout(TIMEOUT, parked.outcome()).await });
     outcome.expect("it is appended or refused in time").map(|produced| produced.base)
 }
 
@@ -462,14 +462,14 @@ async fn run_errands(parts: Arc<Parts>) {
 pub fn until(what: &str, is_so: impl Fn() -> bool) {
     let waited = waiting(async {
         let mut again = interval(Duration::from_millis(1));
-        timeout(PATIENCE, async {
+        timeout(TIMEOUT, async {
             while !is_so() {
                 again.tick().await;
             }
         })
         .await
     });
-    assert!(waited.is_ok(), "not within {PATIENCE:?}: {what}");
+    assert!(waited.is_ok(), "not within {TIMEOUT:?}: {what}");
 }
 
 fn waiting<T>(future: impl Future<Output = T>) -> T {
