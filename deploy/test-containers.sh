@@ -22,32 +22,32 @@ begin() {
     done
     # The namespaces have no network access, so the clients are installed first.
     tests/clients/kafka-tools.sh fetch || { echo "setup failed: install Kafka's tools" >&2 && exit 1; }
-    folder=$(mktemp -d)
+    workdir=$(mktemp -d)
     trap 'end' EXIT
-    strip -o "$folder/dohle" "$binary"
-    unshare --mount --net --pid --fork --kill-child --mount-proc --propagation private "$0" within "$folder"
+    strip -o "$workdir/dohle" "$binary"
+    unshare --mount --net --pid --fork --kill-child --mount-proc --propagation private "$0" within "$workdir"
 }
 
 end() {
-    find /sys/fs/cgroup -depth -type d -path "*/${folder##*/}*" -exec rmdir {} + 2>/dev/null || true
-    rm -rf "$folder"
+    find /sys/fs/cgroup -depth -type d -path "*/${workdir##*/}*" -exec rmdir {} + 2>/dev/null || true
+    rm -rf "$workdir"
 }
 
 # Where Docker writes besides its own folders, it writes into ours.
 cover() {
     local covered
     for covered in /etc /opt; do
-        mkdir -p "$folder$covered" "$folder/work$covered"
-        mount -t overlay -o "lowerdir=$covered,upperdir=$folder$covered,workdir=$folder/work$covered" overlay $covered
+        mkdir -p "$workdir$covered" "$workdir/work$covered"
+        mount -t overlay -o "lowerdir=$covered,upperdir=$workdir$covered,workdir=$workdir/work$covered" overlay $covered
     done
     mount -t tmpfs tmpfs /run
 }
 
 start_docker() {
-    export DOCKER_HOST=unix://$folder/docker.sock
-    dockerd --host "$DOCKER_HOST" --data-root "$folder/data" --exec-root "$folder/run" --pidfile "$folder/pid" \
-        --cgroup-parent "/${folder##*/}" --exec-opt native.cgroupdriver=cgroupfs \
-        --iptables=false --ip-forward=false --ip-masq=false >>"$folder/log" 2>&1 &
+    export DOCKER_HOST=unix://$workdir/docker.sock
+    dockerd --host "$DOCKER_HOST" --data-root "$workdir/data" --exec-root "$workdir/run" --pidfile "$workdir/pid" \
+        --cgroup-parent "/${workdir##*/}" --exec-opt native.cgroupdriver=cgroupfs \
+        --iptables=false --ip-forward=false --ip-masq=false >>"$workdir/log" 2>&1 &
     wait_until "Docker answers" docker version
 }
 
@@ -61,7 +61,7 @@ wait_until() {
 }
 
 fail() {
-    grep -v 'level=\(info\|warning\)' "$folder/log" | tail -n 40 >&2 || true
+    grep -v 'level=\(info\|warning\)' "$workdir/log" | tail -n 40 >&2 || true
     for container in $(docker ps -aq); do
         docker inspect -f '{{.Name}} {{json .State}}' "$container" >&2
         docker logs --tail 8 "$container" >&2
@@ -83,12 +83,12 @@ base_image() {
 
 build_images() {
     local tag
-    base_image base:latest "$folder/dohle"
-    base_image base:kafka "$folder/dohle" /bin/sh /bin/bash /bin/sleep
+    base_image base:latest "$workdir/dohle"
+    base_image base:kafka "$workdir/dohle" /bin/sh /bin/bash /bin/sleep
     for tag in latest kafka; do
-        tar -c LICENSE deploy/Dockerfile deploy/kafka -C "$folder" dohle |
+        tar -c LICENSE deploy/Dockerfile deploy/kafka -C "$workdir" dohle |
             docker build -q -f deploy/Dockerfile --target finished -t "dohle:$tag" \
-                --build-arg BASE="base:$tag" --build-arg BINARY=dohle - >>"$folder/log" 2>&1 || fail "no image"
+                --build-arg BASE="base:$tag" --build-arg BINARY=dohle - >>"$workdir/log" 2>&1 || fail "no image"
     done
 }
 
@@ -114,31 +114,42 @@ another_than() {
 }
 
 produce() {
-    seq "$1" "$2" | kcat -b "$bootstrap" -P -t orders -X acks=all -X enable.idempotence=true 2>>"$folder/log" ||
+    seq "$1" "$2" | kcat -b "$bootstrap" -P -t orders -X acks=all -X enable.idempotence=true 2>>"$workdir/log" ||
         fail "not all records were taken"
 }
 
 # Whether all records up to a number are there, each once.
 expect() {
     local found
-    found=$(kcat -b "$bootstrap" -C -t orders -e -q 2>>"$folder/log" | sort -n | cksum)
+    found=$(timeout 300 kcat -b "$bootstrap" -C -t orders -e -q 2>>"$workdir/log" | sort -n | cksum) ||
+        fail "failed to read the records"
     [ "$found" = "$(seq 1 "$1" | cksum)" ] || fail "not all of the $1 records are there once"
     echo "  $1 records acknowledged, and found again"
 }
 
+# Docker restarts a node that has crashed, which would otherwise go unnoticed.
+check_for_crashes() {
+    local container
+    for container in $(docker ps -aq); do
+        docker logs "$container" 2>&1 | grep -A1 ' panicked at ' >&2 && fail "a node crashed: it panicked"
+        [ "$(docker inspect -f '{{.RestartCount}}' "$container")" = 0 ] || fail "a node crashed: Docker restarted it"
+    done
+}
+
 one_node() {
     local bootstrap=localhost:9092
-    docker-compose -f deploy/compose.yaml up -d 2>>"$folder/log" || fail "docker-compose has failed"
+    docker-compose -f deploy/compose.yaml up -d 2>>"$workdir/log" || fail "docker-compose has failed"
     wait_until "the node is healthy" is_healthy dohle
     ask dohle topic create orders >/dev/null
     produce 1 100
     expect 100
-    docker-compose -f deploy/compose.yaml down -v 2>>"$folder/log"
+    check_for_crashes
+    docker-compose -f deploy/compose.yaml down -v 2>>"$workdir/log"
 }
 
 three_nodes() {
     local killed alone other
-    docker-compose -f deploy/compose-cluster.yaml up -d 2>>"$folder/log" || fail "docker-compose has failed"
+    docker-compose -f deploy/compose-cluster.yaml up -d 2>>"$workdir/log" || fail "docker-compose has failed"
     wait_until "three nodes are one cluster" whole node-1
     for node in "${nodes[@]}"; do
         wait_until "$node is healthy" is_healthy "$node"
@@ -162,7 +173,8 @@ three_nodes() {
     docker network connect --alias "$alone" deploy_default "$(container "$alone")"
     wait_until "$alone has caught up" whole "$other"
     expect 3000
-    docker-compose -f deploy/compose-cluster.yaml down -v 2>>"$folder/log"
+    check_for_crashes
+    docker-compose -f deploy/compose-cluster.yaml down -v 2>>"$workdir/log"
 }
 
 whole() {
@@ -183,7 +195,7 @@ if [ "${1:-}" != within ]; then
     begin "$@"
     exit
 fi
-folder=$2
+workdir=$2
 # tests/runner.sh repeats this script once if it fails before the first node is started.
 trap 'echo "setup failed: start Docker and build the images" >&2' EXIT
 ip link set lo up

@@ -1,7 +1,7 @@
 # Runs test steps, repeats setup failures, and prints a summary. Sourced by deploy/test.sh.
 #
 # A test is repeated once, after everything else has finished, only if its output contains a line `setup failed: WHAT`
-# and at most one panic. Every other failure is final. tests/it/harness.rs decides what counts as setup.
+# with at most one panic and no crashed node. Every other failure is final. tests/it/harness.rs decides what is setup.
 # shellcheck shell=bash
 
 failures=()       # logs of final failures
@@ -65,7 +65,8 @@ describe_failure() {
 
 record_failure() {
     describe_failure "$@"
-    if grep -aq '^ *setup failed: ' "$2" && [ "$(grep -ac ' panicked at ' "$2")" -le 1 ]; then
+    if grep -aq '^ *setup failed: ' "$2" && [ "$(grep -ac ' panicked at ' "$2")" -le 1 ] &&
+        ! grep -aq ' crashed: ' "$2"; then
         setup_failures+=("$2")
     else
         failures+=("$2")
@@ -81,7 +82,8 @@ repeat_setup_failures() {
             flaky+=("FLAKY $name ($(grep -ao -m1 'setup failed: .*' "$log"); passed when rerun alone; see $log)")
         else
             describe_failure "$name" "$log_dir/$name.rerun.log" "${command[@]}"
-            failures+=("$log_dir/$name.rerun.log")
+            # Other failures matter more, so they are printed closer to the end.
+            failures=("$log_dir/$name.rerun.log" "${failures[@]}")
         fi
     done
 }
@@ -136,6 +138,9 @@ finish_run() {
         echo "PASSED in $SECONDS s"
         return
     fi
-    echo "FAILED in $SECONDS s: $(cat "${failures[@]/%/.name}" | paste -sd' ')"
+    echo "FAILED in $SECONDS s:"
+    for log in "${failures[@]}"; do
+        echo "  $(<"$log.name"): $(sed -n '/^ *thread .* panicked at /{n;p;q}' "$log" | cut -c1-200)"
+    done
     return 1
 }

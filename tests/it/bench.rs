@@ -43,11 +43,11 @@ fn what_was_produced_is_acknowledged_in_order_and_read_back_whole() {
 #[test]
 fn a_cluster_that_is_not_there_is_told_by_the_exit_code() {
     let output = Command::new(DOHLE).args(["bench", "--bootstrap", "127.0.0.1:1"]).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(3), "{said}");
-    let (warnings, errors): (Vec<_>, Vec<_>) = said.lines().partition(|line| line.contains("deploy/install.sh"));
-    assert_eq!(warnings.len(), usize::from(cfg!(unoptimised)), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(3), "{stderr}");
+    let (warnings, errors): (Vec<_>, Vec<_>) = stderr.lines().partition(|line| line.contains("deploy/install.sh"));
+    assert_eq!(warnings.len(), usize::from(cfg!(unoptimised)), "{stderr}");
     let first = errors[0];
-    assert!(first.starts_with("127.0.0.1:1 cannot be reached: "), "{said}");
-    assert!(first.ends_with("; trying again for 5 s"), "{said}");
+    assert!(first.starts_with("127.0.0.1:1 cannot be reached: "), "{stderr}");
+    assert!(first.ends_with("; trying again for 5 s"), "{stderr}");
 }

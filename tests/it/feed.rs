@@ -363,5 +363,8 @@ async fn isr_change_is_in_doubt_if_it_is_refused_after_an_attempt_without_an_ans
     let command =
         Command::AlterPartitions(AlterPartitions { leader: NodeId(1), epoch: BrokerEpoch(1), partitions: Vec::new() });
     assert!(matches!(link.submit(&command, &Origin::default(), TIMEOUT).await, Err(SubmitError::Unknown(_))));
-    assert!(link.submit(&command, &Origin::default(), TIMEOUT).await.is_ok(), "a refusal of the only attempt is told");
+    assert!(
+        link.submit(&command, &Origin::default(), TIMEOUT).await.is_ok(),
+        "the rejection of the only attempt is returned"
+    );
 }

@@ -37,7 +37,8 @@ struct TestState {
 pub trait ProcessLog {
     fn lines(&self) -> Vec<String>;
 
-    /// Returns the evidence if the process is a Dohle node that panicked or died from a signal that no test sends.
+    /// Returns the evidence if the process is a Dohle node that panicked, exited with an error after it had
+    /// started, or died from a signal that no test sends.
     fn crash(&self) -> Option<String>;
 }
 

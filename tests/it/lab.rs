@@ -12,13 +12,13 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::harness::{self, print_log_line};
-use crate::process::DOHLE;
+use crate::process::{DOHLE, with_timeout};
 
 /// Runs a scenario to its end, and returns its report and exit code.
 fn lab(arguments: &[&str]) -> (Value, Option<i32>) {
     harness::acquire_process_permit();
     let temporary = TempDir::new().unwrap();
-    let mut command = Command::new(DOHLE);
+    let mut command = with_timeout(DOHLE);
     command.args(["lab", "-o", "json", "--headless"]).args(arguments).env("TMPDIR", temporary.path());
     let output = command.output().unwrap();
     // The lab keeps the logs of its nodes unless the verdict is `valid`.
@@ -34,16 +34,23 @@ fn lab(arguments: &[&str]) -> (Value, Option<i32>) {
     (report.unwrap_or_else(|error| panic!("{arguments:?}: {error}: {errors}")), output.status.code())
 }
 
+#[track_caller]
+fn assert_valid(report: &Value, exit: Option<i32>) {
+    println!("{report:#}");
+    let outcome = (report["verdict"].as_str(), exit);
+    assert_eq!(outcome, (Some("valid"), Some(0)), "error: {}, findings: {}", report["trouble"], report["findings"]);
+}
+
 #[test]
 fn nothing_is_lost_whatever_is_done_to_the_nodes() {
     let (report, exit) = lab(&["chaos", "--seconds", "15", "--seed", "1"]);
-    assert_eq!((report["verdict"].as_str(), exit), (Some("valid"), Some(0)), "{report}");
+    assert_valid(&report, exit);
 }
 
 #[test]
 fn a_cluster_grows_shrinks_and_moves_while_it_is_used() {
     let (report, exit) = lab(&["scale", "--seconds", "1", "--seed", "1"]);
-    assert_eq!((report["verdict"].as_str(), exit), (Some("valid"), Some(0)), "{report}");
+    assert_valid(&report, exit);
     let timeline = report["timeline"].as_array().unwrap();
     let changes: Vec<&str> = timeline.iter().filter_map(|it| it["change"].as_str()).collect();
     assert_eq!(changes, ["join", "join", "leave", "lose_disk", "move"]);

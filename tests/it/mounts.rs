@@ -38,14 +38,14 @@ pub fn run_again_on(file_system: &str, tests: &[&str]) {
     command.args(way).args(["sh", "-c", PREPARE, file_system]).arg(std::env::current_exe().unwrap());
     command.arg("--exact").args(tests).env("TMPDIR", folder.path()).env(MAY_MOUNT, "1");
     let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
         eprintln!("the tests on {file_system} ended with {}", output.status);
-        said.lines().for_each(|line| eprintln!("  {line}"));
+        text.lines().for_each(|line| eprintln!("  {line}"));
         // A second panic message would keep the runner from recognising a setup failure of the inner test.
         std::panic::resume_unwind(Box::new(()));
     }
-    assert!(said.contains(&format!("{} passed", tests.len())), "these are not the names of all of {tests:?}: {said}");
+    assert!(text.contains(&format!("{} passed", tests.len())), "these are not the names of all of {tests:?}: {text}");
 }
 
 fn can_mount(way: &[&str]) -> bool {

@@ -84,6 +84,13 @@ fn a_wait_outlasts_its_timeout_only_while_the_count_reaches_new_highs() {
     assert_eq!(wait(&[1, 3, 2, 4]), Err(3));
 }
 
+/// Returns a command that is killed after half an hour, so that a hang fails its test instead of blocking the run.
+pub fn with_timeout(program: &str) -> Command {
+    let mut command = Command::new("timeout");
+    command.args(["--verbose", "--kill-after=5", "1800", program]);
+    command
+}
+
 /// A running server, or what is left of it.
 pub struct Server {
     name: String,
@@ -203,8 +210,12 @@ impl ProcessLog for Log {
         let panic = lines.iter().position(|line| line.contains(" panicked at "));
         let panic = panic.map(|at| lines[at..lines.len().min(at + 2)].join(" "));
         let sent_by_tests = [Signal::KILL, Signal::TERM, Signal::INT].map(Signal::as_raw);
-        let signal = status.filter(|status| status.signal().is_some_and(|signal| !sent_by_tests.contains(&signal)));
-        panic.or(signal.map(|status| status.to_string())).filter(|_| self.is_node)
+        let is_abnormal = |status: &ExitStatus| match status.signal() {
+            Some(signal) => !sent_by_tests.contains(&signal),
+            // A running node exits with an error when it detects a violated invariant.
+            None => !status.success() && lines.iter().any(|line| line.contains(r#""node.started""#)),
+        };
+        panic.or(status.filter(is_abnormal).map(|status| status.to_string())).filter(|_| self.is_node)
     }
 }
 

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::cluster::Cluster;
 use crate::harness;
+use crate::process::look_until;
 
 /// Set in the child process to the file that counts the attempts.
 const ATTEMPTS_FILE: &str = "TEST_ATTEMPTS_FILE";
@@ -125,8 +126,12 @@ fn abort_node(cluster: &Cluster) {
     // Disable the core dump, which would be left in the working directory.
     let script = format!("prlimit --core=0 --pid {process} && kill -ABRT {process}");
     assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
-    let state = || fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
-    crate::process::look_until("the node is a zombie", state, |state| state.contains(") Z "));
+    wait_until_dead(cluster);
+}
+
+fn wait_until_dead(cluster: &Cluster) {
+    let state = || fs::read_to_string(format!("/proc/{}/stat", cluster.process(1))).unwrap();
+    look_until("the node is a zombie", state, |state| state.contains(") Z "));
 }
 
 #[test]
@@ -138,10 +143,22 @@ fn a_crash_that_the_test_does_not_notice_is_final() {
 #[test]
 fn a_crash_during_setup_is_final() {
     let fail = || {
-        let mut cluster = Cluster::start(1, &[]);
+        let cluster = Cluster::start(1, &[]);
         abort_node(&cluster);
-        harness::setup("start a client", || cluster.until("the client has started", || false));
+        harness::setup("start a client", || panic!("the client did not start"));
     };
     let Some(outcome) = run_failing(1, fail) else { return };
     outcome.assert(false, 1, &["node 1 crashed: signal: 6"]);
+}
+
+#[test]
+fn a_node_that_exits_with_an_error_has_crashed() {
+    let fail = || {
+        // A node stops when its only log directory fails.
+        let cluster = Cluster::start(1, &[]);
+        fs::rename(cluster.data_directory(1).join("log"), cluster.data_directory(1).join("moved")).unwrap();
+        wait_until_dead(&cluster);
+    };
+    let Some(outcome) = run_failing(1, fail) else { return };
+    outcome.assert(false, 1, &["node 1 crashed: exit status: 1"]);
 }

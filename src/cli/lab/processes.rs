@@ -177,10 +177,10 @@ impl Nodes {
         done.map_err(failed("pause a node"))
     }
 
-    /// What all nodes have said so far.
+    /// Returns the logs of all nodes, including those that were removed. Nodes are numbered without gaps.
     pub(super) fn said(&self) -> Vec<String> {
-        let read = |node: &NodeId| self.world.disk.read(&self.log(*node)).ok().flatten().unwrap_or_default();
-        self.nodes.keys().map(read).map(|said| String::from_utf8_lossy(&said).into_owned()).collect()
+        let logs = (1..).map_while(|id| self.world.disk.read(&self.log(NodeId(id))).ok().flatten());
+        logs.map(|log| String::from_utf8_lossy(&log).into_owned()).collect()
     }
 
     /// Starts a node on the data it has.

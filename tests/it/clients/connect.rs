@@ -2,6 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -74,8 +75,12 @@ impl Worker {
         let mut command = Command::new(fetched("kafka-tools.sh"));
         command.arg("connect-distributed").arg(&settings);
         let mut process = Server::start(&format!("the worker at {address}"), &mut command);
+        harness::setup("start a Connect worker", || {
+            process.until("the worker listens", || TcpStream::connect(&address).is_ok());
+        });
+        // From here on the worker depends on the cluster, so a failure is no longer a setup failure.
         let responds = || http_get(&address, "/connectors").is_ok_and(|(status, _)| status == 200);
-        harness::setup("start a Connect worker", || process.until("the worker responds", responds));
+        process.until("the worker responds", responds);
         Self { address, process }
     }
 

@@ -25,6 +25,7 @@ use super::load::{Load, Program, Stop};
 use super::tools::{fetched, is_missing, of_clients};
 use super::{consumer, count, create_topic, numbered, observer, partitions};
 use crate::cluster::Cluster;
+use crate::harness;
 use crate::kafka_api::coordinators::coordinator;
 use crate::process::{TIMEOUT, eventually, wait_for_count};
 
@@ -38,6 +39,7 @@ const QUIET: usize = 500;
 
 #[test]
 fn groups_read_on_while_every_node_is_killed() {
+    harness::acquire_jvm_permit();
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
     read_on(&mut cluster, Cluster::kill, "range");
 }
@@ -49,6 +51,7 @@ fn groups_hear_no_error_while_every_node_is_stopped() {
     if std::env::var("DOHLE_KILLS").is_err() {
         return println!("not run: DOHLE_KILLS says how many nodes are to be stopped");
     }
+    harness::acquire_jvm_permit();
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
     assert_eq!(read_on(&mut cluster, Cluster::stop, "cooperative-sticky"), [""; 0]);
     // On a busy machine librdkafka's group was seen to go back by a few records: then they are processed again.
@@ -251,10 +254,10 @@ fn read_until(consumer: &BaseConsumer<Notes>, notes: &Notes, told: &AtomicBool) 
 pub(super) fn committed(client: &ClientConfig, group: &str) -> i64 {
     let mut config = client.clone();
     let observer: BaseConsumer = config.set("group.id", group).create().unwrap();
-    let mut asked = TopicPartitionList::new();
-    asked.add_partition_range(TOPIC, 0, *partitions(&observer, TOPIC).iter().max().unwrap());
-    let told = eventually("a coordinator answers", || observer.committed_offsets(asked.clone(), TIMEOUT));
-    told.elements().iter().filter_map(|partition| partition.offset().to_raw()).sum()
+    let mut wanted = TopicPartitionList::new();
+    wanted.add_partition_range(TOPIC, 0, *partitions(&observer, TOPIC).iter().max().unwrap());
+    let offsets = eventually("a coordinator responds", || observer.committed_offsets(wanted.clone(), TIMEOUT));
+    offsets.elements().iter().filter_map(|partition| partition.offset().to_raw()).sum()
 }
 
 /// Commits of an offset that is lower than the group's one before, as the coordinators' log has them.

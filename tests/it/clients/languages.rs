@@ -1,11 +1,12 @@
 //! Clients written in other languages, each in a story of its own under `tests/clients`: administration, an idempotent
 //! producer, and reading back what was sent.
 //!
-//! Python's run wherever there is Python. Those of Node and Go run too where they are installed, and must run with
-//! `TEST_CLIENTS=all`: what they need is large, and a fresh machine gets it from nobody but its owner.
+//! The Python clients always run. The Node and Go clients need large toolchains, so they run only if those are
+//! installed. With `TEST_CLIENTS=all`, a missing toolchain is a failure.
 
-use super::tools::{command, fetched, is_missing, on_path, run};
+use super::tools::{fetched, is_missing, on_path, run};
 use crate::cluster::Cluster;
+use crate::process::with_timeout;
 
 #[test]
 fn pythons_clients_tell_their_stories() {
@@ -47,6 +48,6 @@ pub(super) fn is_left_out(programs: &[&str]) -> bool {
 
 /// Runs a story to its good end.
 fn tell(cluster: &Cluster, script: &str, arguments: &[&str]) {
-    let said = run(command(&fetched(script)).args(arguments).arg(cluster.bootstrap()), "");
+    let said = run(with_timeout(&fetched(script)).args(arguments).arg(cluster.bootstrap()), "");
     assert!(said.output.contains("all is well"), "{}{}", said.output, said.errors);
 }

@@ -167,8 +167,8 @@ fn producers_and_consumers_are_told_what_is_wrong() {
     let mut far = TopicPartitionList::new();
     far.add_partition_offset("small", 0, Offset::Offset(1_000)).unwrap();
     consumer.assign(&far).unwrap();
-    let said = consumer.poll(TIMEOUT).expect("an offset past the end is an error").map(|record| record.offset());
+    let result = consumer.poll(TIMEOUT).expect("an offset past the end is an error").map(|record| record.offset());
     // librdkafka gives OFFSET_OUT_OF_RANGE this name when it was told not to jump by itself.
-    assert_eq!(said, Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
+    assert_eq!(result, Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
     assert_eq!(consumer.fetch_watermarks("small", 0, TIMEOUT), Ok((0, 2)));
 }

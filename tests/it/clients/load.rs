@@ -21,7 +21,7 @@ use super::checker::Record;
 use super::failover::{PARTITIONS, RECORD_BYTES, TOPIC};
 use super::{flush, numbered};
 use crate::harness::{self, print_log_line};
-use crate::process::{Log, wait_for_count};
+use crate::process::{Log, TIMEOUT, wait_for_count};
 
 const INTERVAL: Duration = Duration::from_millis(2);
 
@@ -99,7 +99,13 @@ impl Program {
 
     pub fn finish(mut self) {
         drop(self.process.stdin.take());
-        assert!(self.process.wait().unwrap().success());
+        // A client needs at most its delivery timeout of two minutes to finish.
+        let deadline = Instant::now() + 2 * TIMEOUT;
+        while self.process.try_wait().unwrap().is_none() && Instant::now() < deadline {
+            sleep(INTERVAL);
+        }
+        drop(self.process.kill());
+        assert!(self.process.wait().unwrap().success(), "the client failed, or did not finish");
         self.reader.join().unwrap();
     }
 }
@@ -147,12 +153,12 @@ impl Drop for Stop {
     }
 }
 
-/// What the producer was told, and when.
+/// The acknowledgements, with their times, and the errors that the producer has received.
 #[derive(Clone, Default)]
-pub struct Acks(Arc<Mutex<Told>>);
+pub struct Acks(Arc<Mutex<Outcomes>>);
 
 #[derive(Default)]
-struct Told {
+struct Outcomes {
     acks: Vec<(Instant, Record)>,
     failures: Vec<String>,
 }
@@ -169,12 +175,12 @@ impl ProducerContext for Acks {
 
 impl Acks {
     fn note(&self, outcome: Result<Record, String>) {
-        let mut told = self.0.lock().unwrap();
+        let mut outcomes = self.0.lock().unwrap();
         match outcome {
-            Ok(record) => told.acks.push((Instant::now(), record)),
+            Ok(record) => outcomes.acks.push((Instant::now(), record)),
             Err(error) => {
                 print_log_line("the producer", &error);
-                told.failures.push(error);
+                outcomes.failures.push(error);
             }
         }
     }

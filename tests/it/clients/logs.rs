@@ -6,8 +6,9 @@ use std::io::Write;
 use tempfile::NamedTempFile;
 
 use super::create_topic;
-use super::tools::{command, dump_compacted_log, dump_log, files, is_missing, run, tool};
+use super::tools::{dump_compacted_log, dump_log, files, is_missing, run, tool};
 use crate::cluster::Cluster;
+use crate::process::with_timeout;
 
 const RECORDS: usize = 30_000;
 const KEYS: usize = 300;
@@ -39,13 +40,13 @@ fn lines(records: usize) -> String {
 
 fn produce(cluster: &Cluster, topic: &str, codec: &str, input: &str) {
     let settings = ["-P", "-t", topic, "-p", "0", "-K", ":", "-z", codec, "-X", "enable.idempotence=true"];
-    run(command("kcat").args(["-b", &cluster.bootstrap()]).args(settings), input);
+    run(with_timeout("kcat").args(["-b", &cluster.bootstrap()]).args(settings), input);
 }
 
 /// What a reader ends up with who reads all there is.
 fn consumed(cluster: &Cluster, topic: &str) -> BTreeMap<String, String> {
     let settings = ["-C", "-t", topic, "-p", "0", "-o", "beginning", "-e", "-q", "-K", ":"];
-    let output = run(command("kcat").args(["-b", &cluster.bootstrap()]).args(settings), "").output;
+    let output = run(with_timeout("kcat").args(["-b", &cluster.bootstrap()]).args(settings), "").output;
     let pairs = output.lines().map(|line| line.split_once(':').unwrap());
     pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
@@ -76,7 +77,7 @@ fn records_are_deleted_by_request(cluster: &mut Cluster) {
 /// The first record that has the largest timestamp, as kcat sees it.
 fn last_of_largest_time(cluster: &Cluster) -> String {
     let settings = ["-C", "-t", "asked", "-p", "0", "-o", "beginning", "-e", "-q", "-f", "%T %o\n"];
-    let output = run(command("kcat").args(["-b", &cluster.bootstrap()]).args(settings), "").output;
+    let output = run(with_timeout("kcat").args(["-b", &cluster.bootstrap()]).args(settings), "").output;
     let rows = output.lines().map(|line| line.split_once(' ').unwrap());
     let rows: Vec<(i64, i64)> = rows.map(|(time, offset)| (time.parse().unwrap(), offset.parse().unwrap())).collect();
     let largest = rows.iter().map(|(time, _)| *time).max().unwrap();

@@ -146,11 +146,11 @@ fn commit_to_the_end(member: &BaseConsumer) {
 /// coordinators move back to a node that has returned.
 fn is_at_the_end(member: &BaseConsumer) -> KafkaResult<bool> {
     let ends = ends(member)?;
-    let mut asked = TopicPartitionList::new();
+    let mut wanted = TopicPartitionList::new();
     ends.iter().for_each(|(partition, _)| {
-        asked.add_partition(TOPIC, *partition);
+        wanted.add_partition(TOPIC, *partition);
     });
-    let committed = member.committed_offsets(asked, TIMEOUT)?;
+    let committed = member.committed_offsets(wanted, TIMEOUT)?;
     let is_near = |(partition, end): &(i32, i64)| {
         let found = committed.find_partition(TOPIC, *partition).unwrap();
         found.offset().to_raw().is_some_and(|offset| offset >= end - 1)

@@ -12,8 +12,8 @@ use tempfile::NamedTempFile;
 
 use super::create_topic;
 use crate::cluster::Cluster;
-use crate::harness;
-use crate::process::look_until;
+use crate::harness::{self, print_log_line};
+use crate::process::{look_until, with_timeout};
 
 /// What a program said that did what it was asked for.
 pub(super) struct Said {
@@ -269,8 +269,9 @@ fn kcat_lists_produces_and_consumes() {
     let cluster = Cluster::start(1, &[]);
     let bootstrap = cluster.bootstrap();
     create_topic(&cluster.client(), "purr", (2, 1), &[]);
-    let kcat =
-        |arguments: &[&str], input: &str| run(command("kcat").args(["-b", &bootstrap]).args(arguments), input).output;
+    let kcat = |arguments: &[&str], input: &str| {
+        run(with_timeout("kcat").args(["-b", &bootstrap]).args(arguments), input).output
+    };
 
     let listed = kcat(&["-L", "-J"], "");
     let listed: Value = serde_json::from_str(&listed).unwrap_or_else(|error| panic!("{error}: {listed}"));
@@ -294,7 +295,7 @@ fn a_generic_grpc_client_finds_what_there_is_and_calls_it() {
     }
     let cluster = Cluster::start(1, &[]);
     let grpcurl =
-        |arguments: &[&str]| run(command(&fetched("grpcurl.sh")).arg("-plaintext").args(arguments), "").output;
+        |arguments: &[&str]| run(with_timeout(&fetched("grpcurl.sh")).arg("-plaintext").args(arguments), "").output;
     let services = grpcurl(&[cluster.admin(1), "list"]);
     assert!(services.contains("dohle.admin.v1.Topics\n"), "{services}");
     let described = grpcurl(&[cluster.admin(1), "describe", "dohle.admin.v1.Topics.Create"]);
@@ -332,26 +333,19 @@ pub(super) fn tool(program: &str, bootstrap: &str, arguments: &[&str], input: &s
 
 /// The script that runs Kafka's programs.
 fn kafka_tools() -> Command {
-    command(&fetched("kafka-tools.sh"))
+    with_timeout(&fetched("kafka-tools.sh"))
 }
 
 /// A script that runs clients, once it has fetched what it needs.
 pub(super) fn fetched(script: &str) -> String {
     let script = of_clients(script);
-    harness::setup("install a client", || run(command(&script).arg("fetch"), ""));
+    harness::setup("install a client", || run(with_timeout(&script).arg("fetch"), ""));
     script
 }
 
 /// A file of the folder of clients.
 pub(super) fn of_clients(name: &str) -> String {
     format!("{}/tests/clients/{name}", env!("CARGO_MANIFEST_DIR"))
-}
-
-/// A program that is stopped if it hangs.
-pub(super) fn command(program: &str) -> Command {
-    let mut command = Command::new("timeout");
-    command.args(["--kill-after=5", "300", program]);
-    command
 }
 
 /// Runs a program to its end, which must be a good one.
@@ -363,6 +357,9 @@ pub(super) fn run(command: &mut Command, input: &str) -> Said {
     drop(stdin);
     let Output { status, stdout, stderr } = process.wait_with_output().unwrap();
     let [output, errors] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-    assert!(status.success(), "{command:?}: {status}\n{output}\n{errors}");
+    if !status.success() {
+        output.lines().chain(errors.lines()).for_each(|line| print_log_line("the client", line));
+        panic!("{command:?} ended with {status}");
+    }
     Said { output, errors }
 }

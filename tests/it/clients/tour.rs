@@ -1,13 +1,11 @@
 //! The tour of README.md, pasted into a shell as one block, as people do.
 
-use std::process::Command;
-
 use tempfile::TempDir;
 
 use super::tools::is_missing;
 use crate::cluster::own_host;
-use crate::harness;
-use crate::process::DOHLE;
+use crate::harness::{self, print_log_line};
+use crate::process::{DOHLE, with_timeout};
 
 #[test]
 fn the_tour_of_the_readme_can_be_pasted_as_one_block() {
@@ -24,9 +22,10 @@ fn the_tour_of_the_readme_can_be_pasted_as_one_block() {
     let folder = TempDir::new().unwrap();
     let programs = std::path::Path::new(DOHLE).parent().unwrap().display();
     let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
-    let output = Command::new("bash").args(["-c", &script]).env("PATH", path).current_dir(&folder).output().unwrap();
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{script}\n{said}\n{errors}");
-    assert!(!errors.contains(" panicked at "), "a node crashed:\n{errors}");
-    assert!(said.lines().any(|line| line.trim() == "1000"), "not all records were read:\n{said}\n{errors}");
+    let output = with_timeout("bash").args(["-c", &script]).env("PATH", path).current_dir(&folder).output().unwrap();
+    let (stdout, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    errors.lines().for_each(|line| print_log_line("the tour", line));
+    assert!(output.status.success(), "the tour ended with {}:\n{stdout}", output.status);
+    assert!(!errors.contains(" panicked at "), "a node crashed: see the log");
+    assert!(stdout.lines().any(|line| line.trim() == "1000"), "not all records were read:\n{stdout}");
 }
