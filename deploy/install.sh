@@ -10,6 +10,11 @@ if [ $# -gt 1 ] || [[ ${1:-} = -* ]]; then
     echo "usage: deploy/install.sh [PREFIX]    (default: /usr/local for root, ~/.local for other users)" >&2
     exit 2
 fi
+if [ -n "${SUDO_USER:-}" ] && ! command -v cargo >/dev/null; then
+    echo "error: Rust is not available under sudo" >&2
+    echo "hint: run deploy/install.sh without sudo, then: sudo install ~/.local/bin/dohle /usr/local/bin" >&2
+    exit 1
+fi
 if [ "$(id -u)" -eq 0 ]; then prefix=/usr/local; else prefix=$HOME/.local; fi
 bin=$(realpath -ms "${1:-$prefix}/bin")
 # Check this now rather than after a long build.

@@ -20,7 +20,7 @@ write_tarball() {
     install -D -t "$staging/$name" "$staging/dohle"
     install -m 644 -t "$staging/$name" README.md LICENSE "$licenses" "$std_licenses" \
         deploy/dohle.service deploy/package/server.properties
-    tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner -czf "$output/$tarball" "$name"
+    tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner -czf "$staging/$tarball" "$name"
 }
 
 write_deb() {
@@ -53,14 +53,14 @@ Description: Kafka-compatible message broker
  Dohle is a replicated message broker that speaks the Apache Kafka protocol.
  One binary contains the broker, the controller and the administration tool.
 CONTROL
-    dpkg-deb --root-owner-group -Zxz --build "$root" "$output/$deb" >/dev/null
+    dpkg-deb --root-owner-group -Zxz --build "$root" "$staging/$deb" >/dev/null
 }
 
 binary='' output=''
 while [ $# -gt 0 ]; do
     [ $# -ge 2 ] || usage
     case $1 in
-        --binary) binary=$(realpath -e "$2") ;;
+        --binary) binary=$(realpath -m "$2") ;;
         --output) output=$(realpath -m "$2") ;;
         *) usage ;;
     esac
@@ -79,9 +79,11 @@ if [ -z "$binary" ]; then
 fi
 
 version=$(cargo metadata --format-version 1 --no-deps | jq -r '.packages[0].version')
-read -r _ binary_version _ < <("$binary" --version)
+[ -x "$binary" ] || { echo "error: $binary is not an executable file" >&2 && exit 1; }
+read -r _ binary_version < <("$binary" --version)
 if [ "$binary_version" != "$version" ]; then
-    echo "error: $binary has version $binary_version, but this checkout has version $version" >&2
+    echo "error: $binary has version $binary_version, but this checkout needs version $version" >&2
+    echo "hint: run deploy/package.sh without --binary to build an optimised binary from this checkout" >&2
     exit 1
 fi
 tarball=dohle-$version-$(uname -m)-linux.tar.gz
@@ -93,10 +95,13 @@ trap 'rm -rf "$staging"' EXIT
 strip -o "$staging/dohle" "$binary"
 licenses=$staging/THIRD-PARTY-LICENSES.txt
 std_licenses=$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html
+echo "Collecting licences"
 deploy/package/licenses.sh >"$licenses"
 
-mkdir -p "$output"
+echo "Writing $tarball"
 write_tarball
+echo "Writing $deb"
 write_deb
-(cd "$output" && sha256sum "$tarball" "$deb" >SHA256SUMS)
+(cd "$staging" && sha256sum "$tarball" "$deb" >SHA256SUMS)
+install -D -m 644 -t "$output" "$staging"/{"$tarball","$deb",SHA256SUMS}
 printf '%s\n' "$output"/{"$tarball","$deb",SHA256SUMS}

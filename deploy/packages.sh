@@ -1,7 +1,7 @@
 # Installs Debian packages. Sourced by the scripts that need them.
 # shellcheck shell=bash
 
-# Installs those of the given packages that are missing. On a terminal, asks for permission before it uses sudo.
+# Installs those of the given packages that are missing. On a terminal, prompts before it uses sudo.
 install_packages() {
     if ! command -v dpkg-query >/dev/null; then
         echo "This is not a Debian system. Make sure that the equivalents of these packages are installed: $*" >&2
@@ -23,7 +23,8 @@ install_packages() {
         fi
     fi
     echo "Installing: ${missing[*]}"
-    local install=("${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends)
+    local install=("${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -qq -y)
+    install+=(--no-install-recommends --no-remove)
     "${sudo[@]}" apt-get update -qq
     "${install[@]}" "${missing[@]}" || "${install[@]}" "${missing[@]/#libclang*/libclang-dev}"
 }
@@ -32,7 +33,7 @@ is_installed() {
     dpkg-query -W -f='${Status}' "$1" 2>/dev/null | grep -q 'ok installed'
 }
 
-# Asks a question on the terminal and succeeds if the reply is yes. Succeeds without asking if there is no terminal.
+# Prompts on the terminal and succeeds if the reply is yes. Succeeds without a prompt if there is no terminal.
 confirm() {
     [ -t 0 ] || return 0
     local reply

@@ -41,22 +41,22 @@ rocksdb_flags() {
 
 # Writes part-0.cc and so on, each of which includes its share of RocksDB's sources: by size, in their order.
 write_rocksdb_parts() {
-    local crate=$1 folder=$2 parts=$3
+    local crate=$1 directory=$2 parts=$3
     grep -Ev -e '^ *$' -e util/build_version.cc -e "$rocksdb_unused" "$crate/rocksdb_lib_sources.txt" |
         (cd "$crate/rocksdb" && xargs wc -c) | grep -v ' total$' |
-        awk -v parts="$parts" -v folder="$folder" '
+        awk -v parts="$parts" -v directory="$directory" '
             { size[NR] = $1; name[NR] = $2; total += $1 }
             END {
                 for (at = 1; at <= NR; at++) {
                     part = int((before + size[at] / 2) * parts / total)
                     before += size[at]
-                    print "#include \"" name[at] "\"" > (folder "/part-" part ".cc")
+                    print "#include \"" name[at] "\"" > (directory "/part-" part ".cc")
                 }
             }'
-    cp "$crate/build_version.cc" "$folder/"
+    cp "$crate/build_version.cc" "$directory/"
     # LZ4 belongs in the same library: GNU's linker would not go back to Cargo's for what RocksDB needs of it.
-    printf '#include "%s"\n' lz4.c >"$folder/lz4.cc"
-    printf '#include "%s"\n' lz4hc.c >"$folder/lz4hc.cc"
+    printf '#include "%s"\n' lz4.c >"$directory/lz4.cc"
+    printf '#include "%s"\n' lz4hc.c >"$directory/lz4hc.cc"
 }
 
 # How much memory there is. A container sees the machine's, and its own limit in one of two files.
@@ -85,19 +85,19 @@ rocksdb_plan() {
 }
 
 compile_rocksdb() {
-    local crate=$1 lz4=$2 folder=$3 flags=$4 parts=$5 jobs=$6
-    rm -f "$folder"/*.cc "$folder"/*.o # of a build that was interrupted, and may have had other parts
-    write_rocksdb_parts "$crate" "$folder" "$parts"
-    echo "Compiling RocksDB (${folder##*/} variant; parts: $parts, jobs: $jobs). This is done once and takes minutes."
+    local crate=$1 lz4=$2 directory=$3 flags=$4 parts=$5 jobs=$6
+    rm -f "$directory"/*.{cc,o,part} # left by an interrupted build
+    write_rocksdb_parts "$crate" "$directory" "$parts"
+    echo "Compiling RocksDB (${directory##*/} variant; parts: $parts, jobs: $jobs). This takes minutes, but only once."
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
     flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB: below that, gcc does not stop to collect its garbage
     # Cargo ends with our own crate, on one processor: with this much of a lead, both are done at about the same time.
     # shellcheck disable=SC2016 # the inner shell expands them
-    (cd "$folder" && printf '%s\n' *.cc |
+    (cd "$directory" && printf '%s\n' *.cc |
         flags=$flags nice -n 1 xargs -P "$jobs" -I{} \
             sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
         return 1
-    (cd "$folder" && ar crs librocksdb.part ./*.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
+    (cd "$directory" && ar crs librocksdb.part ./*.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
 }
 
 # Tells Cargo where the library is, and that LZ4 needs no building.
@@ -119,7 +119,11 @@ build_rocksdb() {
         variant=$root/release flags+=" -O2"
         local whole_mib=6000 quarter_mib=3400 # the optimiser needs more memory
     fi
-    mkdir -p target/native "$variant"
+    mkdir -p target/native "$root"
+    # Two builds at the same time would delete each other's files.
+    exec 8>"$variant.lock"
+    flock -n 8 || { echo "Waiting for another build of RocksDB to finish." && flock 8; }
+    mkdir -p "$variant"
     cargo_settings "$root" >"$root/cargo.toml"
     if [ ! -e "$variant/librocksdb.a" ]; then
         rm -f target/native/cargo.toml
@@ -134,4 +138,5 @@ build_rocksdb() {
     else
         echo "warning: failed to compile RocksDB; Cargo will build it instead, which takes much longer" >&2
     fi
+    exec 8>&-
 }

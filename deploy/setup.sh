@@ -6,6 +6,10 @@
 #
 #   cargo_profile=release deploy/setup.sh
 set -euo pipefail
+if [ "${BASH_SOURCE[0]}" = "$0" ]; then
+    [ $# -eq 0 ] || { echo "usage: [cargo_profile=release] deploy/setup.sh" >&2 && exit 2; }
+    cd "$(dirname "$0")/.."
+fi
 source deploy/packages.sh
 source deploy/rocksdb.sh
 

@@ -35,4 +35,6 @@ jobs:
             ~/.cache/dohle
           key: ci-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.*', '.ci/lint', 'deploy/rocksdb.sh', 'tests/clients/**') }}
           restore-keys: ci-${{ env.RUSTUP_TOOLCHAIN }}-
+      # Some tests mount small file systems in a user namespace, which Ubuntu forbids by default.
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run

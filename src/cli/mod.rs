@@ -24,11 +24,14 @@ use console::{Console, Exit, Output};
 
 /// A Kafka-compatible broker cluster in one binary.
 #[derive(Parser)]
-#[command(name = "dohle", version, max_term_width = 120, after_help = EXAMPLES)]
+#[command(name = "dohle", version = VERSION, max_term_width = 120, after_help = EXAMPLES)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
 }
+
+const VERSION: &str =
+    if cfg!(unoptimised) { concat!(env!("CARGO_PKG_VERSION"), " (unoptimised)") } else { env!("CARGO_PKG_VERSION") };
 
 const EXAMPLES: &str = "Examples:
   dohle server                                    one node, on the default ports, data in ./dohle-data

@@ -13,7 +13,7 @@ while [ $# -gt 0 ]; do
     case $1 in
         --seconds) [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || usage; seconds=$2; shift ;;
         --seed) [[ ${2:-} =~ ^[0-9]+$ ]] || usage; seed=$2; shift ;;
-        --input) [ -f "${2:-}" ] || usage; input=$(realpath "$2"); shift ;;
+        --input) [ $# -ge 2 ] || usage; input=$(realpath -e "$2"); shift ;;
         -*) usage ;;
         *) targets+=("$1") ;;
     esac
@@ -22,6 +22,11 @@ done
 [ -z "$input" ] || [ ${#targets[@]} -eq 1 ] || usage
 
 cd "$(dirname "$0")/../.."
+for name in "${targets[@]}"; do
+    grep -qxF "name = \"$name\"" tests/fuzz/Cargo.toml && continue
+    echo "error: there is no fuzz target named $name; tests/fuzz/README.md lists them" >&2
+    exit 2
+done
 # shellcheck source=/dev/null
 source deploy/setup.sh
 # shellcheck source=/dev/null

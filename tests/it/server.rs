@@ -137,7 +137,8 @@ fn asking_wrongly_is_2_and_the_version_is_printed() {
     assert_eq!(run(&["server", "--node-id", "minus one"]).status.code(), Some(2));
     assert_eq!(run(&["config", "check", "/no/such/file"]).status.code(), Some(1));
     let version = run(&["--version"]);
-    assert_eq!(String::from_utf8(version.stdout).unwrap(), format!("dohle {}\n", env!("CARGO_PKG_VERSION")));
+    let suffix = if cfg!(unoptimised) { " (unoptimised)" } else { "" };
+    assert_eq!(String::from_utf8(version.stdout).unwrap(), format!("dohle {}{suffix}\n", env!("CARGO_PKG_VERSION")));
 }
 
 /// A node whose settings come as a container's do: from the environment, with ports that are free.
