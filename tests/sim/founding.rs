@@ -76,9 +76,8 @@ const DEATHS: u64 = (FOUNDER_COUNT * STAGES.len() * FOUNDER_COUNT * HARMS.len())
 /// How many seeds have a story of their own.
 pub const COUNT: u64 = DEATHS + STORIES.len() as u64;
 
-pub fn run(seed: u64) -> Report {
+pub fn run(seed: u64, trace: Trace) -> Report {
     let dice = Dice::new(seed);
-    let trace = Trace::default();
     let alarms = logs::listen(&trace);
     let mut hosts = Hosts::new(&dice, &trace);
     let number = (seed - 1) % COUNT;
@@ -92,7 +91,7 @@ pub fn run(seed: u64) -> Report {
     let mut violations: Vec<_> = told.err().into_iter().collect();
     violations.extend(alarms.take().into_iter().map(|(who, what)| format!("{who} said: {what}")));
     let serving = hosts.all.iter().filter(|host| host.broker().is_some()).count();
-    Report { trace, figures: [("nodes that serve".to_owned(), serving as u64)].into(), violations }
+    Report { figures: [("nodes that serve".to_owned(), serving as u64)].into(), violations }
 }
 
 fn death(number: usize) -> Death {

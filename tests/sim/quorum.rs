@@ -61,9 +61,8 @@ pub enum Plant {
 
 pub const WORTH: Worth = Worth { each: &[("acknowledged", 500)], somewhere: &["leader changes", "machine crashes"] };
 
-pub fn run(seed: u64, plant: Option<Plant>) -> Report {
+pub fn run(seed: u64, plant: Option<Plant>, trace: Trace) -> Report {
     let dice = Dice::new(seed);
-    let trace = Trace::default();
     let cluster = Arc::new(Cluster::new(&dice, &trace));
     let mut sim = turmoil::Builder::new()
         .rng_seed(dice.number())
@@ -86,7 +85,7 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Report {
         ("machine crashes", machine_crashes),
     ];
     let figures = figures.map(|(name, count)| (name.to_owned(), count as u64)).into();
-    Report { trace, figures, violations: history.verdict() }
+    Report { figures, violations: history.verdict() }
 }
 
 /// A thin link.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
@@ -12,12 +13,16 @@ use std::time::Instant;
 use dohle::base::mutants::Mutant;
 
 use crate::cluster::Workload;
+use crate::failure::{self, Failure, trace_excerpt};
 use crate::quorum::Plant;
 use crate::world::trace::Trace;
 use crate::{cluster, founding, quorum};
 
 /// How many seeds a planted bug may stay hidden for.
 const MUTANT_SEEDS_MAX: u64 = 500;
+
+/// The number of seeds in a set that run twice by default, to check that they replay exactly.
+const REPEATED_SEEDS: u64 = 10;
 
 /// What is simulated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,7 +39,6 @@ enum Scene {
 
 /// What a run came to.
 pub struct Report {
-    pub trace: Trace,
     /// How much of what happened.
     pub figures: Figures,
     /// What was violated; nothing when all is well.
@@ -52,14 +56,25 @@ pub struct Worth {
     pub somewhere: &'static [&'static str],
 }
 
+/// Describes the first figure that is below its minimum, if there is one.
+pub fn shortfall<'a>(minimums: impl IntoIterator<Item = &'a (&'static str, u64)>, figures: &Figures) -> Option<String> {
+    minimums.into_iter().find_map(|(name, minimum)| {
+        let count = figures.get(*name).copied().unwrap_or(0);
+        (count < *minimum).then(|| format!("only {count} {name}, at least {minimum} are required"))
+    })
+}
+
 impl Scene {
-    fn run(self, seed: u64, plant: Option<Plant>) -> Report {
-        match self {
-            Self::Cluster => cluster::run(seed, Workload::Records),
-            Self::Transactions => cluster::run(seed, Workload::Transactions),
-            Self::Quorum => quorum::run(seed, plant),
-            Self::Founding => founding::run(seed),
-        }
+    /// Runs one seed in this process. A panic counts as a violation, so that the trace leading up to it is kept.
+    fn run(self, seed: u64, plant: Option<Plant>, trace: Trace) -> Report {
+        let run = AssertUnwindSafe(|| match self {
+            Self::Cluster => cluster::run(seed, Workload::Records, trace),
+            Self::Transactions => cluster::run(seed, Workload::Transactions, trace),
+            Self::Quorum => quorum::run(seed, plant, trace),
+            Self::Founding => founding::run(seed, trace),
+        });
+        catch_unwind(run)
+            .unwrap_or_else(|_| Report { figures: Figures::new(), violations: vec!["the run panicked".to_owned()] })
     }
 
     fn worth(self) -> Worth {
@@ -83,17 +98,20 @@ impl Scene {
 
 pub fn main(arguments: &[String]) -> ExitCode {
     match Order::read(arguments) {
-        Ok(Order::Everything) => everything(),
-        Ok(Order::Seeds(set)) => verdict(set.run()),
-        Ok(Order::Trace { scene, seed }) => {
-            print!("{}", scene.run(seed, None).trace.text());
+        Ok(Order::Everything) => failure::report(&everything()),
+        Ok(Order::Seeds(set)) => failure::report(&set.run()),
+        Ok(Order::Trace { scene, seed, mutant }) => {
+            mutant.into_iter().for_each(plant_mutant);
+            let trace = Trace::default();
+            scene.run(seed, None, trace.clone());
+            print!("{}", trace.text());
             ExitCode::SUCCESS
         }
         Ok(Order::One { scene, seed, plant, mutant, trace }) => {
             mutant.into_iter().for_each(plant_mutant);
             one(scene, seed, plant, &trace)
         }
-        Ok(Order::Hunt(hunt)) => hunt.run(),
+        Ok(Order::Hunt(hunt)) => failure::report(&hunt.run()),
         Ok(Order::Nothing) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("sim: {error}; see the head of tests/sim/main.rs");
@@ -110,6 +128,7 @@ enum Order {
     Trace {
         scene: Scene,
         seed: u64,
+        mutant: Option<Mutant>,
     },
     /// Which of the planted bugs are found, each within so many seeds?
     Hunt(Hunt),
@@ -128,7 +147,8 @@ enum Order {
 impl Order {
     fn read(arguments: &[String]) -> Result<Self, String> {
         let (mut from, mut count, mut one, mut plant, mut trace) = (None, None, None, None, None);
-        let (mut scene, mut twice, mut mutant, mut mutants) = (Scene::Cluster, u64::MAX, None, false);
+        let (mut scene, mut twice, mut mutant, mut mutants) = (Scene::Cluster, REPEATED_SEEDS, None, false);
+        let mut traced_seed = None;
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let mut value = || rest.next().ok_or_else(|| format!("{argument} needs a value"));
@@ -138,9 +158,10 @@ impl Order {
                 "--quorum" => scene = Scene::Quorum,
                 "--founding" => scene = Scene::Founding,
                 "--once" => twice = 0,
+                "--twice" => twice = u64::MAX,
                 "--from" => from = Some(number(value()?)?),
                 "--seeds" => count = Some(number(value()?)?),
-                "--trace" => return Ok(Self::Trace { scene, seed: number(value()?)? }),
+                "--trace" => traced_seed = Some(number(value()?)?),
                 "--one" => one = Some(number(value()?)?),
                 "--mutants" => mutants = true,
                 "--mutant" => mutant = Some(mutant_of(value()?)?),
@@ -152,6 +173,9 @@ impl Order {
                 _ => return Ok(Self::Nothing),
             }
         }
+        if let Some(seed) = traced_seed {
+            return Ok(Self::Trace { scene, seed, mutant });
+        }
         Ok(match (one, trace, from, count) {
             (Some(seed), Some(trace), ..) => Self::One { scene, seed, plant, mutant, trace },
             _ if mutants => Self::Hunt(Hunt {
@@ -160,7 +184,7 @@ impl Order {
                 most: count.unwrap_or(MUTANT_SEEDS_MAX),
             }),
             (_, _, None, None) if arguments.is_empty() => Self::Everything,
-            _ => Self::Seeds(Set { scene, from: from.unwrap_or(1), count: count.unwrap_or(1), twice }),
+            _ => Self::Seeds(Set { scene, from: from.unwrap_or(1), count: count.unwrap_or(1), twice, mutant }),
         })
     }
 }
@@ -183,9 +207,10 @@ fn plant_of(text: &str) -> Result<Plant, String> {
 
 /// One run in this process: the trace goes to a file, the figures to standard output, a line for each, and violations
 /// to standard error.
-fn one(scene: Scene, seed: u64, plant: Option<Plant>, trace: &PathBuf) -> ExitCode {
-    let report = scene.run(seed, plant);
-    fs::write(trace, report.trace.text()).expect("the trace can be written");
+fn one(scene: Scene, seed: u64, plant: Option<Plant>, path: &PathBuf) -> ExitCode {
+    let trace = Trace::default();
+    let report = scene.run(seed, plant, trace.clone());
+    fs::write(path, trace.text()).expect("the trace can be written");
     report.figures.iter().for_each(|(name, count)| println!("{count} {name}"));
     report.violations.iter().for_each(|violation| eprintln!("{violation}"));
     if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -209,12 +234,20 @@ fn child(scene: Scene, seed: u64, planted: &[String]) -> Run {
     let said = String::from_utf8_lossy(&output.stdout);
     let figure =
         |line: &str| line.split_once(' ').and_then(|(count, name)| Some((name.to_owned(), count.parse().ok()?)));
+    let mut complaints = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.code().is_none() {
+        complaints += &format!("the process was terminated by {}", output.status);
+    }
     Run {
         trace: fs::read(&trace).unwrap_or_default(),
         figures: said.lines().filter_map(figure).collect(),
-        complaints: String::from_utf8_lossy(&output.stderr).into_owned(),
+        complaints,
         ok: output.status.success(),
     }
+}
+
+fn mutant_arguments(mutant: Option<Mutant>) -> Vec<String> {
+    mutant.into_iter().flat_map(|mutant| ["--mutant".to_owned(), format!("{mutant:?}")]).collect()
 }
 
 /// Seeds to run.
@@ -225,16 +258,22 @@ struct Set {
     count: u64,
     /// How many of them are run twice; the first ones.
     twice: u64,
+    mutant: Option<Mutant>,
 }
 
 impl Set {
-    /// Runs all, and says how many failed.
-    fn run(self) -> u64 {
-        let Self { scene, from, count, twice } = self;
+    /// Creates a set that starts at seed 1 and has no planted bug.
+    fn first(scene: Scene, count: u64, twice: u64) -> Self {
+        Self { scene, from: 1, count, twice, mutant: None }
+    }
+
+    /// Runs all seeds and returns the failures, ordered by seed.
+    fn run(self) -> Vec<Failure> {
+        let Self { scene, from, count, twice, .. } = self;
         let started = Instant::now();
         println!("sim: {scene:?}, seeds {from} to {}, {} of them twice", from + count - 1, twice.min(count));
         let next = AtomicU64::new(from);
-        let results = Mutex::new(Vec::new());
+        let results = Mutex::new(BTreeMap::new());
         let cores = thread::available_parallelism().map_or(1, usize::from);
         thread::scope(|scope| {
             for _ in 0..cores {
@@ -244,14 +283,12 @@ impl Set {
                         if seed >= from + count {
                             return;
                         }
-                        let (verdict, figures) = self.seed(seed);
-                        if let Err(complaint) = &verdict {
-                            let flag = scene.flag();
-                            let again = format!("cargo sim {flag} --from {seed}; cargo sim {flag} --trace {seed}");
-                            println!("sim: seed {seed} FAILED (again: {again})\n{}", complaint.trim_end());
+                        let (failure, figures) = self.seed(seed);
+                        if let Some(failure) = &failure {
+                            println!("sim: seed {seed} FAILED\n{}", failure.violations.trim_end());
                         }
                         let mut results = results.lock().expect("no seed panics here");
-                        results.push((verdict.is_ok(), figures));
+                        results.insert(seed, (failure, figures));
                         if results.len() % 20 == 0 {
                             println!("sim: {} of {count} after {} s", results.len(), started.elapsed().as_secs());
                         }
@@ -260,46 +297,58 @@ impl Set {
             }
         });
         let results = results.into_inner().expect("no seed panics here");
-        let failed = results.iter().filter(|(ok, _)| !ok).count() as u64 + self.unproven(&results);
-        println!("sim: {scene:?}: {failed} failed, {:.0} s", started.elapsed().as_secs_f64());
-        failed
+        let (failures, figures): (Vec<_>, Vec<_>) = results.into_values().unzip();
+        let failures: Vec<_> = failures.into_iter().flatten().chain(self.check_coverage(&figures)).collect();
+        println!("sim: {scene:?}: {} failed, {:.0} s", failures.len(), started.elapsed().as_secs_f64());
+        failures
     }
 
-    /// Runs a seed and says what is wrong, if anything.
-    fn seed(self, seed: u64) -> (Result<(), String>, Figures) {
-        let first = child(self.scene, seed, &[]);
-        if !first.ok {
-            return (Err(first.complaints), first.figures);
-        }
-        for (name, least) in self.scene.worth().each {
-            let count = first.figures.get(*name).copied().unwrap_or(0);
-            if count < *least {
-                return (Err(format!("unknown: only {count} {name}, {least} would say something")), first.figures);
-            }
-        }
-        if seed < self.from.saturating_add(self.twice) {
-            let second = child(self.scene, seed, &[]);
-            if first.trace != second.trace {
-                return (Err(difference(&first.trace, &second.trace)), first.figures);
-            }
-        }
-        (Ok(()), first.figures)
+    /// Runs one seed and returns its failure, if any, and its figures.
+    fn seed(self, seed: u64) -> (Option<Failure>, Figures) {
+        let run = || child(self.scene, seed, &mutant_arguments(self.mutant));
+        let first = run();
+        let violations = if !first.ok {
+            Some(first.complaints)
+        } else if let Some(shortfall) = shortfall(self.scene.worth().each, &first.figures) {
+            Some(format!("too little happened in this run: {shortfall}"))
+        } else if seed < self.from.saturating_add(self.twice) {
+            let second = run();
+            (first.trace != second.trace).then(|| difference(&first.trace, &second.trace))
+        } else {
+            None
+        };
+        let failure = violations.map(|violations| Failure {
+            name: format!("{:?} seed {seed}", self.scene),
+            violations,
+            trace: trace_excerpt(&first.trace),
+            arguments: self.arguments(&format!("--from {seed}")),
+        });
+        (failure, first.figures)
     }
 
-    /// Sums up what happened; 1 if what must happen somewhere has happened nowhere.
-    fn unproven(self, results: &[(bool, Figures)]) -> u64 {
+    /// Returns the command-line arguments that run `seeds` with the scene and planted bug of this set.
+    fn arguments(self, seeds: &str) -> String {
+        [vec![self.scene.flag().to_owned(), seeds.to_owned()], mutant_arguments(self.mutant)].concat().join(" ")
+    }
+
+    /// Prints the summed figures, and fails if a required kind of event occurred in none of the runs. A single seed is
+    /// exempt, because no seed contains every kind.
+    fn check_coverage(self, figures: &[Figures]) -> Option<Failure> {
         let mut sums = Figures::new();
-        for (name, count) in results.iter().flat_map(|(_, figures)| figures) {
+        for (name, count) in figures.iter().flatten() {
             *sums.entry(name.clone()).or_default() += count;
         }
         let said: Vec<_> = sums.iter().map(|(name, count)| format!("{count} {name}")).collect();
         println!("sim: {}", said.join(", "));
         let nowhere = |name: &&&str| sums.get(**name).is_none_or(|count| *count == 0);
         let missing: Vec<_> = self.scene.worth().somewhere.iter().filter(nowhere).collect();
-        if !missing.is_empty() {
-            println!("sim: unknown: no {missing:?} in this set; take more seeds");
-        }
-        u64::from(!missing.is_empty())
+        (self.count > 1 && !missing.is_empty()).then(|| {
+            Failure::new(
+                format!("{:?} coverage", self.scene),
+                format!("no run had any {missing:?}; use more seeds"),
+                self.arguments(&format!("--from {} --seeds {}", self.from, self.count)),
+            )
+        })
     }
 }
 
@@ -312,17 +361,19 @@ fn difference(first: &[u8], second: &[u8]) -> String {
 
 /// Twenty clusters and a few with transactions, a few quorums, every way to become a cluster, and the proof that a seed
 /// decides everything.
-fn everything() -> ExitCode {
-    let mut failed = Set { scene: Scene::Cluster, from: 1, count: 20, twice: 2 }.run();
-    failed += Set { scene: Scene::Transactions, from: 1, count: 4, twice: 1 }.run();
-    failed += Set { scene: Scene::Quorum, from: 1, count: 2, twice: 2 }.run();
-    failed += Set { scene: Scene::Founding, from: 1, count: founding::COUNT, twice: 1 }.run();
-    failed += [Plant::HashOrder, Plant::RealClock].into_iter().filter(|plant| !is_caught(*plant)).count() as u64;
-    verdict(failed)
-}
-
-fn verdict(failed: u64) -> ExitCode {
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+fn everything() -> Vec<Failure> {
+    let sets = [
+        Set::first(Scene::Cluster, 20, 2),
+        Set::first(Scene::Transactions, 4, 1),
+        Set::first(Scene::Quorum, 2, 2),
+        Set::first(Scene::Founding, founding::COUNT, 1),
+    ];
+    let mut failures: Vec<_> = sets.into_iter().flat_map(Set::run).collect();
+    for plant in [Plant::HashOrder, Plant::RealClock].into_iter().filter(|plant| !is_caught(*plant)) {
+        let violation = "two runs wrote the same trace despite the planted nondeterminism".to_owned();
+        failures.push(Failure::new(format!("{plant:?}"), violation, String::new()));
+    }
+    failures
 }
 
 /// A planted source of chaos must make two runs differ; otherwise comparing traces proves nothing.
@@ -353,31 +404,35 @@ struct Hunt {
 }
 
 impl Hunt {
-    fn run(&self) -> ExitCode {
+    fn run(&self) -> Vec<Failure> {
         let started = Instant::now();
         let next = AtomicU64::new(0);
-        let hidden = AtomicU64::new(0);
+        let failures = Mutex::new(Vec::new());
         thread::scope(|scope| {
             for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
                 scope.spawn(|| {
                     while let Some(mutant) = self.mutants.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
-                        let found = self.find(*mutant);
-                        hidden.fetch_add(u64::from(found.is_err()), Ordering::Relaxed);
-                        println!("sim: {mutant:?} {}", found.unwrap_or_else(|why| why));
+                        match self.find(*mutant) {
+                            Ok(detection) => println!("sim: {mutant:?} {detection}"),
+                            Err(failure) => {
+                                println!("sim: {mutant:?} FAILED\n{}", failure.violations.trim_end());
+                                failures.lock().expect("no thread panics").push(failure);
+                            }
+                        }
                     }
                 });
             }
         });
-        let hidden = hidden.into_inner();
-        let seconds = started.elapsed().as_secs();
+        let failures = failures.into_inner().expect("no thread panics");
+        let (hidden, seconds) = (failures.len(), started.elapsed().as_secs());
         println!("sim: {hidden} of {} mutants not found by {} seeds each, {seconds} s", self.mutants.len(), self.most);
-        verdict(hidden)
+        failures
     }
 
     /// Which seed finds it, after how many, and by what; or that none does.
-    fn find(&self, mutant: Mutant) -> Result<String, String> {
+    fn find(&self, mutant: Mutant) -> Result<String, Failure> {
         let scene = scene_of(mutant);
-        let planted = ["--mutant".to_owned(), format!("{mutant:?}")];
+        let planted = mutant_arguments(Some(mutant));
         for (tried, seed) in (self.from..self.from + self.most).enumerate() {
             let run = child(scene, seed, &planted);
             if run.ok {
@@ -385,12 +440,21 @@ impl Hunt {
             }
             let healthy = child(scene, seed, &[]);
             if !healthy.ok {
-                return Err(format!("NOT PROVEN: seed {seed} fails without it\n{}", healthy.complaints.trim_end()));
+                return Err(Failure {
+                    name: format!("{scene:?} seed {seed} without {mutant:?}"),
+                    violations: healthy.complaints,
+                    trace: trace_excerpt(&healthy.trace),
+                    arguments: format!("{} --from {seed}", scene.flag()),
+                });
             }
             let how = run.complaints.lines().next().unwrap_or("it died without a word");
             return Ok(format!("found by seed {seed} after {} seeds: {how}", tried + 1));
         }
-        Err(format!("NOT FOUND by seeds {} to {}", self.from, self.from + self.most - 1))
+        Err(Failure::new(
+            format!("{mutant:?}"),
+            format!("seeds {} to {} did not detect the planted bug", self.from, self.from + self.most - 1),
+            format!("--mutants --mutant {mutant:?} --from {} --seeds {}", self.from, self.most),
+        ))
     }
 }
 

@@ -217,7 +217,13 @@ impl Faults {
     /// Whoever leads a partition dies: a run in which nobody else ever had to lead says little.
     pub fn depose(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch) {
         let leader = watch.partitions().find_map(|(_, partition)| partition.state.leader);
-        let Some(at) = leader.map(place_of) else { return };
+        if let Some(at) = leader.map(place_of) {
+            self.crash_and_restart(sim, cluster, watch, at);
+        }
+    }
+
+    /// Kills the process of a node now and restarts it two seconds later.
+    pub fn crash_and_restart(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch, at: usize) {
         self.act(sim, cluster, watch, Act::Kill(at));
         self.agenda.push((sim.elapsed() + Duration::from_secs(2), Act::Start(at)));
     }

@@ -34,7 +34,7 @@ use dohle::client::ClientError;
 use dohle::metadata::partitions::Partition as Assigned;
 use turmoil::Sim;
 
-use crate::runner::{Report, Worth};
+use crate::runner::{Figures, Report, Worth, shortfall};
 use crate::world::Machine;
 use crate::world::dice::Dice;
 use crate::world::logs::{self, Alarms};
@@ -47,7 +47,7 @@ use news::News;
 use node::{NAMES, Place};
 pub use plan::{GroupProtocol, Plan, Workload};
 use replicas::Committed;
-use transactions::Outcomes;
+use transactions::{CommitOrder, Outcomes};
 use watch::Watch;
 
 const TOPIC: &str = "t";
@@ -66,7 +66,15 @@ const FOUNDING_MAX: Duration = Duration::from_secs(20);
 const STORM: Duration = Duration::from_secs(28);
 /// When somebody else has to have led something.
 const DEPOSITION: Duration = Duration::from_secs(22);
+/// From this point of the storm on, the next node to be sent a transaction marker is killed, once. The fault comes last
+/// because any later change of coordinator would resend the marker and hide a missing retry.
+const MARKER_CRASH: Duration = Duration::from_secs(27);
+/// The minimum length of the calm phase. It lasts longer if the clients have not done enough work yet.
 const CALM: Duration = Duration::from_secs(3);
+/// The figures that grow as long as clients work on a healthy cluster.
+const WORKLOAD_FIGURES: [&str; 3] = ["acknowledged", "offset commits", "committed transactions"];
+/// The longest time for which clients may make no progress after the faults have healed.
+const STALL_MAX: Duration = Duration::from_secs(15);
 const CONVERGENCE_MAX: Duration = Duration::from_secs(30);
 const READING_MAX: Duration = Duration::from_secs(10);
 /// How often the logs are read from the disks.
@@ -233,9 +241,8 @@ pub const WORTH_OF_TRANSACTIONS: Worth = Worth {
     somewhere: &["aborted transactions", "machine crashes", "segment rolls"],
 };
 
-pub fn run(seed: u64, workload: Workload) -> Report {
+pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
     let dice = Dice::new(seed);
-    let trace = Trace::default();
     let alarms = logs::listen(&trace);
     let cluster = Arc::new(Cluster::new(&dice, &trace, workload));
     let mut sim = turmoil::Builder::new()
@@ -264,9 +271,12 @@ pub fn run(seed: u64, workload: Workload) -> Report {
         watch: Watch::new(trace.of("facts"), cluster.plan.is_fsync),
         committed: Committed::default(),
         news: News::default(),
+        commit_order: CommitOrder::default(),
         faults: None,
         dice: dice.fork(),
         logs_at: Duration::ZERO,
+        is_marker_crash_done: false,
+        progress: None,
     };
     driver.drive(&mut sim);
     driver.report(&sim)
@@ -279,9 +289,13 @@ struct Driver {
     watch: Watch,
     committed: Committed,
     news: News,
+    commit_order: CommitOrder,
     faults: Option<Faults>,
     dice: Dice,
     logs_at: Duration,
+    is_marker_crash_done: bool,
+    /// The last reported shortfall of work in the calm phase, and when it last changed.
+    progress: Option<(String, Duration)>,
 }
 
 impl Driver {
@@ -308,7 +322,7 @@ impl Driver {
         match self.cluster.phase() {
             Phase::Founding if lasted > FOUNDING_MAX => self.give_up(sim, "there is no cluster"),
             Phase::Storm => self.storm(sim, lasted),
-            Phase::Calm if lasted >= CALM => self.cluster.enter_at(Phase::Draining, now),
+            Phase::Calm if lasted >= CALM && lasted.as_millis().is_multiple_of(100) => self.finish_workload(sim),
             Phase::Draining if self.restores_replicas(lasted) || self.restores_votes(lasted) => {}
             Phase::Draining => match self.unsettled() {
                 None => self.settle(sim),
@@ -317,6 +331,27 @@ impl Driver {
             },
             Phase::Reading if lasted > READING_MAX => self.give_up(sim, "not everything could be read"),
             _ => {}
+        }
+    }
+
+    /// Ends the calm phase once the clients have done the minimum of work for a run, and fails the run if they stall.
+    /// Overlapping faults can keep the cluster unavailable for most of the storm.
+    fn finish_workload(&mut self, sim: &Sim<'_>) {
+        let worth = match self.cluster.workload {
+            Workload::Records => WORTH,
+            Workload::Transactions => WORTH_OF_TRANSACTIONS,
+        };
+        let minimums = worth.each.iter().filter(|(name, _)| WORKLOAD_FIGURES.contains(name));
+        let Some(shortfall) = shortfall(minimums, &self.figures(sim)) else {
+            return self.cluster.enter_at(Phase::Draining, sim.elapsed());
+        };
+        match &self.progress {
+            Some((last, since)) if *last == shortfall => {
+                if sim.elapsed() - *since > STALL_MAX {
+                    self.give_up(sim, &format!("no progress for {STALL_MAX:?} after the faults healed: {shortfall}"));
+                }
+            }
+            _ => self.progress = Some((shortfall, sim.elapsed())),
         }
     }
 
@@ -348,6 +383,13 @@ impl Driver {
         if lasted == DEPOSITION && self.watch.leader_changes() == 0 {
             faults.depose(sim, &self.cluster, &mut self.watch);
         }
+        if lasted >= MARKER_CRASH
+            && !self.is_marker_crash_done
+            && let Some(at) = self.commit_order.marker_recipient
+        {
+            self.is_marker_crash_done = true;
+            faults.crash_and_restart(sim, &self.cluster, &mut self.watch, at);
+        }
         if lasted < STORM {
             return faults.step(sim, &self.cluster, &mut self.watch);
         }
@@ -366,6 +408,9 @@ impl Driver {
         if let Some(faults) = &self.faults {
             let newest = self.watch.newest().applied();
             wrong.extend(self.news.check(&self.cluster.places, newest, faults, sim.elapsed()));
+        }
+        if self.cluster.workload == Workload::Transactions {
+            wrong.extend(self.commit_order.check(&self.cluster.places, self.watch.newest()));
         }
         if sim.elapsed() >= self.logs_at {
             self.logs_at = sim.elapsed() + LOGS_EVERY;
@@ -421,7 +466,8 @@ impl Driver {
             Workload::Records => self.unsettled_unclean(),
             Workload::Transactions => {
                 let open = || transactions::unsettled(&self.cluster.places, self.watch.newest());
-                self.cluster.outcomes().unsettled(&self.ends()).or_else(open)
+                let unprocessed = || self.cluster.outcomes().unsettled(&self.ends());
+                self.commit_order.incomplete().or_else(unprocessed).or_else(open)
             }
         };
         output().or_else(group)
@@ -473,7 +519,8 @@ impl Driver {
     }
 
     fn report(self, sim: &Sim<'_>) -> Report {
-        let (history, group) = (self.cluster.history(), self.cluster.group());
+        let figures = self.figures(sim);
+        let history = self.cluster.history();
         let mut violations = self.cluster.violations();
         let outcomes = self.cluster.outcomes();
         if violations.is_empty() {
@@ -483,6 +530,11 @@ impl Driver {
             violations
                 .extend(outcomes.missing(clients::AFTERWARDS, &self.cluster.ends.lock().expect("no check panics")));
         }
+        Report { figures, violations }
+    }
+
+    fn figures(&self, sim: &Sim<'_>) -> Figures {
+        let (history, group, outcomes) = (self.cluster.history(), self.cluster.group(), self.cluster.outcomes());
         let figures = [
             ("simulated seconds", sim.elapsed().as_secs()),
             ("acknowledged", history.acknowledged() as u64),
@@ -499,7 +551,6 @@ impl Driver {
             ("aborted transactions", outcomes.aborted),
         ];
         let counts = self.faults.iter().flat_map(|faults| faults.counts.iter().map(|(name, count)| (*name, *count)));
-        let figures = figures.into_iter().chain(counts).map(|(name, count)| (name.to_owned(), count)).collect();
-        Report { trace: self.cluster.trace.clone(), figures, violations }
+        figures.into_iter().chain(counts).map(|(name, count)| (name.to_owned(), count)).collect()
     }
 }

@@ -15,8 +15,9 @@ use super::trace::Trace;
 /// Listens to everything that runs in this process, from now on.
 pub fn listen(trace: &Trace) -> Alarms {
     let alarms = Alarms::default();
-    let raised = alarms.clone();
+    let (raised, checks) = (alarms.clone(), trace.of("CHECK"));
     std::panic::set_hook(Box::new(move |panic| {
+        checks.between_turns("panic");
         // A second panic on the way out would end the process before anybody is told.
         let said = panic.to_string().replace('\n', " ");
         eprintln!("{said}");

@@ -12,8 +12,10 @@
 //! Processors (`processor`) go and come back, stand still in the middle of a transaction, and are replaced while they
 //! believe that they are alone. Others begin a transaction and are never seen again. What they are told, and what
 //! readers see (`reader`), is judged by `outcomes`.
+//! `commit_order` checks the brokers' side of the protocol.
 
 mod calls;
+mod commit_order;
 mod outcomes;
 mod processor;
 mod producer;
@@ -36,6 +38,7 @@ use super::{Cluster, PARTITIONS, Phase, members};
 use crate::world::Machine;
 use crate::world::dice::Dice;
 pub use calls::{OF_GROUPS, find_coordinator};
+pub use commit_order::CommitOrder;
 pub use outcomes::{Outcomes, Span};
 use processor::Processor;
 pub use producer::Seat;

@@ -1,0 +1,192 @@
+//! Checks the order of the two-phase commit that ends a transaction.
+//!
+//! ```text
+//!   Prepare in `__transaction_state` ─► a marker in each partition ─► Complete in `__transaction_state`
+//! ```
+//!
+//! Each step must be committed before the next one. A marker that precedes its Prepare record can contradict the
+//! decision of the next coordinator. A marker that is not committed when the transaction completes is lost if its
+//! leader fails, and no coordinator writes it again. Clients see either only after a crash within a few milliseconds,
+//! so the order is checked directly: after every simulation step, newly committed records are read from the replicas.
+//!
+//! Transactions are identified by producer id and epoch. Under transaction version 1 consecutive transactions share
+//! these, so the check is exact only for the first of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dohle::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId};
+use dohle::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
+use dohle::metadata::Image;
+use dohle::partition::Partition;
+use dohle::record::{Batch, EndTxnMarker, TxnOutcome};
+use dohle::wire::Text;
+use dohle::wire::internal_topics::transaction_state::TransactionRecord;
+use dohle::wire::internal_topics::transaction_state::transaction_log::TransactionLogValue;
+
+use super::OUTPUT;
+use crate::cluster::node::Place;
+use crate::cluster::watch::place_of;
+
+/// Values of `transaction_status` in Kafka's transaction log.
+const PREPARE_COMMIT: i8 = 2;
+const PREPARE_ABORT: i8 = 3;
+
+const READ_BYTES_MAX: usize = 1 << 20;
+
+type TopicPartition = (Text, PartitionIndex);
+
+/// The outcome of one transaction, as both its Prepare record and its markers state it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Decision {
+    producer: ProducerId,
+    epoch: ProducerEpoch,
+    is_commit: bool,
+}
+
+/// A transaction whose Prepare record is committed and whose Complete record is not.
+struct Prepared {
+    decision: Decision,
+    partitions: Vec<TopicPartition>,
+}
+
+/// The read position in one partition.
+#[derive(Default)]
+struct Cursor {
+    next: Offset,
+    last_epoch: Option<LeaderEpoch>,
+    /// Whether every committed record is known to have been read. A leader whose disk fails can commit records and go
+    /// offline within one step. Those records become visible only when the next leader commits in its own epoch.
+    is_current: bool,
+}
+
+/// The committed decisions and markers seen so far.
+#[derive(Default)]
+pub struct CommitOrder {
+    cursors: BTreeMap<TopicPartition, Cursor>,
+    decisions: BTreeSet<Decision>,
+    markers: BTreeSet<(Decision, TopicPartition)>,
+    /// Keyed by transactional id.
+    prepared: BTreeMap<Text, Prepared>,
+    /// A node to which a coordinator on another node has sent a marker in the last step.
+    pub marker_recipient: Option<usize>,
+}
+
+impl CommitOrder {
+    /// Reads the records committed since the last call and returns the violations among them.
+    pub fn check(&mut self, places: &[Place], image: &Image) -> Vec<String> {
+        self.marker_recipient = None;
+        let mut markers: Vec<(Decision, TopicPartition)> = Vec::new();
+        for topic in [OUTPUT, CONSUMER_OFFSETS.name] {
+            let batches = self.read_committed(places, image, topic);
+            markers.extend(batches.into_iter().filter_map(|(partition, batch)| Some((marker_in(&batch)?, partition))));
+        }
+        self.markers.extend(markers.iter().cloned());
+
+        let mut violations = Vec::new();
+        for (partition, batch) in self.read_committed(places, image, TRANSACTION_STATE.name) {
+            for (id, value) in transactions_in(&batch) {
+                violations.extend(self.check_completion(&id));
+                self.record_decision(image, &partition, id, &value);
+            }
+        }
+
+        let mut state_cursors = self.cursors.iter().filter(|((topic, _), _)| *topic == TRANSACTION_STATE.name);
+        if state_cursors.all(|(_, cursor)| cursor.is_current) {
+            for (decision, (topic, index)) in markers.iter().filter(|(it, _)| !self.decisions.contains(it)) {
+                violations.push(format!("{topic}-{index} committed a marker before its Prepare record: {decision:?}"));
+            }
+        }
+        violations
+    }
+
+    /// Describes a transaction that is decided but not complete, if there is one.
+    pub fn incomplete(&self) -> Option<String> {
+        let (id, Prepared { decision, .. }) = self.prepared.first_key_value()?;
+        Some(format!("the transaction of {id} was decided but never completed: {decision:?}"))
+    }
+
+    /// Checks the markers of a prepared transaction when the next record for its id, which completes it, is committed.
+    fn check_completion(&mut self, id: &Text) -> Option<String> {
+        let Prepared { decision, partitions } = self.prepared.remove(id)?;
+        let (topic, index) = partitions.into_iter().find(|partition| {
+            self.cursors.get(partition).is_some_and(|cursor| cursor.is_current)
+                && !self.markers.contains(&(decision, partition.clone()))
+        })?;
+        Some(format!("the transaction of {id} completed before {topic}-{index} committed its marker: {decision:?}"))
+    }
+
+    /// Records the decision in a record of the transaction log, if it is a Prepare record.
+    fn record_decision(&mut self, image: &Image, log: &TopicPartition, id: Text, value: &TransactionLogValue) {
+        if ![PREPARE_COMMIT, PREPARE_ABORT].contains(&value.transaction_status) {
+            return;
+        }
+        let decision = Decision {
+            producer: ProducerId(value.producer_id),
+            epoch: ProducerEpoch(value.producer_epoch),
+            is_commit: value.transaction_status == PREPARE_COMMIT,
+        };
+        let topics = value.transaction_partitions.iter().flatten();
+        let partitions: Vec<_> = topics
+            .flat_map(|it| it.partition_ids.iter().map(|index| (it.topic.clone(), PartitionIndex(*index))))
+            .collect();
+        let leader = |(topic, index): &TopicPartition| image.topics().named(topic)?.partition(*index)?.state.leader;
+        self.marker_recipient = partitions.iter().filter_map(leader).find(|it| Some(*it) != leader(log)).map(place_of);
+        self.decisions.insert(decision);
+        self.prepared.insert(id, Prepared { decision, partitions });
+    }
+
+    /// Returns the batches of a topic that were committed since the last call.
+    fn read_committed(&mut self, places: &[Place], image: &Image, name: &'static str) -> Vec<(TopicPartition, Batch)> {
+        let mut batches = Vec::new();
+        let Some(topic) = image.topics().named(name) else { return batches };
+        for (index, _) in topic.partitions() {
+            let replica = |place: &Place| place.slot().inside.as_ref()?.broker.partition(topic.id, index).ok();
+            let replicas: Vec<_> = places.iter().filter_map(replica).collect();
+            let partition = (Text::from_static(name), index);
+            let cursor = self.cursors.entry(partition.clone()).or_default();
+            batches.extend(cursor.advance(&replicas).into_iter().map(|batch| (partition.clone(), batch)));
+        }
+        batches
+    }
+}
+
+impl Cursor {
+    /// Reads up to the highest high watermark of any replica.
+    fn advance(&mut self, replicas: &[Arc<Partition>]) -> Vec<Batch> {
+        let mut batches = Vec::new();
+        self.is_current = false;
+        for replica in replicas {
+            let high_watermark = replica.replay_range(None).high_watermark;
+            while self.next < high_watermark {
+                let Ok(read) = replica.read_for_replay(self.next, high_watermark, READ_BYTES_MAX) else {
+                    return batches; // the disk has failed; the replica goes offline
+                };
+                self.next = read.next;
+                self.last_epoch = read.batches.last().map(|batch| batch.header().leader_epoch);
+                batches.extend(read.batches);
+            }
+        }
+        self.is_current = self.last_epoch.is_some() && replicas.iter().any(|it| it.led_epoch() == self.last_epoch);
+        batches
+    }
+}
+
+fn marker_in(batch: &Batch) -> Option<Decision> {
+    let is_commit = EndTxnMarker::of(batch)?.outcome == TxnOutcome::Commit;
+    Some(Decision { producer: batch.header().producer_id, epoch: batch.header().producer_epoch, is_commit })
+}
+
+/// Decodes a batch of the transaction log into transactional ids and their new states.
+fn transactions_in(batch: &Batch) -> Vec<(Text, TransactionLogValue)> {
+    let mut transactions = Vec::new();
+    for record in batch.records().expect("committed batches are valid") {
+        let record = record.expect("committed records are valid");
+        let decoded = TransactionRecord::decode(record.key.unwrap_or_default(), record.value);
+        if let Some(TransactionRecord::TransactionLog(key, Some(value))) = decoded.expect("coordinators encode validly")
+        {
+            transactions.push((key.transactional_id, value));
+        }
+    }
+    transactions
+}

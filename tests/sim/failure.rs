@@ -1,0 +1,84 @@
+//! Failure reports, printed at the very end of the output so that the tail of a CI log explains a failed run.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+/// Limits that keep the report of one failure at about 30 lines.
+const NODE_LINES_MAX: usize = 4;
+const OTHER_LINES_MAX: usize = 1;
+const VIOLATION_LINES_MAX: usize = 4;
+const LINE_CHARS_MAX: usize = 200;
+
+/// The number of failures that are reported in full.
+const REPORTS_MAX: usize = 3;
+
+/// Prefixes of routine disk and network events, which would crowd out everything else.
+const ROUTINE_EVENTS: [&str; 3] = ["write ", "sync ", "connect "];
+
+/// A failed seed, or a failed check of a whole set of seeds.
+pub struct Failure {
+    /// The subject, such as `Cluster seed 7`.
+    pub name: String,
+    pub violations: String,
+    /// An excerpt of the trace; see [`trace_excerpt`].
+    pub trace: Vec<String>,
+    /// The simulator arguments that reproduce the failure.
+    pub arguments: String,
+}
+
+impl Failure {
+    /// Creates a failure that has no trace.
+    pub fn new(name: String, violations: String, arguments: String) -> Self {
+        Self { name, violations, trace: Vec::new(), arguments }
+    }
+
+    fn print(&self) {
+        // Name the command that reuses this build. Only `cargo sim` enables the feature.
+        let command = if cfg!(feature = "mutants") { "cargo sim" } else { "cargo test --test sim --" };
+        println!("\nsim: ---- {} ----", self.name);
+        self.trace.iter().for_each(|line| print_truncated(line));
+        for line in self.violations.lines().take(VIOLATION_LINES_MAX) {
+            print_truncated(&format!("violation: {line}"));
+        }
+        println!("sim: {} FAILED; rerun with: {command} {}", self.name, self.arguments);
+    }
+}
+
+/// Prints the first few failures and the names of all of them, and returns the exit code of the run.
+pub fn report(failures: &[Failure]) -> ExitCode {
+    if failures.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    failures.iter().take(REPORTS_MAX).for_each(Failure::print);
+    let names: Vec<_> = failures.iter().map(|failure| failure.name.as_str()).collect();
+    print_truncated(&format!("sim: {} FAILED: {}", failures.len(), names.join(", ")));
+    ExitCode::FAILURE
+}
+
+/// Returns the last events of each node, client and fault injector before the first violation, in trace order.
+pub fn trace_excerpt(trace: &[u8]) -> Vec<String> {
+    let trace = String::from_utf8_lossy(trace);
+    let events = trace.lines().filter_map(|line| {
+        let (_time, rest) = line.trim_start().split_once(' ')?;
+        let (source, event) = rest.split_once(' ')?;
+        Some((source, event.trim_start(), line))
+    });
+    let events: Vec<_> = events.take_while(|(source, ..)| *source != "CHECK").collect();
+    let mut counts = BTreeMap::<&str, usize>::new();
+    let mut excerpt = Vec::new();
+    for (source, event, line) in events.into_iter().rev() {
+        let is_node = source.strip_prefix('n').is_some_and(|number| number.parse::<u8>().is_ok());
+        let lines_max = if is_node || source == "faults" { NODE_LINES_MAX } else { OTHER_LINES_MAX };
+        let count = counts.entry(source).or_default();
+        if *count < lines_max && !source.is_empty() && !ROUTINE_EVENTS.iter().any(|it| event.starts_with(it)) {
+            *count += 1;
+            excerpt.push(line.to_owned());
+        }
+    }
+    excerpt.reverse();
+    excerpt
+}
+
+fn print_truncated(line: &str) {
+    println!("{line:.LINE_CHARS_MAX$}");
+}
