@@ -16,6 +16,7 @@
 //!     cargo sim --mutant X …           any run or trace above, with that bug planted
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr, reason = "it is the world outside")]
 
+mod clock;
 mod cluster;
 mod failure;
 mod founding;

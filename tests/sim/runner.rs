@@ -16,7 +16,7 @@ use crate::cluster::Workload;
 use crate::failure::{self, Failure, trace_excerpt};
 use crate::quorum::Plant;
 use crate::world::trace::Trace;
-use crate::{cluster, founding, quorum};
+use crate::{clock, cluster, founding, quorum};
 
 /// How many seeds a planted bug may stay hidden for.
 const MUTANT_SEEDS_MAX: u64 = 500;
@@ -67,6 +67,7 @@ pub fn shortfall<'a>(minimums: impl IntoIterator<Item = &'a (&'static str, u64)>
 impl Scene {
     /// Runs one seed in this process. A panic counts as a violation, so that the trace leading up to it is kept.
     fn run(self, seed: u64, plant: Option<Plant>, trace: Trace) -> Report {
+        clock::freeze();
         let run = AssertUnwindSafe(|| match self {
             Self::Cluster => cluster::run(seed, Workload::Records, trace),
             Self::Transactions => cluster::run(seed, Workload::Transactions, trace),
