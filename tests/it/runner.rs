@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::cluster::Cluster;
 use crate::harness;
+use crate::health::dohle;
 use crate::process::look_until;
 
 /// Set in the child process to the file that counts the attempts.
@@ -156,7 +157,10 @@ fn a_node_that_exits_with_an_error_has_crashed() {
     let fail = || {
         // A node stops when its only log directory fails.
         let cluster = Cluster::start(1, &[]);
-        fs::rename(cluster.data_directory(1).join("log"), cluster.data_directory(1).join("moved")).unwrap();
+        let log_dir = cluster.data_directory(1).join("log");
+        fs::rename(&log_dir, log_dir.with_file_name("moved")).unwrap();
+        fs::write(&log_dir, "not a directory").unwrap();
+        dohle(&cluster, 1, "topic create orders");
         wait_until_dead(&cluster);
     };
     let Some(outcome) = run_failing(1, fail) else { return };

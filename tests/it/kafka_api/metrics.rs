@@ -130,6 +130,7 @@ fn scrapes_that_were_given_up_are_not_gathered() {
 
 #[test]
 fn metrics_of_the_survivors_tell_of_a_killed_node() {
+    let started = Instant::now();
     let mut cluster = Cluster::start(3, &[]);
     let mut wire = Wire::to(cluster.bootstrap().split(',').next().unwrap());
     create(&mut wire, vec![topic("replicated", 6, 3)], false);
@@ -137,7 +138,6 @@ fn metrics_of_the_survivors_tell_of_a_killed_node() {
     let sum = |name: &str| -> f64 {
         survivors.iter().map(|admin| sample(admin, name).expect("a broker tells of its partitions")).sum()
     };
-    let killed = Instant::now();
     cluster.kill(3);
     cluster.until("six partitions are led, and each lacks its third replica", || {
         sum("kafka_server_replicamanager_leadercount") == 6.0
@@ -150,8 +150,9 @@ fn metrics_of_the_survivors_tell_of_a_killed_node() {
     };
     cluster.until("the failover is counted", || refused("dohle_failovers_total") == 1.0);
     let seconds = refused("dohle_failover_seconds_total");
-    let elapsed = killed.elapsed().as_secs_f64();
-    assert!(seconds > 0.0 && seconds <= elapsed, "a failover of {seconds} s was reported {elapsed} s after the kill");
+    // The duration starts at the last contact with the node, which is before the kill.
+    let elapsed = started.elapsed().as_secs_f64();
+    assert!(seconds > 0.0 && seconds <= elapsed, "a failover of {seconds} s was reported in a test of {elapsed} s");
 }
 
 #[test]
