@@ -255,6 +255,20 @@ impl Log {
     }
 }
 
+#[test]
+fn a_panic_or_an_error_exit_of_a_running_node_is_a_crash() {
+    const STARTED: &str = r#"{"event":"node.started"}"#;
+    let is_crash = |line: &str, status: ExitStatus| {
+        let written = Written { lines: vec![line.to_owned()], ended: true, status: Some(status) };
+        Log { is_node: true, written: Mutex::new(written), more: Condvar::new() }.crash().is_some()
+    };
+    let [success, error, killed] = [0, 1 << 8, Signal::KILL.as_raw()].map(ExitStatus::from_raw);
+    assert!(is_crash("thread 'reactor' panicked at src/lib.rs:1:1:", killed));
+    assert!(is_crash(STARTED, error));
+    assert!(!is_crash(STARTED, success) && !is_crash(STARTED, killed));
+    assert!(!is_crash("the admin port cannot listen", error));
+}
+
 /// The status and the JSON body that an admin port answers, if one answers.
 pub fn http_get(address: &str, path: &str) -> std::io::Result<(u16, Value)> {
     let (status, body) = http_text(address, path)?;

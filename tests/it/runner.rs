@@ -10,7 +10,6 @@ use tempfile::TempDir;
 
 use crate::cluster::Cluster;
 use crate::harness;
-use crate::health::dohle;
 use crate::process::look_until;
 
 /// Set in the child process to the file that counts the attempts.
@@ -127,11 +126,7 @@ fn abort_node(cluster: &Cluster) {
     // Disable the core dump, which would be left in the working directory.
     let script = format!("prlimit --core=0 --pid {process} && kill -ABRT {process}");
     assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
-    wait_until_dead(cluster);
-}
-
-fn wait_until_dead(cluster: &Cluster) {
-    let state = || fs::read_to_string(format!("/proc/{}/stat", cluster.process(1))).unwrap();
+    let state = || fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     look_until("the node is a zombie", state, |state| state.contains(") Z "));
 }
 
@@ -150,19 +145,4 @@ fn a_crash_during_setup_is_final() {
     };
     let Some(outcome) = run_failing(1, fail) else { return };
     outcome.assert(false, 1, &["node 1 crashed: signal: 6"]);
-}
-
-#[test]
-fn a_node_that_exits_with_an_error_has_crashed() {
-    let fail = || {
-        // A node stops when its only log directory fails.
-        let cluster = Cluster::start(1, &[]);
-        let log_dir = cluster.data_directory(1).join("log");
-        fs::rename(&log_dir, log_dir.with_file_name("moved")).unwrap();
-        fs::write(&log_dir, "not a directory").unwrap();
-        dohle(&cluster, 1, "topic create orders");
-        wait_until_dead(&cluster);
-    };
-    let Some(outcome) = run_failing(1, fail) else { return };
-    outcome.assert(false, 1, &["node 1 crashed: exit status: 1"]);
 }
