@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::DeliveryResult;
-use rdkafka::producer::{BaseRecord, ProducerContext, ThreadedProducer};
+use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, ClientContext};
 
 use super::checker::Record;
@@ -131,7 +131,11 @@ fn send_until(producer: &ThreadedProducer<Acks>, sent: &AtomicU64, told: &Atomic
         match producer.send(BaseRecord::<(), _>::to(TOPIC).partition(partition).payload(&payload)) {
             Ok(()) => sent.store(number + 1, Ordering::Relaxed),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => sleep(INTERVAL),
-            Err((error, _)) => panic!("{error}"),
+            Err((error, _)) => match producer.client().fatal_error() {
+                // An idempotent producer fails for good if the broker lacks a record that it has acknowledged.
+                Some((code, reason)) => panic!("the producer failed with {code}: {reason}"),
+                None => panic!("the producer failed: {error}"),
+            },
         }
     }
     flush(producer);
