@@ -84,10 +84,10 @@ fn a_wait_outlasts_its_timeout_only_while_the_count_reaches_new_highs() {
     assert_eq!(wait(&[1, 3, 2, 4]), Err(3));
 }
 
-/// Returns a command that is killed after half an hour, so that a hang fails its test instead of blocking the run.
+/// Returns a command that is killed after ten minutes, so that a hang fails its test instead of blocking the run.
 pub fn with_timeout(program: &str) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["--verbose", "--kill-after=5", "1800", program]);
+    command.args(["--verbose", "--kill-after=5", "600", program]);
     command
 }
 
