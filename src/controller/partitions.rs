@@ -34,6 +34,15 @@ pub struct GrownTopic {
 
 pub(super) fn create(draft: &mut Draft<'_>, request: &CreatePartitions) -> Result<Vec<GrownTopic>, Refused> {
     placement::check_somebody_leads(draft.image())?;
+    let added = |wanted: &MorePartitions| {
+        let present = draft.image().topics().named(&wanted.name)?.partition_count();
+        // A topic that exceeds the limit by itself fails alone, and costs nothing.
+        usize::try_from(wanted.count).ok()?.checked_sub(present).filter(|added| *added <= PARTITIONS_PER_REQUEST_MAX)
+    };
+    let total: usize = request.topics.iter().filter_map(added).sum();
+    if total > PARTITIONS_PER_REQUEST_MAX {
+        return Err(Refusal::too_many_partitions(total));
+    }
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         results.push(GrownTopic { name: topic.name.clone(), outcome: grow(draft, topic) });
