@@ -6,7 +6,8 @@
 //!
 //! ```text
 //!   emptied   each replica on them goes to the broker with the fewest, on a rack that the partition is not on yet
-//!   level     from the broker with the most to the one with the fewest, until they differ by one
+//!   spread    within each topic, until every broker has its share of that topic, rounded up or down
+//!   level     from the broker with the most to the one with the fewest, as long as no topic becomes less even
 //!   lead      without moving any data: who is preferred as leader most often gives way to who is least often
 //! ```
 //!
@@ -23,6 +24,7 @@ use crate::metadata::Image;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::{Partition, PartitionState};
 use crate::metadata::topics::Topic;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The reassignments that would empty these brokers; or, if there are none, give each broker its share. Partitions that
@@ -31,6 +33,7 @@ pub fn plan(image: &Image, emptied: &BTreeSet<NodeId>) -> Vec<Reassignment> {
     let mut board = Board::of(image, emptied);
     emptied.iter().for_each(|node| board.empty(*node));
     if emptied.is_empty() {
+        board.spread_topics();
         board.level();
     }
     board.lead(emptied.is_empty());
@@ -85,6 +88,8 @@ struct Board<'a> {
     image: &'a Image,
     /// How many replicas each broker has that may be given more.
     loads: BTreeMap<NodeId, usize>,
+    /// How many replicas of each topic those brokers have.
+    topic_loads: BTreeMap<TopicId, BTreeMap<NodeId, usize>>,
     /// How large their disks are; empty unless that is known of all.
     sizes: BTreeMap<NodeId, u64>,
     /// How often each of them is preferred as leader.
@@ -97,18 +102,20 @@ impl<'a> Board<'a> {
     fn of(image: &'a Image, emptied: &BTreeSet<NodeId>) -> Self {
         let takers = || takers(image).filter(|node| !emptied.contains(&node.id)).map(|node| (node.id, 0));
         let (mut loads, mut leads): (BTreeMap<_, _>, BTreeMap<_, _>) = (takers().collect(), takers().collect());
-        let mut targets = BTreeMap::new();
+        let (mut targets, mut topic_loads) = (BTreeMap::new(), BTreeMap::new());
         for topic in image.topics().iter() {
+            let topic_load = topic_loads.entry(topic.id).or_insert_with(|| takers().collect());
             for (index, partition) in topic.partitions() {
                 let replicas = partition.reassigned().replicas;
                 replicas.iter().for_each(|node| add(&mut loads, *node, 1));
+                replicas.iter().for_each(|node| add(topic_load, *node, 1));
                 add(&mut leads, replicas[0], 1);
                 targets.extend(movable(image, topic.id, partition, emptied).map(|target| ((topic.id, index), target)));
             }
         }
         let size = |node: &NodeId| Some((*node, image.nodes().get(*node)?.disk_bytes.filter(|bytes| *bytes > 0)?));
         let sizes = loads.keys().map(size).collect::<Option<_>>().unwrap_or_default();
-        Self { image, loads, sizes, leads, targets }
+        Self { image, loads, topic_loads, sizes, leads, targets }
     }
 
     /// How full a broker would be with so many more replicas: a number to compare with those of others.
@@ -129,6 +136,40 @@ impl<'a> Board<'a> {
         }
     }
 
+    /// Moves replicas within each topic as long as that brings the topic closer to an even spread.
+    fn spread_topics(&mut self) {
+        for (key, mut givers) in self.targets.clone() {
+            givers.retain(|giver| self.loads.contains_key(giver));
+            givers.sort_by_key(|giver| Reverse((self.topic_loads[&key.0][giver], self.fullness(*giver, 0))));
+            for giver in givers {
+                let is_better = |taker| self.imbalance_change(key.0, giver, taker) < 0;
+                if let Some(taker) = self.taker(key, |taker| is_better(taker) && self.keeps_racks(key, giver, taker)) {
+                    self.give(key, giver, taker);
+                }
+            }
+        }
+    }
+
+    /// Returns how a move changes the number of replicas by which brokers miss their rounded share of a topic.
+    fn imbalance_change(&self, topic: TopicId, giver: NodeId, taker: NodeId) -> i128 {
+        let loads = &self.topic_loads[&topic];
+        let size = |node: &NodeId| i128::from(self.sizes.get(node).copied().unwrap_or(1));
+        let (replicas, total_size) = (loads.values().sum::<usize>() as i128, loads.keys().map(size).sum::<i128>());
+        let change = |node: NodeId, added: i128| {
+            let share = replicas * size(&node);
+            let (least, most) = (share / total_size, (share + total_size - 1) / total_size);
+            let distance = |count: i128| (count - count.clamp(least, most)).abs();
+            distance(loads[&node] as i128 + added) - distance(loads[&node] as i128)
+        };
+        change(giver, -1) + change(taker, 1)
+    }
+
+    /// Returns whether a move leaves the partition on at least as many racks.
+    fn keeps_racks(&self, key: Key, giver: NodeId, taker: NodeId) -> bool {
+        let target = &self.targets[&key];
+        self.racks(target, Some((giver, taker))) >= self.racks(target, None)
+    }
+
     /// Moves one replica after another, each from the broker that has the most by then. One that gave away more at a
     /// time would have to be given some back, and plans would undo each other.
     fn level(&mut self) {
@@ -145,9 +186,12 @@ impl<'a> Board<'a> {
 
     /// Who should have a replica instead of this broker: one that stays emptier, and costs the partition no rack.
     fn emptier_taker(&self, key: Key, giver: NodeId) -> Option<NodeId> {
-        let target = self.targets.get(&key).filter(|target| target.contains(&giver))?;
-        let keeps_apart = |taker| self.racks(target, Some((giver, taker))) >= self.racks(target, None);
-        self.taker(key, |taker| self.fullness(taker, 1) < self.fullness(giver, 0) && keeps_apart(taker))
+        self.targets.get(&key).filter(|target| target.contains(&giver))?;
+        self.taker(key, |taker| {
+            self.fullness(taker, 1) < self.fullness(giver, 0)
+                && self.imbalance_change(key.0, giver, taker) <= 0
+                && self.keeps_racks(key, giver, taker)
+        })
     }
 
     /// Puts another replica first where the present first is preferred too often: of all partitions, or of those that
@@ -180,6 +224,9 @@ impl<'a> Board<'a> {
         target[place] = to;
         add(&mut self.loads, from, -1);
         add(&mut self.loads, to, 1);
+        let topic_load = self.topic_loads.entry(key.0).or_default();
+        add(topic_load, from, -1);
+        add(topic_load, to, 1);
         if place == 0 {
             add(&mut self.leads, from, -1);
             add(&mut self.leads, to, 1);

@@ -31,6 +31,20 @@ fn rebalance_ends_however_few_partitions_move_at_a_time() {
     }
 }
 
+#[test]
+fn a_new_broker_gets_its_share_of_every_topic() {
+    let mut world = World::of(3);
+    let topic =
+        |name: &str| NewTopic { name: name.into(), partitions: 12, replication_factor: 3, ..Default::default() };
+    world.must(Command::CreateTopics(CreateTopics { topics: ["a", "b", "c"].map(topic).into(), validate_only: false }));
+    world.join(registration(4), None);
+    assert_eq!(rebalance(&mut world, 5), 27);
+    for node in 1..=4 {
+        let count = |name| world.image.topics().hosted_by(NodeId(node)).filter(|it| &*it.0.name == name).count();
+        assert_eq!(["a", "b", "c"].map(count), [9; 3], "node {node}");
+    }
+}
+
 /// Returns how many replicas were copied.
 fn rebalance(world: &mut World, at_once: usize) -> usize {
     let mut copied = 0;
@@ -45,12 +59,12 @@ fn rebalance(world: &mut World, at_once: usize) -> usize {
 }
 
 fn carry_out(world: &mut World, next: Reassignment) -> usize {
-    let index = next.partition;
+    let (name, index) = (next.topic.clone(), next.partition);
     world.must(Command::AlterReassignments(AlterReassignments {
         partitions: vec![next],
         keeps_replication_factor: true,
     }));
-    let topic = world.image.topics().named("orders").unwrap();
+    let topic = world.image.topics().named(&name).unwrap();
     let partition = topic.partition(index).unwrap();
     let (state, leader) = (partition.state, partition.state.leader.unwrap());
     let all_in_sync = AlterPartition {
