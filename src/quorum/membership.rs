@@ -3,6 +3,8 @@
 //! Every node that runs Raft is a member, at least a learner, so that it knows its place. Learners take the places that
 //! are free; that of a voter whose disk was replaced, or that was not heard for long, is free, too.
 //!
+//! Voters are spread over racks. When all voters are healthy, a learner replaces one from a more crowded rack.
+//!
 //! Invariants: whatever is proposed can be committed: a majority of it is heard and has the log. A quorum that grows by
 //! itself has an odd number of voters, since an even one survives no more failures and needs one more vote.
 //! Absent on purpose: time and Raft (`active` asks, `members` has the changes committed).
@@ -46,6 +48,8 @@ pub(super) struct Wanted<'a> {
     /// A member that was not heard for so long is not counted on.
     pub missed_after: Duration,
     pub vote: &'a dyn Fn(NodeId) -> Vote,
+    /// Returns the rack of a node, if it is known.
+    pub rack: &'a dyn Fn(NodeId) -> Option<&'a str>,
 }
 
 impl Wanted<'_> {
@@ -82,7 +86,29 @@ impl Wanted<'_> {
         let joining = invited.max(places.min(learners.len()));
         let makes_it_even = joining > invited && (next.len() + joining).is_multiple_of(2);
         next.extend(&learners[..joining - usize::from(makes_it_even)]);
+        let swap =
+            || learners.iter().find_map(|learner| Some((self.crowded_voter(learner.node(), members)?, *learner)));
+        if next == present
+            && let Some((leaving, joining)) = swap()
+        {
+            next.remove(&leaving);
+            next.insert(joining);
+        }
         if next != present && self.can_commit(&next, members) { next } else { present }
+    }
+
+    /// Returns the voter that `candidate` should replace to improve the spread over racks, if any.
+    fn crowded_voter(&self, candidate: NodeId, members: &[Standing]) -> Option<RaftId> {
+        if !voters(members).all(|voter| self.is_heard(voter) && voter.id.node() != candidate) {
+            return None;
+        }
+        let voters_in_rack_of = |node| {
+            let rack = (self.rack)(node)?;
+            Some(voters(members).filter(|voter| (self.rack)(voter.id.node()) == Some(rack)).count())
+        };
+        let movable = voters(members).filter(|voter| (self.vote)(voter.id.node()) == Vote::Auto);
+        let (count, voter) = movable.filter_map(|voter| Some((voters_in_rack_of(voter.id.node())?, voter.id))).max()?;
+        (count > voters_in_rack_of(candidate)? + 1).then_some(voter)
     }
 
     /// Whether a majority of these voters is heard, and has the log.
@@ -101,7 +127,9 @@ impl Wanted<'_> {
         match (self.vote)(newcomer) {
             Vote::Never => false,
             Vote::Always => true,
-            Vote::Auto => returns() || kept.count() + waiting.count() < places,
+            Vote::Auto => {
+                returns() || kept.count() + waiting.count() < places || self.crowded_voter(newcomer, members).is_some()
+            }
         }
     }
 
@@ -141,7 +169,7 @@ mod tests {
     }
 
     fn wanted(voters: usize, vote: &dyn Fn(NodeId) -> Vote) -> Wanted<'_> {
-        Wanted { voters, lost_after: LOST, awaits_heirs: false, missed_after: MISSED, vote }
+        Wanted { voters, lost_after: LOST, awaits_heirs: false, missed_after: MISSED, vote, rack: &|_| None }
     }
 
     /// The nodes that should vote, where nobody has said anything about any of them.
@@ -179,6 +207,20 @@ mod tests {
         assert_eq!(next(&[voter(1), voter(2), member(3, true, 2 * MISSED), learner(4)]), [1, 2, 3]);
         assert_eq!(next(&[voter(1), voter(2), member(3, true, LOST), learner(4)]), [1, 2, 4]);
         assert_eq!(next(&[voter(1), voter(2), member(3, true, LOST)]), [1, 2, 3]);
+    }
+
+    #[test]
+    fn voters_return_to_an_even_spread_over_racks() {
+        let racks = |node: NodeId| ["a", "b", "c", "a"].get(node.0 as usize - 1).copied();
+        let wanted = Wanted { rack: &racks, ..wanted(3, &|_| Vote::Auto) };
+        let next = |members: &[Standing]| -> Vec<i32> { wanted.voters(members).iter().map(|id| id.node().0).collect() };
+        assert!(wanted.has_place_for(NodeId(3), &[voter(1), voter(2), voter(4)]));
+        assert_eq!(next(&[voter(1), voter(2), voter(4), learner(3)]), [1, 2, 3]);
+        assert_eq!(next(&[voter(1), voter(2), voter(3), learner(4)]), [1, 2, 3]);
+        assert!(!wanted.has_place_for(NodeId(4), &[voter(1), voter(2), voter(3)]));
+        let silent = member(2, true, 2 * MISSED);
+        assert_eq!(next(&[voter(1), silent, voter(4), learner(3)]), [1, 2, 4], "a degraded quorum is left alone");
+        assert_eq!(next(&[voter(1), voter(2), voter(4), learner(5)]), [1, 2, 4], "the rack of node 5 is unknown");
     }
 
     #[test]

@@ -102,6 +102,7 @@ impl Voters {
             awaits_heirs: unwanted_for < Duration::from_millis(HEIR_AWAITED_MS),
             missed_after: Duration::from_millis(VOTER_SILENCE_MS_MAX),
             vote: &vote,
+            rack: &|node| image.nodes().get(node)?.registration.rack.as_deref(),
         })
     }
 
