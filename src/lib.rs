@@ -74,6 +74,9 @@
 //!   nodes must read alike count only in the metadata (`config/agreed.rs`, `broker/agreed.rs`). A key that nothing
 //!   reads is declared in `config/unread.rs`, with its reason in `config/ignored.rs`; a new feature takes it from both.
 //! - **Controllers come and go**: `quorum/membership.rs` says who should vote, `quorum/voters.rs` has it become so.
+//! - **A controller loses its data**: peers check the bootstrap id (`base/ids.rs`), so a wiped seed rejoins
+//!   (`quorum/bootstrap.rs`) or stops (`node/second_cluster.rs`). Brokers set aside replicas that the metadata does not
+//!   know (`broker/log_dirs/strays.rs`) until an operator adopts or purges them (`controller/strays.rs`).
 //! - **A release writes something new**: it gets a `FeatureLevel` (`metadata/record.rs`), which is put in force once
 //!   every node understands it (`controller/upgrades.rs`).
 //! - **A broker stops**: it asks to be replaced, holds what clients send meanwhile, and passes it on to whoever leads

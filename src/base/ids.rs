@@ -5,6 +5,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use bytes::Bytes;
+
 /// Declares a number that means one thing only.
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
@@ -69,6 +71,18 @@ impl Offset {
     }
 }
 
+/// The end of a replica's log. Of two replicas, the one with the greater value is the more complete.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct LogEnd {
+    /// The last leader epoch in the log, or -1 if there is none.
+    pub epoch: LeaderEpoch,
+    pub offset: Offset,
+}
+
+impl LogEnd {
+    pub const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
+}
+
 impl LeaderEpoch {
     pub fn next(self) -> Self {
         Self(self.0 + 1)
@@ -123,6 +137,62 @@ uuid! {
 uuid! {
     /// One run of a node's process.
     IncarnationId
+}
+
+uuid! {
+    /// Identifies one bootstrap of a cluster. The cluster id cannot do that, because operators often configure it.
+    ///
+    /// It is zero in clusters that were bootstrapped below feature level 3. Later bootstraps have greater ids.
+    BootstrapId
+}
+
+impl BootstrapId {
+    /// Creates an id whose first six bytes are the time, so that ids sort by age.
+    pub fn new(unix_millis: i64, random: Uuid) -> Self {
+        let mut bytes = random.0;
+        bytes[..6].copy_from_slice(&unix_millis.to_be_bytes()[2..]);
+        Self(Uuid(bytes))
+    }
+}
+
+/// The identity that two nodes must share before they exchange metadata.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ClusterIdentity {
+    pub id: ClusterId,
+    pub bootstrap: BootstrapId,
+}
+
+impl ClusterIdentity {
+    /// Encodes the identity for peer RPCs. A zero bootstrap id is omitted, so older releases see a plain cluster id.
+    pub fn encode(self) -> Bytes {
+        let bootstrap: &[u8] = if self.bootstrap.0.is_zero() { &[] } else { &self.bootstrap.0.0 };
+        [&self.id.0.0, bootstrap].concat().into()
+    }
+
+    /// Decodes the output of [`Self::encode`].
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (id, rest) = bytes.split_first_chunk()?;
+        let bootstrap = if rest.is_empty() { Uuid::ZERO } else { Uuid(rest.try_into().ok()?) };
+        Some(Self { id: ClusterId(Uuid(*id)), bootstrap: BootstrapId(bootstrap) })
+    }
+
+    /// Checks the identity in a peer's request.
+    pub fn check_peer(self, encoded: &[u8]) -> Result<(), String> {
+        match Self::decode(encoded) {
+            Some(peer) if peer == self => Ok(()),
+            Some(peer) => Err(format!("this node belongs to cluster {self}, but the caller to cluster {peer}")),
+            None => Err(format!("this node belongs to cluster {self}, but the caller to another cluster")),
+        }
+    }
+}
+
+impl fmt::Display for ClusterIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.bootstrap.0.is_zero() {
+            true => self.id.fmt(f),
+            false => write!(f, "{} (bootstrap {})", self.id, self.bootstrap),
+        }
+    }
 }
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -210,6 +280,21 @@ mod tests {
         for text in ["", "TWtVM09FVkJOVGN3TlRKRR", "TWtVM09FVkJOVGN3TlRK=Q", "TWtVM09FVkJOVGN3TlRKRQA", "ü"] {
             assert!(text.parse::<Uuid>().is_err(), "{text:?} was accepted");
         }
+    }
+
+    #[test]
+    fn two_bootstraps_with_the_same_cluster_id_reject_each_other() {
+        let legacy = ClusterIdentity { id: ClusterId(Uuid([1; 16])), bootstrap: BootstrapId::default() };
+        let first = ClusterIdentity { bootstrap: BootstrapId::new(1_000, Uuid([9; 16])), ..legacy };
+        let second = ClusterIdentity { bootstrap: BootstrapId::new(1_001, Uuid([2; 16])), ..legacy };
+        assert!(legacy.bootstrap < first.bootstrap && first.bootstrap < second.bootstrap);
+        for ours in [legacy, first, second] {
+            for theirs in [legacy, first, second] {
+                assert_eq!(ours.check_peer(&theirs.encode()).is_ok(), ours == theirs);
+            }
+            assert!(ours.check_peer(&[]).is_err());
+        }
+        assert_eq!(legacy.encode(), [1; 16].as_slice(), "older releases compare these bytes to their cluster id");
     }
 
     #[test]

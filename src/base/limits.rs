@@ -32,8 +32,6 @@ pub const RAFT_BULK_BYTES_MIN: usize = 32 * 1024;
 /// For how long after its last answer a connection whose calls time out counts as slow, and not as dead.
 pub const PEER_SLOW_MS_MAX: u64 = 500;
 
-/// How long another controller may take to store an append ...
-pub const RAFT_APPEND_MS_MAX: u64 = 200;
 /// ... and how fast its bytes must get there.
 pub const RAFT_BYTES_PER_SECOND_MIN: u64 = 128 * 1024;
 
@@ -73,9 +71,6 @@ pub const COMMANDS_PER_ENTRY_MAX: usize = 512;
 pub const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// ... up to this: an entry that no message between nodes can carry would stop the quorum for ever.
 pub const COMMAND_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX / 2;
-
-/// How long a new Raft leader may take to be confirmed by a quorum, and to apply the log, before it tries again.
-pub const CATCH_UP_MS_MAX: u64 = 1_000;
 
 /// Pause after a Raft leader failed to become the active controller, or to write an entry as such, before it tries
 /// again.
@@ -178,6 +173,16 @@ pub const INQUIRIES_MAX: usize = 16;
 
 /// How long a seed may take to answer while a cluster is being founded.
 pub const SEED_ANSWER_MS_MAX: u64 = 500;
+
+/// How long a sole seed listens for its former cluster before it bootstraps. Raft retries at least every 500 ms.
+pub const SOLE_SEED_WAIT_MS: u64 = 1_000;
+
+/// How many ids of deleted topics the metadata keeps: 1.6 MB in a snapshot. A replica whose tombstone was evicted is
+/// set aside instead of deleted.
+pub const TOPIC_TOMBSTONES_MAX: usize = 100_000;
+
+/// A broker that is more entries behind than this gets a snapshot of the metadata instead of the log.
+pub const FEED_REPLAY_ENTRIES_MAX: u64 = 10_000;
 
 /// Partitions that one line of the log names; of more it says how many there are.
 pub const PARTITIONS_NAMED_MAX: usize = 10;

@@ -88,7 +88,7 @@ impl Broker {
     }
 
     pub fn cluster(&self) -> ClusterId {
-        self.0.link.cluster()
+        self.0.link.cluster().id
     }
 
     /// The leader's side of replication, for the gRPC API that followers call.
@@ -283,7 +283,7 @@ impl Broker {
         if !wanting.is_empty() {
             let (broker, image) = (self.clone(), self.image());
             self.0.openers[0].call(move || broker.0.partitions.apply_metadata(&image, &wanting)).await;
-            self.remove_discarded().await;
+            self.clean_log_dirs(self.image()).await;
         }
     }
 
@@ -317,7 +317,7 @@ impl Broker {
         if taken_over > 0 {
             info!(event = "broker.took_over", partitions = taken_over, "this broker leads more partitions");
         }
-        let broker = self.clone();
+        let (broker, image) = (self.clone(), Arc::clone(&new));
         let settle = move || {
             broker.0.partitions.settle(&old, &new, &delta);
             if is_start {
@@ -326,11 +326,15 @@ impl Broker {
         };
         openers[0].call(settle).await;
         self.0.log_dirs.settle();
-        self.remove_discarded().await;
+        self.clean_log_dirs(image).await;
     }
 
-    /// Has the files of removed partitions deleted in the background.
-    async fn remove_discarded(&self) {
+    /// Deletes the files of removed partitions and reviews the stray replicas, both in the background.
+    async fn clean_log_dirs(&self, image: Arc<Image>) {
+        if self.0.log_dirs.take_stray_review(&image) {
+            let log_dirs = Arc::clone(&self.0.log_dirs);
+            self.0.remover.submit(Box::new(move || log_dirs.review_strays(&image))).await;
+        }
         if self.0.log_dirs.has_discarded() {
             let log_dirs = Arc::clone(&self.0.log_dirs);
             self.0.remover.submit(Box::new(move || log_dirs.remove_discarded())).await;

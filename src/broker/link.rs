@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::base::World;
-use crate::base::ids::{ClusterId, MetadataIndex, NodeId};
+use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
 use crate::base::limits::{COMMAND_ATTEMPT_MS_MAX, CONTROLLER_RETRY_MS, PEER_MESSAGE_BYTES_MAX};
 use crate::controller::codec::{decode_reply, encode_command};
 use crate::controller::{Command, DeleteTopics, Refused, Reply, TopicName};
@@ -30,7 +30,7 @@ use crate::rpc::controller::controller_client::ControllerClient;
 /// Every controller this broker knows, and which of them is active.
 pub struct ControllerLink {
     world: World,
-    cluster: ClusterId,
+    cluster: ClusterIdentity,
     known: Mutex<Known>,
     /// The controllers that leave heartbeats unanswered.
     doubted: watch::Sender<BTreeSet<String>>,
@@ -64,7 +64,7 @@ pub enum SubmitError {
 }
 
 impl ControllerLink {
-    pub fn new(world: World, cluster: ClusterId, addresses: Vec<String>) -> Self {
+    pub fn new(world: World, cluster: ClusterIdentity, addresses: Vec<String>) -> Self {
         let known = Mutex::new(Known { addresses, ..Known::default() });
         Self { world, cluster, known, doubted: watch::Sender::default(), news: watch::Sender::default() }
     }
@@ -109,7 +109,7 @@ impl ControllerLink {
         patience: Duration,
     ) -> Result<(Reply, MetadataIndex), SubmitError> {
         let request = proto::SubmitRequest {
-            cluster_id: self.cluster.0.0.to_vec().into(),
+            cluster_id: self.cluster.encode(),
             origin: Some(written(origin)),
             command: Some(encode_command(command).expect("a broker sends only commands of brokers")),
         };
@@ -131,7 +131,7 @@ impl ControllerLink {
 
     /// How the quorum stands, waiting for an active controller as long as `patience` lasts.
     pub async fn describe_quorum(&self, patience: Duration) -> Result<proto::QuorumState, SubmitError> {
-        let request = proto::DescribeRequest { cluster_id: self.cluster.0.0.to_vec().into() };
+        let request = proto::DescribeRequest { cluster_id: self.cluster.encode() };
         let mut attempts = Attempts::within(patience);
         loop {
             match self.attempt_to_describe(&request, attempts.left()?).await {
@@ -266,7 +266,7 @@ impl ControllerLink {
         }
     }
 
-    pub(super) fn cluster(&self) -> ClusterId {
+    pub(super) fn cluster(&self) -> ClusterIdentity {
         self.cluster
     }
 

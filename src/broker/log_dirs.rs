@@ -13,19 +13,21 @@
 
 mod dir;
 mod noted_ids;
+mod strays;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use crate::base::disk::Space;
 use crate::base::ids::{BrokerEpoch, DirectoryId, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
-use crate::log::{DirMeta, Known, LastShutdown, Log, LogError, PartitionFolder};
+use crate::log::{DirMeta, Known, LastShutdown, Log, LogError};
+use crate::metadata::reports::Strays;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, PartitionError, ProducersFound, TopicSettings};
 use dir::{Dir, Marks};
 
@@ -38,6 +40,9 @@ pub struct LogDirs {
     is_settled: AtomicBool,
     /// Folders wait for their removal; at first, those that the last run has left.
     has_discarded: AtomicBool,
+    /// The stray replicas as of the last review.
+    strays: watch::Sender<Option<Arc<Strays>>>,
+    are_strays_changed: AtomicBool,
 }
 
 /// A log dir as it is found.
@@ -68,7 +73,9 @@ impl LogDirs {
         }
         let after = if dirs.iter().all(|dir| dir.was_clean) { LastShutdown::CleanStop } else { crashed };
         let (is_settled, has_discarded) = (AtomicBool::new(false), AtomicBool::new(true));
-        let log_dirs = Self { world: world.clone(), dirs, after, is_settled, has_discarded };
+        let (strays, are_strays_changed) = (watch::Sender::new(None), AtomicBool::new(true));
+        let log_dirs =
+            Self { world: world.clone(), dirs, after, is_settled, has_discarded, strays, are_strays_changed };
         match first_failure {
             Some(error) if log_dirs.all_failed() => Err(error),
             _ => Ok(log_dirs),
@@ -186,8 +193,8 @@ impl LogDirs {
         let (log, high_watermark) = match is_there {
             true => {
                 let marks = dir.marks_of(&name, index).unwrap_or_default();
-                let known =
-                    Known { after: self.after, recovery_point: marks.recovery_point, log_start: marks.log_start };
+                let after = if marks.is_restored { LastShutdown::MachineCrash } else { self.after };
+                let known = Known { after, recovery_point: marks.recovery_point, log_start: marks.log_start };
                 let mut opened = Log::open(Arc::clone(disk), &path, settings.log, known, &mut found, now)?;
                 opened.log.set_cleaned_to(marks.cleaned_to);
                 if settings.keep.compact.is_some() {
@@ -201,11 +208,10 @@ impl LogDirs {
                 (opened.log, marks.high_watermark)
             }
             false => {
-                self.remove_leftovers(dir, &name, index)?;
+                self.remove_leftovers(Some(dir), &name, index)?;
                 // Otherwise, after a crash, the checkpoints of an older partition of this name would vouch for records
                 // of this one.
-                dir.forget(&name, index);
-                dir.write_if_behind()?;
+                dir.forget_durably(&name, index)?;
                 (Log::create(Arc::clone(disk), &path, topic, settings.log, now)?, Offset(0))
             }
         };
@@ -213,9 +219,8 @@ impl LogDirs {
         Ok(Partition::new(Arc::clone(context), (topic, name, index), log, found.producers, high_watermark, settings))
     }
 
-    /// The dir that has the partition, and true; or for a new partition, and false, the dir with the fewest partitions,
-    /// preferably one with room. A folder of the same name that belongs to an older topic is moved out of the way and
-    /// removed.
+    /// Returns the log dir that holds the partition, and true. For a new partition, returns false and the log dir with
+    /// the fewest partitions, preferably one that is not full.
     fn dir_for(
         &self,
         full_log_dirs: &FullLogDirs,
@@ -223,22 +228,32 @@ impl LogDirs {
         name: &str,
         index: PartitionIndex,
     ) -> Result<(&Dir, bool), PartitionError> {
-        let mut home: Option<&Dir> = None;
-        for dir in self.usable() {
-            match self.owner(dir, topic, name, index)? {
-                Some(found) if found != topic => self.discard(dir, name, index)?,
-                Some(_) if let Some(other) = home => return Err(found_twice([other, dir], name, index)),
-                Some(_) => home = Some(dir),
-                None => {}
-            }
-        }
-        if let Some(dir) = home {
+        if let Some(dir) = self.dir_for_existing(topic, name, index)? {
             return Ok((dir, true));
         }
         self.look_among_failed(name, index)?;
         let fewest = self.usable().min_by_key(|dir| (full_log_dirs.is_full(dir.files.path()), dir.partition_count()));
         let no_dir = || PartitionError::Storage("no log dir can be written".to_owned());
         Ok((fewest.ok_or_else(no_dir)?, false))
+    }
+
+    /// Returns the log dir that holds the partition, if any. A replica of another topic with this name is set aside.
+    fn dir_for_existing(
+        &self,
+        topic: TopicId,
+        name: &str,
+        index: PartitionIndex,
+    ) -> Result<Option<&Dir>, PartitionError> {
+        let mut home: Option<&Dir> = None;
+        for dir in self.usable() {
+            match self.owner(dir, topic, name, index)? {
+                Some(found) if found != topic => self.set_aside(dir, found, name, index)?,
+                Some(_) if let Some(other) = home => return Err(found_twice([other, dir], name, index)),
+                Some(_) => home = Some(dir),
+                None => {}
+            }
+        }
+        Ok(home)
     }
 
     /// The id of the topic whose partition a dir has under this name, if any; `topic` is the one looked for. Fails if
@@ -272,8 +287,8 @@ impl LogDirs {
 
     /// Before a partition is created in a dir: removes folders of its name from the others, left by one that lost its
     /// topic id in a crash of the machine.
-    fn remove_leftovers(&self, chosen: &Dir, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
-        for dir in self.usable().filter(|dir| !std::ptr::eq(*dir, chosen)) {
+    fn remove_leftovers(&self, chosen: Option<&Dir>, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
+        for dir in self.usable().filter(|dir| chosen.is_none_or(|chosen| !std::ptr::eq(*dir, chosen))) {
             let path = dir.files.folder(name, index);
             match self.world.disk.remove_folder(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -317,27 +332,7 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Removes the partitions of which this is true, by their folders and topics. Those that are open are not read.
-    pub fn remove_strays(&self, open: &[Arc<Partition>], is_stray: impl Fn(&PartitionFolder, TopicId) -> bool) {
-        let open: BTreeSet<_> = open.iter().map(|partition| partition.folder.as_os_str()).collect();
-        for dir in self.usable() {
-            let folders = dir.files.partitions().unwrap_or_default();
-            for folder in folders.into_iter().filter(|folder| !open.contains(folder.path.as_os_str())) {
-                // A folder without a readable topic id may be anything: it is left for an operator to look at.
-                let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &folder.path) else { continue };
-                if !is_stray(&folder, topic) {
-                    continue;
-                }
-                let path = folder.path.display();
-                match self.discard(dir, &folder.topic, folder.partition) {
-                    Ok(()) => info!(event = "partition.stray_removed", %path, %topic, "it is not this node's any more"),
-                    Err(error) => warn!(event = "partition.stray_left", %path, %topic, %error, "it takes up room"),
-                }
-            }
-        }
-    }
-
-    /// First the name goes, durably, then the files: a crash in between leaves nothing that looks like a partition.
+    /// Renames a replica's directory. `remove_discarded` makes that durable, and then deletes the files.
     fn discard(&self, dir: &Dir, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         let discarded = dir.files.discard(name, index, self.world.entropy.uuid());
         self.has_discarded.store(true, Ordering::Relaxed);
@@ -359,7 +354,12 @@ impl LogDirs {
         for dir in self.usable() {
             // Or, after a crash, a new topic of the same name might seem to have lost its folder.
             drop(dir.write_if_behind()); // the next checkpoint reports what is wrong
-            for path in dir.files.discarded().unwrap_or_default() {
+            let discarded = dir.files.discarded().unwrap_or_default();
+            // If a rename were lost in a crash, a half-deleted directory would look like a partition.
+            if discarded.is_empty() || dir.files.sync().is_err() {
+                continue;
+            }
+            for path in discarded {
                 if let Err(error) = self.world.disk.remove_folder(&path) {
                     let path = path.display();
                     warn!(event = "partition.files_left", %path, %error, "they take up room until the next start");
@@ -373,7 +373,7 @@ impl LogDirs {
         for partition in partitions {
             self.remark(partition, |_| {
                 let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
-                Marks { high_watermark, recovery_point, log_start, cleaned_to }
+                Marks { high_watermark, recovery_point, log_start, cleaned_to, is_restored: false }
             });
         }
         self.usable().filter_map(|dir| Some((dir.files.path(), dir.write_if_behind().err()?))).collect()

@@ -3,10 +3,10 @@
 //! Invariants: a partition is in the table exactly while metadata says that this node has a replica of it and its log
 //! can be used, and among the offline ones otherwise; work is done for what changed, not for all there is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use tokio::sync::watch;
 use tracing::{error, info};
@@ -20,6 +20,7 @@ use crate::log::LogError;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition as Assigned;
+use crate::metadata::reports::LogEnds;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, Partition, TargetRole, TrafficCounts};
@@ -35,6 +36,8 @@ pub struct Partitions {
     node: Resolved,
     table: RwLock<BTreeMap<Key, Arc<Partition>>>,
     offline: watch::Sender<BTreeMap<Key, Offline>>,
+    /// The partitions that had no leader when their role was last applied.
+    leaderless: Mutex<BTreeSet<Key>>,
     /// Of partitions that are no more, so that the sums over all never fall.
     traffic_of_deleted: Mutex<TrafficCounts>,
 }
@@ -58,8 +61,8 @@ pub struct Offline {
 
 impl Partitions {
     pub fn new(context: Arc<BrokerContext>, log_dirs: Arc<LogDirs>, node: Resolved) -> Self {
-        let (table, offline, traffic_of_deleted) = Default::default();
-        Self { context, log_dirs, node, table, offline, traffic_of_deleted }
+        let (table, offline, leaderless, traffic_of_deleted) = Default::default();
+        Self { context, log_dirs, node, table, offline, leaderless, traffic_of_deleted }
     }
 
     pub fn get(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<Partition>> {
@@ -152,21 +155,28 @@ impl Partitions {
         taken_over
     }
 
-    /// Once, after all that this node should have was looked for: removes what else is in its log dirs. Its topics were
-    /// deleted, or given to others, while this node was down.
+    /// Deletes or sets aside the replicas that this node should not have. Runs once, after the others were opened.
     pub fn remove_strays(&self, image: &Image) {
-        let open = self.all();
-        if open.is_empty() {
-            return; // or metadata that knows nothing of this node's data, for whatever reason, would cost all of it
-        }
-        self.log_dirs.remove_strays(&open, |folder, id| {
-            let is_ours =
-                |topic: &Topic| topic.partition(folder.partition).is_some_and(|it| it.place(self.context.me).is_some());
-            // An offline replica may lie here, with a damaged topic id.
-            let namesake = image.topics().named(&folder.topic);
-            let may_be_offline = namesake.is_some_and(|topic| self.why_offline(topic.id, folder.partition).is_some());
-            !may_be_offline && !image.topics().get(id).is_some_and(is_ours)
-        });
+        // An offline replica may have a damaged topic id, so the id in its directory proves nothing.
+        let is_in_use = |name: &str, index| {
+            let topic = image.topics().named(name).map(|topic| topic.id);
+            topic.is_some_and(|id| self.get(id, index).is_some() || self.why_offline(id, index).is_some())
+        };
+        self.log_dirs.remove_unassigned(image, self.context.me, is_in_use);
+    }
+
+    /// Returns the log ends of the replicated partitions that have no leader in `image`.
+    pub(super) fn leaderless_log_ends(&self, image: &Image) -> LogEnds {
+        let log_end = |&(topic, index): &Key| {
+            let assigned = image.topics().get(topic)?.partition(index).filter(|it| it.state.leader.is_none())?;
+            Some(((topic, index), (assigned.state.leader_epoch, self.get(topic, index)?.end_with_epoch())))
+        };
+        let leaderless = self.leaderless().clone();
+        leaderless.iter().filter_map(log_end).collect()
+    }
+
+    fn leaderless(&self) -> MutexGuard<'_, BTreeSet<Key>> {
+        self.leaderless.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Last step: tells the partitions of changed nodes.
@@ -184,6 +194,11 @@ impl Partitions {
         if self.offline.borrow().get(&key).is_some_and(|offline| offline.until_restart) {
             return;
         }
+        let is_replicated = topic.partition(index).is_some_and(|it| it.replicas.len() > 1);
+        match role {
+            TargetRole::Wait if is_replicated => self.leaderless().insert(key),
+            _ => self.leaderless().remove(&key),
+        };
         let outcome = match self.opened(image, topic, index) {
             Ok(partition) => partition.apply_role(&role),
             // It may be tried again and again; only what is new is worth a line.
@@ -198,6 +213,10 @@ impl Partitions {
     fn opened(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> Result<Arc<Partition>, PartitionError> {
         if let Some(partition) = self.get(topic.id, index) {
             return Ok(partition);
+        }
+        // A replica that a reassignment adds is copied from the leader. A stray would be truncated to match it.
+        if let Some(assigned) = topic.partition(index).filter(|it| it.settled().any(|node| node == self.context.me)) {
+            self.log_dirs.restore_stray((topic.id, &topic.name, index), assigned.state.leader_epoch)?;
         }
         check_not_emptied(topic, index, self.context.me, &self.log_dirs)?;
         let settings = TopicSettings::of(topic.id, image, self.context.me, &self.node);
@@ -273,6 +292,7 @@ impl Partitions {
     }
 
     fn remove_all(&self, keys: RangeInclusive<Key>) {
+        self.leaderless().extract_if(keys.clone(), |_| true).for_each(drop);
         let gone: Vec<_> = self.table().extract_if(keys.clone(), |_, _| true).collect();
         for (_, partition) in gone {
             partition.mark_removed();

@@ -94,7 +94,7 @@ async fn ask(
     let image = broker.image();
     let address = &image.nodes().get(leader.0)?.registration.peer_address;
     let request = proto::PassOnRequest {
-        cluster_id: broker.0.link.cluster().0.0.to_vec().into(),
+        cluster_id: broker.cluster().0.0.to_vec().into(),
         topic_id: partition.topic.0.0.to_vec().into(),
         partition: partition.index.0,
         patience_ms: PASSED_ON_PATIENCE_MS,

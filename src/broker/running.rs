@@ -15,7 +15,7 @@ use super::view::View;
 use super::{runner, session, subscription, transactions};
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
-use crate::base::ids::{BrokerEpoch, ClusterId, NodeId};
+use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
 use crate::base::limits::{FORWARDED_REQUESTS_MAX, GOODBYE_MS_MAX, LOG_OPENERS};
 use crate::config::Resolved;
 use crate::log::{DirMeta, LastShutdown, LogError};
@@ -31,7 +31,7 @@ use tokio::time::timeout;
 /// Who this broker is and how its last run ended.
 pub struct Identity {
     pub node: NodeId,
-    pub cluster: ClusterId,
+    pub cluster: ClusterIdentity,
     pub directory: DirMeta,
     /// Where this node notes what it must know of its log dirs when they do not open.
     pub data_dir: PathBuf,

@@ -44,6 +44,7 @@ pub(super) async fn keep(broker: Broker, joining: Joining) {
         broker.0.openers[0].clone().call(move || broker.disown()).await;
     }
     info!(event = "broker.registered", node = %broker.node(), %epoch, "this broker is registered");
+    let mut strays = broker.0.log_dirs.watch_strays();
     let mut sessions: BTreeMap<String, Task> = BTreeMap::new();
     let (mut images, mut was_in) = (broker.0.image.subscribe(), false);
     let (mut offline, mut full) = (broker.0.partitions.watch_offline(), broker.0.context.full_log_dirs.watch());
@@ -65,6 +66,7 @@ pub(super) async fn keep(broker: Broker, joining: Joining) {
                     biased;
                     changed = offline.changed() => changed,
                     changed = full.changed() => changed,
+                    changed = strays.changed() => changed,
                     changed = images.changed() => changed,
                     changed = others.changed() => changed,
                 },
@@ -90,7 +92,7 @@ pub(super) async fn keep(broker: Broker, joining: Joining) {
 
 async fn register(broker: &Broker, joining: &Joining) -> BrokerEpoch {
     let request = Command::Register(Register {
-        cluster: broker.0.link.cluster(),
+        cluster: broker.cluster(),
         node: broker.node(),
         previous_epoch: joining.previous_epoch,
         registration: joining.registration.clone(),
@@ -148,7 +150,47 @@ async fn tell_and_ask(
     tell_of_offline(broker, image, epoch).await?;
     tell_of_full(broker, image, epoch).await?;
     tell_of_disk_size(broker, image, epoch).await?;
-    ask_to_be_let_in(broker, image, epoch, was_in).await
+    // An active broker has reported its strays, so that an adoption does not overlook them.
+    if report_strays(broker, image, epoch).await? {
+        ask_to_be_let_in(broker, image, epoch, was_in).await?;
+    }
+    report_log_ends(broker, image, epoch).await
+}
+
+/// Returns this run's registration, if `image` has it and the feature level allows reports about logs.
+fn registration_for_reports<'a>(broker: &Broker, image: &'a Image, epoch: BrokerEpoch) -> Option<&'a Node> {
+    let is_allowed = image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION;
+    image.nodes().get(broker.node()).filter(|me| is_allowed && me.epoch == epoch)
+}
+
+/// Reports the stray replicas if they have changed. Returns false while the first scan is still running.
+async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<bool, SubmitError> {
+    let Some(me) = registration_for_reports(broker, image, epoch) else { return Ok(true) };
+    let Some(strays) = broker.0.log_dirs.watch_strays().borrow().clone() else { return Ok(false) };
+    if strays == me.strays {
+        return Ok(true);
+    }
+    let request = Command::ReportStrays { node: me.id, epoch, strays };
+    match broker.submit(&request, &itself("ReportStrays"), Duration::from_millis(COMMAND_PATIENCE_MS)).await {
+        Err(SubmitError::Refused(refused)) if refused.refusal == Refusal::PolicyViolation => {
+            warn!(event = "broker.strays_not_reported", %refused, "there are too many stray replicas to report");
+            Ok(true)
+        }
+        result => result.map(|_| true),
+    }
+}
+
+/// Reports the log ends of leaderless partitions, if the metadata lacks any of them.
+async fn report_log_ends(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let Some(me) = registration_for_reports(broker, image, epoch).filter(|me| me.is_active()) else { return Ok(()) };
+    let log_ends = Arc::new(broker.0.partitions.leaderless_log_ends(image));
+    // The controller ignores obsolete entries, so they are cleared all at once and not after every election.
+    let is_known = log_ends.iter().all(|(partition, end)| me.log_ends.get(partition) == Some(end));
+    if is_known && log_ends.is_empty() == me.log_ends.is_empty() {
+        return Ok(());
+    }
+    let request = Command::ReportLogEnds { node: me.id, epoch, log_ends };
+    broker.submit(&request, &itself("ReportLogEnds"), Duration::from_millis(COMMAND_PATIENCE_MS)).await.map(drop)
 }
 
 /// Why this run cannot go on, if it was removed or another has taken its place.
@@ -245,7 +287,7 @@ async fn hold(broker: Broker, address: String, epoch: BrokerEpoch, peer_address:
 async fn session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_address: &str) -> Result<(), String> {
     let (up, messages) = mpsc::channel(SESSION_MESSAGES_QUEUE_MAX);
     let hello = proto::Hello {
-        cluster_id: broker.0.link.cluster().0.0.to_vec().into(),
+        cluster_id: broker.0.link.cluster().encode(),
         node_id: broker.node().0,
         broker_epoch: epoch.0,
         peer_address: peer_address.to_owned(),

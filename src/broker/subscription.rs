@@ -89,10 +89,8 @@ impl MetadataSubscriber {
 
     async fn listen_to(&mut self, link: &ControllerLink, address: &str, peer: &Peer) -> Result<Infallible, End> {
         let silence = Duration::from_millis(FEED_SILENCE_MS_MAX);
-        let request = proto::FeedRequest {
-            cluster_id: link.cluster().0.0.to_vec().into(),
-            next_index: self.image.applied().0 + 1,
-        };
+        let request =
+            proto::FeedRequest { cluster_id: link.cluster().encode(), next_index: self.image.applied().0 + 1 };
         let call = |channel| async move { client(channel).feed(request).await };
         let mut frames = link.unless_doubted(address, peer.call(silence, call)).await?.map_err(|error| {
             link.note_active(None);

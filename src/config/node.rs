@@ -81,6 +81,14 @@ pub(super) const STATIC: &[Key] = &scoped(
             "The highest feature level that this node says it understands. A cluster is neither founded above it nor \
             upgraded, so that the release of that level can still take this one's place.",
         ),
+        int("dohle.quorum.election.timeout.ms", 600).at_least(300).doc(
+            "The minimum time without a leader after which a controller stands for election. The timeout grows \
+             automatically with the latency of disks and links.",
+        ),
+        int("dohle.quorum.request.timeout.ms", 1_000).at_least(100).doc(
+            "The minimum timeout of a request from one controller to another. The timeout grows automatically with \
+             the latency of disks and links.",
+        ),
         long("dohle.quorum.lost.after.ms", 5 * MINUTE)
             .at_least(1)
             .doc("After how long without a word a controller gives its vote to another node that is there."),

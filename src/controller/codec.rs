@@ -4,11 +4,11 @@
 //! Absent on purpose: the commands that a controller gives only to itself (`CreateCluster`, `Activate`, `Fence`).
 
 use super::{
-    AlterConfigs, AlterPartition, AlterPartitions, AlterReassignments, AlteredConfig, AlteredPartition, Command,
-    ConfigAlteration, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, CreatedTopic, DeleteTopics,
-    DeletedTopic, ElectLeaders, ElectionKind, FeatureUpdate, GrownTopic, IsrMember, MorePartitions, NewTopic,
-    PartitionOutcome, ProducerIdBlock, Reassignment, Refusal, Refused, Register, Reply, ReportFull, TakeOffline,
-    TopicName, TopicShape, Unfence, UpdateFeatures,
+    AdoptStrays, AlterConfigs, AlterPartition, AlterPartitions, AlterReassignments, AlteredConfig, AlteredPartition,
+    Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, CreatedTopic,
+    DeleteTopics, DeletedTopic, ElectLeaders, ElectionKind, FeatureUpdate, GrownTopic, IsrMember, MorePartitions,
+    NewTopic, PartitionOutcome, ProducerIdBlock, Reassignment, Refusal, Refused, Register, Reply, ReportFull,
+    TakeOffline, TopicName, TopicShape, Unfence, UpdateFeatures,
 };
 use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch, PartitionIndex,
@@ -16,6 +16,7 @@ use crate::base::ids::{
 };
 use crate::metadata::codec::{Malformed, decode_registration, encode_registration};
 use crate::metadata::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
+use crate::metadata::report_codec::{decode_log_ends, decode_strays, encode_log_ends, encode_strays};
 use crate::rpc::controller as proto;
 use crate::rpc::metadata::Everything;
 use bytes::Bytes;
@@ -53,6 +54,20 @@ pub fn encode_command(command: &Command) -> Option<Asked> {
             broker_epoch: it.epoch.0,
             log_dirs: it.log_dirs.clone(),
         }),
+        Command::ReportLogEnds { node, epoch, log_ends } => {
+            let topics = encode_log_ends(log_ends);
+            Asked::ReportLogEnds(proto::ReportLogs { node_id: node.0, broker_epoch: epoch.0, topics })
+        }
+        Command::ReportStrays { node, epoch, strays } => {
+            let topics = encode_strays(strays);
+            Asked::ReportStrays(proto::ReportLogs { node_id: node.0, broker_epoch: epoch.0, topics })
+        }
+        Command::AdoptStrays(it) => Asked::AdoptStrays(proto::AdoptStrays {
+            topic_id: id(it.topic.0),
+            name: it.name.clone(),
+            configs: encode_settings(&it.configs),
+        }),
+        Command::PurgeStrays { topic } => Asked::PurgeStrays(proto::PurgeStrays { topic_id: id(topic.0) }),
         Command::CreateTopics(it) => Asked::CreateTopics(proto::CreateTopics {
             topics: it.topics.iter().map(encode_new_topic).collect(),
             validate_only: it.validate_only,
@@ -105,6 +120,19 @@ pub fn decode_command(command: Option<Asked>) -> Result<Command, Malformed> {
             epoch: BrokerEpoch(it.broker_epoch),
             log_dirs: it.log_dirs,
         }),
+        Asked::ReportLogEnds(it) => {
+            let log_ends = decode_log_ends(&it.topics)?.into();
+            Command::ReportLogEnds { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_ends }
+        }
+        Asked::ReportStrays(it) => {
+            let strays = decode_strays(it.topics)?.into();
+            Command::ReportStrays { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), strays }
+        }
+        Asked::AdoptStrays(it) => {
+            let configs = decode_settings(it.configs);
+            Command::AdoptStrays(AdoptStrays { topic: topic(&it.topic_id)?, name: it.name, configs })
+        }
+        Asked::PurgeStrays(it) => Command::PurgeStrays { topic: topic(&it.topic_id)? },
         Asked::CreateTopics(it) => {
             let topics = it.topics.into_iter().map(decode_new_topic).collect::<Result<_, _>>()?;
             Command::CreateTopics(CreateTopics { topics, validate_only: it.validate_only })
@@ -277,13 +305,12 @@ fn encode_new_topic(it: &NewTopic) -> proto::NewTopic {
         partition: partition.0,
         replicas: node_ids(replicas),
     };
-    let setting = |(key, value): &(String, String)| proto::Setting { key: key.clone(), value: value.clone() };
     proto::NewTopic {
         name: it.name.clone(),
         partitions: it.partitions,
         replication_factor: i32::from(it.replication_factor),
         assignments: it.assignments.iter().map(assignment).collect(),
-        configs: it.configs.iter().map(setting).collect(),
+        configs: encode_settings(&it.configs),
     }
 }
 
@@ -295,8 +322,16 @@ fn decode_new_topic(it: proto::NewTopic) -> Result<NewTopic, Malformed> {
         partitions: it.partitions,
         replication_factor: factor,
         assignments: it.assignments.into_iter().map(assignment).collect(),
-        configs: it.configs.into_iter().map(|setting| (setting.key, setting.value)).collect(),
+        configs: decode_settings(it.configs),
     })
+}
+
+fn encode_settings(configs: &[(String, String)]) -> Vec<proto::Setting> {
+    configs.iter().map(|(key, value)| proto::Setting { key: key.clone(), value: value.clone() }).collect()
+}
+
+fn decode_settings(configs: Vec<proto::Setting>) -> Vec<(String, String)> {
+    configs.into_iter().map(|setting| (setting.key, setting.value)).collect()
 }
 
 fn encode_created_topic(it: &CreatedTopic) -> proto::CreatedTopic {

@@ -8,11 +8,15 @@
 //!   1  the leader, while it is in the ISR and not fenced      ISR stays
 //!   2  first able replica of the ISR                          ISR stays
 //!   3  first able replica of the ELR, if the ISR is empty     ISR = it
-//!   4  the only replica, or the last known leader,            ISR = it, RECOVERING
-//!      if ISR and ELR are empty
-//!   5  first able replica, if unclean election is allowed     ISR = it, RECOVERING, ELR empty
+//!   4  the only replica, or the most complete one once all    ISR = it, RECOVERING
+//!      have reported their log ends, if ISR and ELR are empty
+//!   5  the most complete able replica, if unclean election    ISR = it, RECOVERING, ELR empty
+//!      is allowed
 //!   6  none; the last leader is remembered
 //! ```
+//!
+//! The most complete replica has the highest last epoch, and among those the highest end offset. Below feature level 3
+//! brokers do not report log ends, so rule 4 takes the last known leader and rule 5 the first able replica.
 //!
 //! A replica is able if its node is registered and active and the replica is not offline. Among able ones, those come
 //! first whose node has room on its disks and is not being drained. A leader that is to move (it is full, drained or
@@ -23,14 +27,16 @@
 //! that have registered only lately come after the others, and among them the one that registered first is taken.
 
 use super::draft::{Changes, Draft};
-use super::{PartitionOutcome, Refusal, Refused};
+use super::{PartitionOutcome, Refusal, Refused, upgrades};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{ELECTIONS_PER_DECISION_MAX, RETURNED_LATELY_MS};
-use crate::metadata::Image;
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
-use crate::metadata::record::PartitionChange;
+use crate::metadata::record::{FeatureLevel, PartitionChange};
+use crate::metadata::reports::LogEnds;
+use crate::metadata::{Fact, Image};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// What is to become of a partition, before a leader is elected.
@@ -99,25 +105,25 @@ impl<'a> Judge<'a> {
 
     /// Settles a partition and gathers the change, if there is one.
     pub fn change(&self, changes: &mut Changes, index: PartitionIndex, partition: &Partition, plan: &Plan) {
-        if let Some(state) = self.settle(partition, plan) {
+        if let Some(state) = self.settle(index, partition, plan) {
             changes.add(self.topic, PartitionChange { partition: index, state });
         }
     }
 
     /// Like `settle`, but there is a new partition epoch even if nothing else changes: what a leader has asked for
     /// before is settled with that.
-    pub fn settle_anew(&self, partition: &Partition, plan: &Plan) -> PartitionState {
+    pub fn settle_anew(&self, index: PartitionIndex, partition: &Partition, plan: &Plan) -> PartitionState {
         let now = &partition.state;
         let unchanged = || PartitionState { partition_epoch: now.partition_epoch.next(), ..*now };
-        self.settle(partition, plan).unwrap_or_else(unchanged)
+        self.settle(index, partition, plan).unwrap_or_else(unchanged)
     }
 
     /// The state that follows from a plan; none if nothing changes.
-    pub fn settle(&self, partition: &Partition, plan: &Plan) -> Option<PartitionState> {
+    pub fn settle(&self, index: PartitionIndex, partition: &Partition, plan: &Plan) -> Option<PartitionState> {
         let old = &partition.state;
         let mut new = PartitionState { isr: plan.isr, offline: plan.offline, recovery: plan.recovery, ..*old };
         new.elr = old.elr.without(plan.lost).without(plan.isr);
-        let clean = self.elect(partition, &mut new, plan.election);
+        let clean = self.elect(index, partition, &mut new, plan.election);
         if plan.wiped && new.last_known_leader.is_some_and(|node| partition.only(node) == plan.lost) {
             new.last_known_leader = None;
         }
@@ -146,7 +152,13 @@ impl<'a> Judge<'a> {
     }
 
     /// Finds a leader for `new`, whose ISR and ELR are as planned. False if it may lack committed records.
-    fn elect(&self, partition: &Partition, new: &mut PartitionState, election: Election) -> bool {
+    fn elect(
+        &self,
+        index: PartitionIndex,
+        partition: &Partition,
+        new: &mut PartitionState,
+        election: Election,
+    ) -> bool {
         let able = self.able(partition, new.offline);
         if let Some(place) = self.leader_from_isr(partition, new, election, &able) {
             lead(partition, new, place);
@@ -163,7 +175,7 @@ impl<'a> Judge<'a> {
             new.isr = ReplicaSet::at(place);
             return true;
         }
-        let Some(place) = self.last_resort(partition, new, election, &able) else {
+        let Some(place) = self.last_resort(index, partition, new, election, &able) else {
             nobody_leads(new);
             return true;
         };
@@ -176,11 +188,19 @@ impl<'a> Judge<'a> {
     /// Finds a leader that may lack committed records.
     fn last_resort(
         &self,
+        index: PartitionIndex,
         partition: &Partition,
         new: &PartitionState,
         election: Election,
         able: &Able,
     ) -> Option<usize> {
+        let is_unclean_allowed = self.unclean || election == Election::Unclean;
+        if self.image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION && partition.replicas.len() > 1 {
+            // The last leader is forgotten when it returns with an empty disk. Its log then counts as missing.
+            let has_every_log = able.active == partition.all() && new.last_known_leader.is_some();
+            let may_elect = is_unclean_allowed || new.elr.is_empty() && has_every_log;
+            return self.most_complete(index, partition, election, able).filter(|_| may_elect);
+        }
         if new.elr.is_empty() {
             let known = match new.last_known_leader {
                 _ if partition.replicas.len() == 1 => ReplicaSet::at(0),
@@ -191,12 +211,34 @@ impl<'a> Judge<'a> {
                 return Some(place);
             }
         }
-        if !self.unclean && election != Election::Unclean {
+        if !is_unclean_allowed {
             return None;
         }
         // What is being added may have copied nothing yet.
         let of_settled = self.first(partition, able.active.without(new.adding), able);
         of_settled.or_else(|| self.first(partition, able.active, able))
+    }
+
+    /// Finds the active replica with the most complete log. Returns `None` until every active replica has reported.
+    fn most_complete(
+        &self,
+        index: PartitionIndex,
+        partition: &Partition,
+        election: Election,
+        able: &Able,
+    ) -> Option<usize> {
+        // Logs can still change while the partition has a leader, and losing the leader starts a new epoch.
+        let reported_end = |node: NodeId| {
+            let (leader_epoch, end) = self.image.nodes().get(node)?.log_ends.get(&(self.topic, index))?;
+            (partition.state.leader.is_none() && *leader_epoch == partition.state.leader_epoch).then_some((node, *end))
+        };
+        // A broker with a full disk may be unable to open its log. That must not block an operator's request.
+        let is_full = |node| election == Election::Unclean && self.image.nodes().get(node).is_some_and(Node::is_full);
+        let awaited = partition.members(able.active).filter(|node| !is_full(*node) || reported_end(*node).is_some());
+        let ends: Vec<(NodeId, LogEnd)> = awaited.map(reported_end).collect::<Option<_>>()?;
+        let best = ends.iter().map(|(_, end)| *end).max()?;
+        let most_complete = ends.iter().filter(|(_, end)| *end == best).map(|(node, _)| *node);
+        self.first(partition, partition.set_of(most_complete).ok()?, able)
     }
 
     /// Finds the member of the ISR that leads.
@@ -295,12 +337,29 @@ pub(super) fn settle_topic(draft: &Draft<'_>, topic: TopicId, begins_to_flush: b
     for (index, partition) in partitions {
         let plan = Plan::same(partition, Election::Keep);
         if begins_to_flush {
-            let state = judge.settle_anew(partition, &plan);
+            let state = judge.settle_anew(index, partition, &plan);
             changes.add(topic, PartitionChange { partition: index, state });
         } else {
             judge.change(changes, index, partition, &plan);
         }
     }
+}
+
+/// Records a node's log ends, and holds the elections that were waiting for them.
+pub(super) fn report_log_ends(
+    draft: &mut Draft<'_>,
+    node: NodeId,
+    epoch: BrokerEpoch,
+    log_ends: &Arc<LogEnds>,
+) -> Result<(), Refused> {
+    upgrades::require(draft, FeatureLevel::DATA_PROTECTION)?;
+    if draft.node(node, epoch)?.log_ends != *log_ends {
+        draft.record(Fact::NodeLogEnds { node, log_ends: Arc::clone(log_ends) });
+        settle_hosted(draft, node, |_, _, partition| {
+            partition.state.leader.is_none().then(|| Plan::same(partition, Election::Keep))
+        });
+    }
+    Ok(())
 }
 
 /// Asks for elections, because an operator wants them or leaders are to go back where they belong.
@@ -337,21 +396,26 @@ pub(super) fn elect(draft: &mut Draft<'_>, request: &ElectLeaders) -> Vec<Partit
 fn needing(draft: &Draft<'_>, kind: ElectionKind) -> Vec<(String, PartitionIndex)> {
     let all = draft.image().topics().iter_by_name().flat_map(|topic| {
         let judge = Judge::of(draft, topic.id);
-        let needing = topic
-            .partitions()
-            .filter(move |(_, partition)| is_needed(partition, kind) && elected(&judge, partition, kind).is_some());
+        let needing = topic.partitions().filter(move |(index, partition)| {
+            is_needed(partition, kind) && elected(&judge, *index, partition, kind).is_some()
+        });
         needing.map(|(index, _)| (topic.name.to_string(), index))
     });
     all.take(ELECTIONS_PER_DECISION_MAX).collect()
 }
 
 /// The state after the election, if it brings what was asked for.
-fn elected(judge: &Judge<'_>, partition: &Partition, kind: ElectionKind) -> Option<PartitionState> {
+fn elected(
+    judge: &Judge<'_>,
+    index: PartitionIndex,
+    partition: &Partition,
+    kind: ElectionKind,
+) -> Option<PartitionState> {
     let (election, wanted) = match kind {
         ElectionKind::Preferred => (Election::Preferred, Some(partition.preferred_leader())),
         ElectionKind::Unclean => (Election::Unclean, None),
     };
-    let state = judge.settle(partition, &Plan::same(partition, election))?;
+    let state = judge.settle(index, partition, &Plan::same(partition, election))?;
     let leader = state.leader?;
     wanted.is_none_or(|wanted| wanted == leader).then_some(state)
 }
@@ -370,14 +434,13 @@ fn elect_one(draft: &mut Draft<'_>, name: &str, index: PartitionIndex, kind: Ele
             Refusal::ElectionNotNeeded.explained(format!("partition {name}-{index} has the leader it should have"))
         );
     }
-    let Some(state) = elected(&Judge::of(draft, topic), partition, kind) else {
+    let Some(state) = elected(&Judge::of(draft, topic), index, partition, kind) else {
         let preferred = partition.preferred_leader();
         return Err(match kind {
             ElectionKind::Preferred => Refusal::PreferredLeaderNotAvailable
                 .explained(format!("node {preferred} cannot lead {name}-{index}: it is not active and in sync")),
-            ElectionKind::Unclean => {
-                Refusal::EligibleLeadersNotAvailable.explained(format!("no replica of {name}-{index} is active"))
-            }
+            ElectionKind::Unclean => Refusal::EligibleLeadersNotAvailable
+                .explained(format!("no replica of {name}-{index} is active, or one has not reported its log end yet")),
         });
     };
     let mut changes = Changes::default();

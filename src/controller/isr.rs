@@ -71,7 +71,7 @@ fn alter_one(draft: &mut Draft<'_>, leader: NodeId, wish: &AlterPartition) -> Re
     let isr = check(draft, leader, partition, wish)?;
     let plan = plan(draft, partition, wish, isr);
     // The ISR may be as proposed already. A new partition epoch then settles earlier attempts that got no answer.
-    let settled = reassignments::settle(&Judge::of(draft, wish.topic), partition, partition, plan);
+    let settled = reassignments::settle(&Judge::of(draft, wish.topic), wish.partition, partition, partition, plan);
     let mut changes = Changes::default();
     changes.replace(wish.topic, wish.partition, partition, settled.clone());
     draft.record_changes(changes);

@@ -15,7 +15,7 @@
 //! - R8, R10: a leader changes its ISR by compare-and-set on both epochs, and a member joins by its broker epoch;
 //! - R11: a smaller or larger ISR leaves the leader epoch alone; another leader does not;
 //! - R12: a fenced node leaves every ISR, into the ELR where the ISR falls below min ISR; the next leader is the first
-//!   able replica of the ISR, else of the ELR, else there is none until the last known leader returns.
+//!   able replica of the ISR, else of the ELR, else there is none until the replicas' logs have been compared.
 //!   A replica that is offline leaves both, since it is not known what is left of it.
 //!
 //! Reading order: refusals and drafts, elections (the heart), then one noun after the other; `liveness` decides by
@@ -42,6 +42,7 @@ mod partitions;
 mod placement;
 mod producer_ids;
 mod reassignments;
+mod strays;
 mod topics;
 mod upgrades;
 
@@ -66,11 +67,15 @@ pub use producer_ids::ProducerIdBlock;
 pub use reassignments::{AlterReassignments, Reassignment};
 pub use rebalance::imbalanced;
 pub use refusal::{PartitionOutcome, Refusal, Refused};
+pub use strays::AdoptStrays;
 pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicName, TopicShape};
 pub use upgrades::understood;
 
-use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId};
+use std::sync::Arc;
+
+use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, TopicId};
 use crate::base::machine::{Decision, Machine};
+use crate::metadata::reports::{LogEnds, Strays};
 use crate::metadata::{Fact, Image};
 use draft::Draft;
 
@@ -117,6 +122,22 @@ pub enum Command {
         bytes: u64,
     },
 
+    /// Replaces the log ends that a node has reported for leaderless partitions.
+    ReportLogEnds {
+        node: NodeId,
+        epoch: BrokerEpoch,
+        log_ends: Arc<LogEnds>,
+    },
+    /// Replaces a node's list of stray replicas.
+    ReportStrays {
+        node: NodeId,
+        epoch: BrokerEpoch,
+        strays: Arc<Strays>,
+    },
+    AdoptStrays(AdoptStrays),
+    PurgeStrays {
+        topic: TopicId,
+    },
     CreateTopics(CreateTopics),
     DeleteTopics(DeleteTopics),
     CreatePartitions(CreatePartitions),
@@ -213,6 +234,14 @@ fn judge(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Refused> {
         Command::ReportDiskSize { node, epoch, bytes } => {
             nodes::report_disk_size(draft, *node, *epoch, *bytes).map(|()| Reply::Done)
         }
+        Command::ReportLogEnds { node, epoch, log_ends } => {
+            elections::report_log_ends(draft, *node, *epoch, log_ends).map(|()| Reply::Done)
+        }
+        Command::ReportStrays { node, epoch, strays } => {
+            strays::report(draft, *node, *epoch, strays).map(|()| Reply::Done)
+        }
+        Command::AdoptStrays(request) => strays::adopt(draft, request).map(|()| Reply::Done),
+        Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
         Command::CreatePartitions(request) => partitions::create(draft, request).map(Reply::GrownTopics),

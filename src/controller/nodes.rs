@@ -7,7 +7,7 @@
 
 use super::draft::Draft;
 use super::elections::{Election, Plan, settle_hosted};
-use super::{Refusal, Refused};
+use super::{Refusal, Refused, upgrades};
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId};
 use crate::metadata::Fact;
 use crate::metadata::nodes::{Boot, Node, NodeState, Registration};
@@ -200,7 +200,9 @@ pub(super) fn fence(draft: &mut Draft<'_>, request: &Fence) -> Result<(), Refuse
     draft.record(Fact::NodeFenced { node, epoch });
     settle_hosted(draft, node, |_, _, partition| {
         let isr = partition.state.isr.without(partition.only(node));
-        (isr != partition.state.isr).then(|| Plan { isr, ..Plan::same(partition, Election::Keep) })
+        // An unclean election may have been waiting for this node's log end.
+        let is_affected = isr != partition.state.isr || partition.state.leader.is_none();
+        is_affected.then(|| Plan { isr, ..Plan::same(partition, Election::Keep) })
     });
     Ok(())
 }
@@ -259,9 +261,7 @@ pub(super) fn report_disk_size(
     epoch: BrokerEpoch,
     bytes: u64,
 ) -> Result<(), Refused> {
-    if draft.image().cluster().feature_level < FeatureLevel::DISK_SIZES {
-        return Err(Refusal::UnsupportedVersion.because("the feature level in force knows no sizes of disks"));
-    }
+    upgrades::require(draft, FeatureLevel::DISK_SIZES)?;
     if draft.node(node, epoch)?.disk_bytes != Some(bytes) {
         draft.record(Fact::NodeDiskSize { node, bytes });
     }

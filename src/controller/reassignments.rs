@@ -69,7 +69,7 @@ fn reassign(draft: &mut Draft<'_>, wish: &Reassignment, keeps_replication_factor
     let before = partition.clone();
     let begun = begin(&before, &settled, &target)?;
     check_safety(&before, &begun, draft.image().configs().min_insync_replicas(topic))?;
-    let now = settle(&Judge::of(draft, topic), &before, &begun, Plan::same(&begun, Election::Keep));
+    let now = settle(&Judge::of(draft, topic), wish.partition, &before, &begun, Plan::same(&begun, Election::Keep));
     let mut changes = Changes::default();
     changes.replace(topic, wish.partition, &before, now);
     draft.record_changes(changes);
@@ -114,8 +114,14 @@ fn check_safety(before: &Partition, begun: &Partition, min_insync_replicas: usiz
 
 /// Settles a partition; if that brings the last replica that was to come into the ISR, those that were to go are gone.
 /// There is always a new partition epoch, see [`Judge::settle_anew`].
-pub(super) fn settle(judge: &Judge<'_>, before: &Partition, begun: &Partition, plan: Plan) -> Partition {
-    let settled = |plan: &Plan| Partition { state: judge.settle_anew(begun, plan), ..begun.clone() };
+pub(super) fn settle(
+    judge: &Judge<'_>,
+    index: PartitionIndex,
+    before: &Partition,
+    begun: &Partition,
+    plan: Plan,
+) -> Partition {
+    let settled = |plan: &Plan| Partition { state: judge.settle_anew(index, begun, plan), ..begun.clone() };
     let mut now = if is_complete(begun, &plan, judge.min_insync_replicas) {
         let removing = begun.state.removing;
         settled(&Plan { isr: plan.isr.without(removing), lost: plan.lost.with(removing), ..plan }).reassigned()

@@ -101,8 +101,7 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreateTopics) -> Result<Ve
 }
 
 fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicShape, Refused> {
-    check_name(&topic.name).map_err(|why| Refusal::InvalidTopic.because(why))?;
-    check_free(draft, &topic.name)?;
+    check_new_name(draft, &topic.name)?;
     let shape = Shape::of(topic, draft.env.defaults)?;
     let id = draft.draw_topic_id();
     for (key, value) in &topic.configs {
@@ -137,7 +136,9 @@ fn manual(topic: &NewTopic) -> Result<Option<Vec<&[NodeId]>>, Refused> {
     Ok(Some(by_index.into_values().collect()))
 }
 
-fn check_free(draft: &Draft<'_>, name: &str) -> Result<(), Refused> {
+/// Checks that `name` is valid and not in use.
+pub(super) fn check_new_name(draft: &Draft<'_>, name: &str) -> Result<(), Refused> {
+    check_name(name).map_err(|why| Refusal::InvalidTopic.because(why))?;
     match draft.image().topics().similarly_named(name) {
         None => Ok(()),
         Some(topic) if topic.name.as_ref() == name => {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use super::draft::Draft;
 use super::env::ControllerLevel;
+use super::{Refusal, Refused};
 use crate::base::ids::NodeId;
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::{Fact, Image};
@@ -24,6 +25,14 @@ pub fn understood(image: &Image, controllers: &[ControllerLevel]) -> BTreeMap<No
         levels.insert(*node, lowest.unwrap_or(in_force));
     }
     levels
+}
+
+/// Fails unless `level` is in force.
+pub(super) fn require(draft: &Draft<'_>, level: FeatureLevel) -> Result<(), Refused> {
+    if draft.image().cluster().feature_level >= level {
+        return Ok(());
+    }
+    Err(Refusal::UnsupportedVersion.because(format!("this requires feature level {level}: finalize the upgrade first")))
 }
 
 /// The level that a new cluster begins with: the lowest of its founders'.

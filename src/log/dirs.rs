@@ -8,7 +8,7 @@ use super::LogError;
 use super::checkpoint::PartitionOffsets;
 use super::folder::disown;
 use crate::base::disk::{Disk, Open};
-use crate::base::ids::{BrokerEpoch, DirectoryId, NodeId, PartitionIndex, Uuid};
+use crate::base::ids::{BootstrapId, BrokerEpoch, DirectoryId, NodeId, PartitionIndex, Uuid};
 
 const META: &str = "meta.properties";
 /// What the name of a folder ends with that waits for its removal.
@@ -28,6 +28,8 @@ pub struct DirMeta {
     pub cluster: String,
     pub node: NodeId,
     pub directory: DirectoryId,
+    /// The bootstrap of the cluster whose metadata describes the partitions in this directory.
+    pub bootstrap: BootstrapId,
 }
 
 /// A checkpoint of one offset for every partition.
@@ -61,7 +63,7 @@ pub struct PartitionFolder {
 /// A log dir.
 #[derive(Clone)]
 pub struct LogDir {
-    disk: Arc<dyn Disk>,
+    pub(super) disk: Arc<dyn Disk>,
     path: PathBuf,
 }
 
@@ -93,18 +95,17 @@ impl LogDir {
         Ok(folders.filter_map(|entry| self.parse(entry.name.to_str()?)).collect())
     }
 
-    /// Takes a partition away by renaming its folder, durably; to remove it may take long and is for later. The tag
-    /// tells it from others of its name.
+    /// Renames a partition's directory so that it can be deleted later. `tag` makes the new name unique.
+    ///
+    /// The rename is not synced, because a topic may have thousands of partitions. Call [`Self::sync`] before deleting
+    /// the files.
     pub fn discard(&self, topic: &str, partition: PartitionIndex, tag: Uuid) -> Result<PathBuf, LogError> {
         let end = format!("-{partition}.{:032x}{DISCARDED}", u128::from_be_bytes(tag.0));
         // The name of a topic may be so long that its folder's cannot be longer.
         let beginning = &topic[..topic.floor_char_boundary(NAME_BYTES_MAX - end.len())];
         let (from, to) = (self.folder(topic, partition), self.path.join(format!("{beginning}{end}")));
         match self.disk.rename(&from, &to) {
-            Ok(()) => {
-                self.sync()?;
-                Ok(to)
-            }
+            Ok(()) => Ok(to),
             // In a container, of a folder that is part of the image. A crash before all of it is gone leaves nothing
             // that is taken for a partition.
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {
@@ -168,12 +169,18 @@ impl LogDir {
             .and_then(|id| id.parse().ok())
             .ok_or_else(|| malformed("expected an id directory.id"))?;
         let cluster = find("cluster.id").ok_or_else(|| malformed("expected cluster.id"))?;
-        Ok(Some(DirMeta { cluster: cluster.into(), node: NodeId(node), directory }))
+        let bootstrap = find("dohle.bootstrap.id").map(str::parse).transpose();
+        let bootstrap = bootstrap.map_err(|_| malformed("dohle.bootstrap.id is not an id"))?.unwrap_or_default();
+        Ok(Some(DirMeta { cluster: cluster.into(), node: NodeId(node), directory, bootstrap }))
     }
 
     pub fn write_meta(&self, meta: &DirMeta) -> Result<(), LogError> {
-        let DirMeta { cluster, node, directory } = meta;
-        self.write(META, &format!("version=1\ncluster.id={cluster}\nnode.id={node}\ndirectory.id={directory}\n"))
+        let DirMeta { cluster, node, directory, bootstrap } = meta;
+        let text = format!("version=1\ncluster.id={cluster}\nnode.id={node}\ndirectory.id={directory}\n");
+        match bootstrap.0.is_zero() {
+            true => self.write(META, &text),
+            false => self.write(META, &format!("{text}dohle.bootstrap.id={bootstrap}\n")),
+        }
     }
 
     /// What a checkpoint says; nothing if there is none.
@@ -229,7 +236,12 @@ mod tests {
     fn a_directory_knows_whose_it_is() {
         let dir = dir();
         assert_eq!(dir.meta().expect("no file"), None);
-        let meta = DirMeta { cluster: "lab".into(), node: NodeId(3), directory: DirectoryId(Uuid([5; 16])) };
+        let meta = DirMeta {
+            cluster: "lab".into(),
+            node: NodeId(3),
+            directory: DirectoryId(Uuid([5; 16])),
+            bootstrap: BootstrapId(Uuid([6; 16])),
+        };
         dir.write_meta(&meta).expect("room");
         assert_eq!(dir.meta().expect("own text"), Some(meta));
 

@@ -12,7 +12,7 @@ use crate::base::ids::{Offset, TopicId, UUID_TEXT_LEN};
 const METADATA: &str = "partition.metadata";
 /// What that file says before the id of the topic.
 const METADATA_HEAD: &str = "version: 0\ntopic_id: ";
-const EPOCHS: &str = "leader-epoch-checkpoint";
+pub(super) const EPOCHS: &str = "leader-epoch-checkpoint";
 
 /// What a file of a segment holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

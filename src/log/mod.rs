@@ -8,6 +8,7 @@
 //!    log-start-offset-checkpoint        where each log begins, when records before it were deleted
 //!    cleaner-offset-checkpoint          up to where each log has been compacted
 //!    .kafka_cleanshutdown               there only after a clean stop
+//!    stray/<topic id>/                  replicas of topics that the metadata does not know
 //!    <topic>-<partition>/
 //!      partition.metadata               the topic's id
 //!      leader-epoch-checkpoint          which epoch began at which offset
@@ -95,6 +96,8 @@ mod revocable;
 
 mod dirs;
 pub use dirs::{DirMeta, LogDir, Offsets, PartitionFolder};
+mod strays;
+pub use strays::StrayOffsets;
 
 #[cfg(test)]
 mod copies;

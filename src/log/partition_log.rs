@@ -15,7 +15,7 @@ use super::tail::Tail;
 use super::{LogError, LogOptions};
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
-use crate::base::ids::{LeaderEpoch, Offset, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, TopicId};
 use crate::base::mutants::Mutant;
 use crate::record::{Batch, BatchHeader};
 
@@ -108,6 +108,13 @@ impl Log {
     /// The topic whose partition lies in this folder; none if a crash came before that was durable.
     pub fn topic_id(disk: &dyn Disk, folder: &Path) -> Result<Option<TopicId>, LogError> {
         folder::topic_id(disk, folder)
+    }
+
+    /// Returns the last leader epoch and the end offset, by which elections compare replicas.
+    pub fn end_with_epoch(&self) -> LogEnd {
+        let offset = self.log_end();
+        let last_epoch = self.epochs().iter().rfind(|epoch| epoch.start <= offset);
+        LogEnd { epoch: last_epoch.map_or(LogEnd::EMPTY.epoch, |it| it.epoch), offset }
     }
 
     /// Where the log lies.

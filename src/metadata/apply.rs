@@ -10,7 +10,7 @@ use super::features::Feature;
 use super::nodes::{Node, NodeState, Registration, digest_of_id};
 use super::partitions::Partition;
 use super::record::{Batch, Fact, FeatureLevel, PartitionChange};
-use super::topics::{Topic, partition_digest};
+use super::topics::{Topic, partition_digest, tombstone_digest};
 use super::{Delta, Image, cluster::Cluster};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId};
@@ -92,6 +92,9 @@ impl Image {
             Fact::NodeDraining { node, draining } => self.change_node(*node, |it| it.draining = *draining),
             Fact::NodeFull { node, epoch, log_dirs } => self.fill_node(*node, *epoch, log_dirs),
             Fact::NodeDiskSize { node, bytes } => self.change_node(*node, |it| it.disk_bytes = Some(*bytes)),
+            Fact::NodeStrays { node, strays } => self.change_node(*node, |it| it.strays = Arc::clone(strays)),
+            Fact::NodeLogEnds { node, log_ends } => self.change_node(*node, |it| it.log_ends = Arc::clone(log_ends)),
+            Fact::TopicTombstones { topics } => topics.iter().try_for_each(|topic| self.add_tombstone(*topic)),
             Fact::NodeRemoved { node } => self.remove_node(*node),
             Fact::TopicCreated { topic, name } => self.create_topic(*topic, name),
             Fact::TopicDeleted { topic } => self.delete_topic(*topic),
@@ -137,7 +140,19 @@ impl Image {
         let draining = before.is_some_and(|it| it.draining);
         let (full_log_dirs, disk_bytes) = (Vec::new(), before.and_then(|it| it.disk_bytes));
         let (registration, state) = (registration.clone(), NodeState::Fenced);
-        self.put_node(Node { id, epoch, registered_at, registration, state, draining, full_log_dirs, disk_bytes });
+        let (strays, log_ends) = (before.map(|it| Arc::clone(&it.strays)).unwrap_or_default(), Arc::default());
+        self.put_node(Node {
+            id,
+            epoch,
+            registered_at,
+            registration,
+            state,
+            draining,
+            full_log_dirs,
+            disk_bytes,
+            strays,
+            log_ends,
+        });
         Ok(())
     }
 
@@ -197,6 +212,15 @@ impl Image {
             self.hash.toggle(partition_digest(id, index, partition));
         }
         self.forget_configs(&ConfigScope::Topic(id));
+        if self.cluster.feature_level >= FeatureLevel::DATA_PROTECTION { self.add_tombstone(id) } else { Ok(()) }
+    }
+
+    fn add_tombstone(&mut self, id: TopicId) -> Result<(), Impossible> {
+        require(self.topics.get(id).is_none(), "the topic exists")?;
+        if !self.topics.was_deleted(id) {
+            let evicted = self.topics.add_tombstone(id);
+            evicted.into_iter().chain([id]).for_each(|id| self.hash.toggle(tombstone_digest(id)));
+        }
         Ok(())
     }
 

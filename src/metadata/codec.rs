@@ -11,6 +11,7 @@ use super::configs::ConfigScope;
 use super::features::Feature;
 use super::nodes::{Boot, Listener, Registration};
 use super::record::{Activation, Batch, Fact, FeatureLevel, Header, Origin};
+use super::report_codec::{decode_log_ends, decode_strays, encode_log_ends, encode_strays};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId, PartitionIndex,
@@ -165,6 +166,9 @@ fn encode_fact(fact: &Fact) -> proto::Fact {
         Fact::NodeDiskSize { node, bytes } => {
             Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes })
         }
+        Fact::NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
+        Fact::NodeLogEnds { node, log_ends } => Kind::NodeLogEnds(node_logs(*node, encode_log_ends(log_ends))),
+        Fact::TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
         Fact::NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
         Fact::TopicCreated { topic, name } => {
             Kind::TopicCreated(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
@@ -194,6 +198,14 @@ fn encode_fact(fact: &Fact) -> proto::Fact {
         }),
     };
     proto::Fact { fact: Some(kind) }
+}
+
+fn node_logs(node: NodeId, topics: Vec<proto::TopicLogs>) -> proto::NodeLogs {
+    proto::NodeLogs { node_id: node.0, topics }
+}
+
+fn encode_tombstones(topics: &[TopicId]) -> proto::TopicTombstones {
+    proto::TopicTombstones { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() }
 }
 
 fn decode_fact(fact: proto::Fact) -> Result<Fact, Malformed> {
@@ -229,6 +241,13 @@ fn decode_fact(fact: proto::Fact) -> Result<Fact, Malformed> {
             Fact::NodeFull { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_dirs: it.log_dirs }
         }
         Kind::NodeDiskSize(it) => Fact::NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
+        Kind::NodeStrays(it) => Fact::NodeStrays { node: NodeId(it.node_id), strays: decode_strays(it.topics)?.into() },
+        Kind::NodeLogEnds(it) => {
+            Fact::NodeLogEnds { node: NodeId(it.node_id), log_ends: decode_log_ends(&it.topics)?.into() }
+        }
+        Kind::TopicTombstones(it) => {
+            Fact::TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
+        }
         Kind::NodeRemoved(it) => Fact::NodeRemoved { node: NodeId(it.node_id) },
         Kind::TopicCreated(it) => Fact::TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
         Kind::TopicDeleted(it) => Fact::TopicDeleted { topic: topic(&it.topic_id)? },

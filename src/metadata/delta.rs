@@ -56,6 +56,7 @@ impl Delta {
             | Fact::FeatureLevelSet { .. }
             | Fact::FeatureSet { .. }
             | Fact::ControllerActivated { .. }
+            | Fact::TopicTombstones { .. }
             | Fact::ProducerIdsAllocated { .. } => self.cluster = true,
             Fact::NodeIdAllocated { node, .. }
             | Fact::NodeRegistered { node, .. }
@@ -65,6 +66,8 @@ impl Delta {
             | Fact::NodeDraining { node, .. }
             | Fact::NodeFull { node, .. }
             | Fact::NodeDiskSize { node, .. }
+            | Fact::NodeStrays { node, .. }
+            | Fact::NodeLogEnds { node, .. }
             | Fact::NodeRemoved { node } => {
                 self.nodes.insert(*node);
             }

@@ -41,6 +41,7 @@ pub(super) enum Noun {
     Topic = 4,
     Partition = 5,
     Config = 6,
+    Tombstone = 7,
 }
 
 /// The digest of one key and its value, under construction.

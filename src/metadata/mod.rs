@@ -27,6 +27,7 @@ pub mod features;
 pub mod image;
 pub mod nodes;
 pub mod partitions;
+pub mod reports;
 pub mod topics;
 
 mod apply;
@@ -35,6 +36,7 @@ mod hash;
 
 pub mod codec;
 mod columns;
+pub mod report_codec;
 pub mod snapshot;
 
 pub use delta::Delta;

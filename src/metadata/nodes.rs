@@ -16,6 +16,7 @@
 
 use super::hash::{Digest, Noun};
 use super::record::FeatureLevel;
+use super::reports::{self, LogEnds, Strays};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, DirectoryId, IncarnationId, NodeId};
 use crate::config::Roles;
@@ -40,6 +41,10 @@ pub struct Node {
     pub full_log_dirs: Vec<String>,
     /// How large the disks of its log dirs are together, if it has said so. Stays when the node registers again.
     pub disk_bytes: Option<u64>,
+    /// The replicas that the node has set aside. They are kept when it registers again.
+    pub strays: Arc<Strays>,
+    /// The log ends that this registration has reported for leaderless partitions.
+    pub log_ends: Arc<LogEnds>,
 }
 
 /// What a run of a node says about itself when it joins.
@@ -122,7 +127,7 @@ impl Node {
         let digest = Digest::of(Noun::Node).pair(self.id.0 as u32, state).word(self.epoch.0 as u64);
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
-        self.registration.digest(digest)
+        self.registration.digest(reports::digest(digest, &self.strays, &self.log_ends))
     }
 }
 

@@ -7,12 +7,14 @@ use super::StateHash;
 use super::configs::ConfigScope;
 use super::nodes::Registration;
 use super::partitions::{Partition, PartitionState};
+use super::reports::{LogEnds, Strays};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, NodeId, PartitionIndex, ProducerId, TopicId,
 };
 use crate::config::Resolved;
 use std::fmt;
+use std::sync::Arc;
 
 /// Something that is now so.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,10 +32,13 @@ pub enum Fact {
     NodeDraining { node: NodeId, draining: bool },
     NodeFull { node: NodeId, epoch: BrokerEpoch, log_dirs: Vec<String> },
     NodeDiskSize { node: NodeId, bytes: u64 },
+    NodeStrays { node: NodeId, strays: Arc<Strays> },
+    NodeLogEnds { node: NodeId, log_ends: Arc<LogEnds> },
     NodeRemoved { node: NodeId },
 
     TopicCreated { topic: TopicId, name: String },
     TopicDeleted { topic: TopicId },
+    TopicTombstones { topics: Vec<TopicId> },
     PartitionsCreated { topic: TopicId, first: PartitionIndex, partitions: Vec<Partition> },
     PartitionsChanged { topic: TopicId, changes: Vec<PartitionChange> },
     PartitionsReassigned { topic: TopicId, partitions: Vec<(PartitionIndex, Partition)> },
@@ -50,6 +55,9 @@ impl Fact {
         // All are named, so that a new fact does not compile without its level.
         match self {
             Self::NodeDiskSize { .. } => Some(FeatureLevel::DISK_SIZES),
+            Self::NodeStrays { .. } | Self::NodeLogEnds { .. } | Self::TopicTombstones { .. } => {
+                Some(FeatureLevel::DATA_PROTECTION)
+            }
             Self::ClusterFounded { .. }
             | Self::FeatureLevelSet { .. }
             | Self::FeatureSet { .. }
@@ -123,8 +131,11 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// Brokers tell how large their disks are, and get their shares accordingly.
     pub const DISK_SIZES: Self = Self(2);
+    /// Bootstrap ids, tombstones of deleted topics, stray replicas, and elections that compare log ends.
+    pub const DATA_PROTECTION: Self = Self(3);
+
     /// The highest level this program understands.
-    pub const MAX: Self = Self::DISK_SIZES;
+    pub const MAX: Self = Self::DATA_PROTECTION;
 
     /// The highest level that a node with these settings owns up to.
     pub fn max_with(settings: &Resolved) -> Self {

@@ -19,6 +19,7 @@ pub fn facts(image: &Image) -> impl Iterator<Item = Fact> + '_ {
         .chain(image.nodes().iter().flat_map(node))
         .chain(image.nodes().removed().flat_map(|it| node(it).chain([Fact::NodeRemoved { node: it.id }])))
         .chain(image.topics().iter().flat_map(topic))
+        .chain(tombstones(image))
         .chain(image.configs().scopes().flat_map(|scope| configs(image, scope)))
 }
 
@@ -65,7 +66,9 @@ fn node(it: &Node) -> impl Iterator<Item = Fact> {
     let draining = it.draining.then_some(Fact::NodeDraining { node, draining: true });
     let full = it.is_full().then(|| Fact::NodeFull { node, epoch, log_dirs: it.full_log_dirs.clone() });
     let size = it.disk_bytes.map(|bytes| Fact::NodeDiskSize { node, bytes });
-    [Some(registered), unfenced, leaving, draining, full, size].into_iter().flatten()
+    let strays = (!it.strays.is_empty()).then(|| Fact::NodeStrays { node, strays: it.strays.clone() });
+    let log_ends = (!it.log_ends.is_empty()).then(|| Fact::NodeLogEnds { node, log_ends: it.log_ends.clone() });
+    [Some(registered), unfenced, leaving, draining, full, size, strays, log_ends].into_iter().flatten()
 }
 
 fn topic(it: &Topic) -> impl Iterator<Item = Fact> + '_ {
@@ -77,6 +80,11 @@ fn topic(it: &Topic) -> impl Iterator<Item = Fact> + '_ {
         let partitions = partitions.by_ref().take(PARTITIONS_PER_FACT).map(|(_, partition)| partition.clone());
         Some(Fact::PartitionsCreated { topic, first, partitions: partitions.collect() })
     }))
+}
+
+fn tombstones(image: &Image) -> Option<Fact> {
+    let topics: Vec<_> = image.topics().tombstones().collect();
+    (!topics.is_empty()).then_some(Fact::TopicTombstones { topics })
 }
 
 fn configs(image: &Image, scope: ConfigScope) -> impl Iterator<Item = Fact> + '_ {

@@ -77,6 +77,7 @@ fn history_of_cluster() -> Vec<Fact> {
         Fact::NodeRemoved { node: gone },
         Fact::NodeDraining { node: NodeId(2), draining: true },
         Fact::NodeDiskSize { node: leaving, bytes: 1 << 40 },
+        Fact::TopicTombstones { topics: vec![TopicId(Uuid([0xee; 16]))] },
         Fact::NodeFull { node: leaving, epoch: leaving_epoch, log_dirs: vec!["/a".into(), "/b".into()] },
         Fact::ConfigSet { scope: ConfigScope::Node(NodeId(1)), key: "log.cleaner.threads".into(), value: "2".into() },
         Fact::ConfigUnset { scope: ConfigScope::Node(NodeId(1)), key: "log.cleaner.threads".into() },

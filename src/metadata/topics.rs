@@ -7,6 +7,7 @@
 use super::hash::{Digest, Noun};
 use super::partitions::Partition;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId, Uuid};
+use crate::base::limits::TOPIC_TOMBSTONES_MAX;
 use imbl::OrdMap;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,6 +111,10 @@ pub(super) fn partition_digest(topic: TopicId, index: PartitionIndex, partition:
     if partition.is_reassigned() { digest.word(3).pair(state.adding.0, state.removing.0) } else { digest }
 }
 
+pub(super) fn tombstone_digest(topic: TopicId) -> Digest {
+    Digest::of(Noun::Tombstone).bytes(&topic.0.0)
+}
+
 /// All topics.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Topics {
@@ -118,6 +123,8 @@ pub struct Topics {
     by_name: OrdMap<String, TopicId>,
     /// Which partitions of a topic have a replica on a node: what fencing it must look at.
     hosted: OrdMap<(NodeId, TopicId), Arc<[PartitionIndex]>>,
+    /// The ids of deleted topics. A broker that missed the deletion needs this evidence to delete its replicas.
+    tombstones: OrdMap<TopicId, ()>,
 }
 
 impl Topics {
@@ -154,6 +161,26 @@ impl Topics {
         self.hosted.range(keys).filter_map(|((_, id), indexes)| Some((self.get(*id)?, indexes))).flat_map(
             |(topic, indexes)| indexes.iter().filter_map(move |index| Some((topic, *index, topic.partition(*index)?))),
         )
+    }
+
+    /// Returns whether the metadata holds evidence that this topic was deleted.
+    pub fn was_deleted(&self, id: TopicId) -> bool {
+        self.tombstones.contains_key(&id)
+    }
+
+    pub(super) fn tombstones(&self) -> impl Iterator<Item = TopicId> {
+        self.tombstones.keys().copied()
+    }
+
+    /// Adds a tombstone. If there are too many, evicts the next one in id order, which is a random one, and returns it.
+    pub(super) fn add_tombstone(&mut self, id: TopicId) -> Option<TopicId> {
+        let is_full = self.tombstones.len() >= TOPIC_TOMBSTONES_MAX;
+        let next = self.tombstones.get_next(&id).map(|(next, ())| *next).or_else(|| self.tombstones().next());
+        let evicted = next.filter(|_| is_full).inspect(|evicted| {
+            self.tombstones.remove(evicted);
+        });
+        self.tombstones.insert(id, ());
+        evicted
     }
 
     pub(super) fn insert(&mut self, topic: Topic) {

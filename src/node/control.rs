@@ -15,7 +15,7 @@ use super::health;
 use super::identity::{Identity, METADATA_FOLDER, Stage, of_empty_directory};
 use crate::base::World;
 use crate::base::executor::Task;
-use crate::base::ids::{ClusterId, DirectoryId, NodeId};
+use crate::base::ids::{DirectoryId, NodeId};
 use crate::base::limits::{FOUNDER_TURN_MS, PLACE_ASKED_MS};
 use crate::base::mutants::Mutant;
 use crate::config::{NodeConfig, Seeds, agreed_settings};
@@ -90,6 +90,7 @@ impl Start<'_> {
             cluster: self.config.cluster_id(),
             seeds,
             is_controller: self.config.roles.controller,
+            level_max: FeatureLevel::max_with(&self.config.settings),
         };
         let standing = match known {
             None => Standing::Empty,
@@ -187,10 +188,19 @@ impl Start<'_> {
             let (path, address) = (self.config.data_dir.clone(), address.to_owned());
             return Err(StartError::Copied { path, node: identity.node, address });
         }
-        match bootstrap.confirm(self.world, ours).await {
+        match bootstrap.confirm(self.world, &identity.roster).await {
             Confirmed::Others { seed, cluster } => {
                 let path = self.config.data_dir.clone();
                 Err(StartError::SeedsOfOthers { path, ours, seed, theirs: cluster })
+            }
+            Confirmed::Rebootstrapped { seed } => {
+                warn!(
+                    event = "bootstrap.seed_replaced",
+                    seed,
+                    "a controller lost its data directory and bootstrapped another cluster. This node keeps its data \
+                     and waits for its own controllers. See docs/recovery.md"
+                );
+                Ok(identity)
             }
             Confirmed::Ours(roster) if !identity.is_controller() => Ok(Identity { roster, ..identity }),
             Confirmed::Ours(_) | Confirmed::Unanswered => Ok(identity),
@@ -203,7 +213,7 @@ impl Start<'_> {
         let failed = |cause| self.unusable(cause);
         let found = match &self.config.seeds {
             Seeds::Alone if self.config.roles.controller => {
-                let plan = self.alone(directory);
+                let plan = self.alone(bootstrap);
                 bootstrap.follow(&plan).map_err(failed)?;
                 Discovery::Plan(plan)
             }
@@ -212,7 +222,7 @@ impl Start<'_> {
         };
         match found {
             Discovery::Plan(plan) => {
-                let (cluster, controllers) = (plan.cluster, plan.controllers.len());
+                let (cluster, controllers) = (plan.cluster.id, plan.controllers.len());
                 info!(event = "cluster.founding", %cluster, controllers, "a cluster is being founded");
                 founding(&plan, directory).map_err(failed)
             }
@@ -226,7 +236,7 @@ impl Start<'_> {
                     Some(before) if Mutant::WipedVoterVotes.lives() => before.directory,
                     _ => directory,
                 };
-                info!(event = "cluster.joined", cluster = %roster.cluster, %node, "the node belongs to a cluster");
+                info!(event = "cluster.joined", cluster = %roster.cluster.id, %node, "the node belongs to a cluster");
                 let identity = Identity { stage: Stage::Formatted, node, directory, roster };
                 identity.write(&*self.world.disk, &self.config.data_dir).map_err(failed)?;
                 bootstrap.is_member(identity.roster.clone());
@@ -236,10 +246,10 @@ impl Start<'_> {
     }
 
     /// The plan of a node that founds a cluster of one.
-    fn alone(&self, directory: DirectoryId) -> Roster {
+    fn alone(&self, bootstrap: &Bootstrap) -> Roster {
         let node = self.config.node_id.unwrap_or(NodeId(1));
-        let me = Member { node, directory, address: self.peer_address.to_owned() };
-        let cluster = self.config.cluster_id().unwrap_or_else(|| ClusterId(self.world.entropy.uuid()));
+        let me = Member { node, directory: bootstrap.directory(), address: self.peer_address.to_owned() };
+        let cluster = bootstrap.new_identity(self.world, FeatureLevel::max_with(&self.config.settings));
         Roster { cluster, controllers: vec![me] }
     }
 
@@ -264,7 +274,8 @@ impl Start<'_> {
         let (store, log) = worker.call(open).await.map_err(failed)?;
         let (metadata, image) = Metadata::new();
         let machine = Machine::new(store, self.world.executor.worker("raft-state"), metadata);
-        let quorum = Quorum::start(self.world, self.member(identity), log.clone(), machine, Tuning::default()).await?;
+        let (cluster, me) = (identity.roster.cluster, self.member(identity));
+        let quorum = Quorum::start(self.world, cluster, me, log.clone(), machine, self.tuning()).await?;
         let quorum = quorum.held_to(FeatureLevel::max_with(&self.config.settings));
         quorum.locate(&identity.roster.controllers);
         let controller_config = self.controller_config(identity);
@@ -317,8 +328,8 @@ impl Start<'_> {
             () = current(&plane.controller) => {}
         }
         let ours = plane.controller.image().cluster().id;
-        if ours != Some(roster.cluster) {
-            return Err(StartError::OtherCluster { ours: roster.cluster, found: ours.unwrap_or_default() });
+        if ours != Some(roster.cluster.id) {
+            return Err(StartError::OtherCluster { ours: roster.cluster.id, found: ours.unwrap_or_default() });
         }
         let in_force = plane.controller.image().cluster().feature_level;
         if in_force > FeatureLevel::max_with(&self.config.settings) {
@@ -347,6 +358,15 @@ impl Start<'_> {
                 replication_factor: whole("default.replication.factor"),
             },
             settings: settings.clone(),
+        }
+    }
+
+    fn tuning(&self) -> Tuning {
+        let millis = |key| self.config.settings.number(key).unsigned_abs();
+        Tuning {
+            election_ms: millis("dohle.quorum.election.timeout.ms"),
+            request_ms: millis("dohle.quorum.request.timeout.ms"),
+            ..Tuning::default()
         }
     }
 

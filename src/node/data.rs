@@ -184,7 +184,12 @@ fn identity(
     Identity {
         node: place.node,
         cluster: place.cluster,
-        directory: DirMeta { cluster: place.cluster.to_string(), node: place.node, directory: place.directory },
+        directory: DirMeta {
+            cluster: place.cluster.id.to_string(),
+            node: place.node,
+            directory: place.directory,
+            bootstrap: place.cluster.bootstrap,
+        },
         data_dir: config.data_dir.clone(),
         log_dirs: config.log_dirs.clone(),
         last_run: match place.before.boot {

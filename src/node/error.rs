@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::identity::IdentityError;
-use crate::base::ids::{ClusterId, NodeId};
+use crate::base::ids::{ClusterId, ClusterIdentity, NodeId};
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::QuorumError;
 
@@ -49,7 +49,7 @@ pub enum StartError {
          directory (--data-dir); to go on in cluster {ours}, name nodes of it with --seeds",
         .path.display()
     )]
-    SeedsOfOthers { path: PathBuf, ours: ClusterId, seed: String, theirs: ClusterId },
+    SeedsOfOthers { path: PathBuf, ours: ClusterIdentity, seed: String, theirs: ClusterIdentity },
     #[error(
         "{} is a copy: node {node} runs at {address} with the same directory. Start another node with an empty \
          directory (--data-dir)",

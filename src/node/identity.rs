@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::base::disk::Disk;
-use crate::base::ids::{ClusterId, DirectoryId, NodeId};
+use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
 use crate::quorum::{HARD_STATE_FILE, Member, Roster};
 
 const FILE: &str = "node.toml";
@@ -90,6 +90,9 @@ struct Passport {
     format_version: u32,
     state: Stage,
     cluster_id: String,
+    /// Absent in clusters that were bootstrapped below feature level 3, so that older releases can read the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bootstrap_id: Option<String>,
     node_id: i32,
     directory_id: String,
     #[serde(default)]
@@ -149,9 +152,12 @@ impl Identity {
         };
         let identity = Self::parse(&bytes).map_err(|why| IdentityError::Garbled { path: path.clone(), why })?;
         match asked.filter(|asked| *asked != identity.node) {
-            Some(asked) => {
-                Err(IdentityError::OtherNode { path, stored: identity.node, asked, cluster: identity.roster.cluster })
-            }
+            Some(asked) => Err(IdentityError::OtherNode {
+                path,
+                stored: identity.node,
+                asked,
+                cluster: identity.roster.cluster.id,
+            }),
             None => Ok(Some(identity)),
         }
     }
@@ -177,10 +183,12 @@ impl Identity {
             directory_id: member.directory.to_string(),
             address: member.address.clone(),
         };
+        let ClusterIdentity { id, bootstrap } = self.roster.cluster;
         let passport = Passport {
             format_version: FORMAT_VERSION,
             state: self.stage,
-            cluster_id: self.roster.cluster.to_string(),
+            cluster_id: id.to_string(),
+            bootstrap_id: (!bootstrap.0.is_zero()).then(|| bootstrap.to_string()),
             node_id: self.node.0,
             directory_id: self.directory.to_string(),
             controllers: self.roster.controllers.iter().map(entry).collect(),
@@ -205,8 +213,11 @@ impl Identity {
             let directory = directory(&entry.directory_id)?;
             Ok(Member { node: NodeId(entry.node_id), directory, address: entry.address })
         };
+        let id = passport.cluster_id.parse::<ClusterId>().map_err(|error| error.to_string())?;
+        let bootstrap = passport.bootstrap_id.map(|text| text.parse::<BootstrapId>()).transpose();
+        let bootstrap = bootstrap.map_err(|error| error.to_string())?.unwrap_or_default();
         let roster = Roster {
-            cluster: passport.cluster_id.parse::<ClusterId>().map_err(|error| error.to_string())?,
+            cluster: ClusterIdentity { id, bootstrap },
             controllers: passport.controllers.into_iter().map(member).collect::<Result<_, String>>()?,
         };
         let directory = directory(&passport.directory_id)?;
@@ -229,7 +240,10 @@ mod tests {
             stage: Stage::Founding,
             node: NodeId(2),
             directory: DirectoryId(Uuid([2; 16])),
-            roster: Roster { cluster: ClusterId(Uuid([7; 16])), controllers: vec![member(1, 1), member(2, 2)] },
+            roster: Roster {
+                cluster: ClusterIdentity { id: ClusterId(Uuid([7; 16])), bootstrap: BootstrapId(Uuid([8; 16])) },
+                controllers: vec![member(1, 1), member(2, 2)],
+            },
         }
     }
 

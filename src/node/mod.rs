@@ -20,6 +20,7 @@ mod identity;
 mod place;
 mod ports;
 mod relocation;
+mod second_cluster;
 pub mod session;
 
 use std::io;
@@ -83,6 +84,7 @@ impl Node {
         let config = &data_dir::settle(world, config)?;
         let health = Health::default();
         let data_directory = lock_data_directory(world, &config.data_dir)?;
+        second_cluster::check_marker(world, &config.data_dir)?;
         health.set(Condition::DataDirectory, true);
         let Ports { admin, peer, mut kafka } = Ports::take(world, config).await?;
         let (admin_address, peer_bound) = (admin.address, peer.address);
@@ -213,6 +215,8 @@ fn watch_controllers(
     let (executor, is_controller) = (&world.executor, quorum.get().is_ok());
     let roster = relocation::keep_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
     let mut tasks = vec![executor.spawn_essential("node.roster", Box::pin(roster))];
+    let second_cluster = second_cluster::watch(world.clone(), bootstrap.clone(), config.data_dir.clone());
+    tasks.push(executor.spawn_essential("node.second_cluster", Box::pin(second_cluster)));
     if let Some(data) = data {
         let broker = data.broker().clone();
         let follow = relocation::follow_controllers(world.clone(), bootstrap.clone(), broker, quorum.clone());
@@ -265,7 +269,7 @@ fn announce(config: &NodeConfig, place: &Membership, admin: SocketAddr, peer: So
     info!(
         event = "node.started",
         node = %place.node,
-        cluster = %place.cluster,
+        cluster = %place.cluster.id,
         data_dir = %config.data_dir.display(),
         kafka,
         peer = %peer,

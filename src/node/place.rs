@@ -4,14 +4,14 @@ use super::error::StartError;
 use super::identity::Identity;
 use super::session::RunBefore;
 use crate::base::World;
-use crate::base::ids::{ClusterId, DirectoryId, IncarnationId, NodeId};
+use crate::base::ids::{ClusterIdentity, DirectoryId, IncarnationId, NodeId};
 use crate::config::NodeConfig;
 use crate::quorum::{Member, Roster};
 
 /// Who a node is in its cluster: what its broker registers as.
 #[derive(Clone, Debug)]
 pub struct Membership {
-    pub cluster: ClusterId,
+    pub cluster: ClusterIdentity,
     pub node: NodeId,
     pub directory: DirectoryId,
     /// Of this run.

@@ -12,7 +12,7 @@ use super::tail_memory::TailShare;
 use super::traffic::Traffic;
 use super::watch::Watches;
 use super::{PartitionError, TopicSettings};
-use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::time::Millis;
 use crate::log::Log;
 use crate::replica::epochs::{EpochEnd, EpochLookup};
@@ -231,6 +231,11 @@ impl Partition {
 
     pub fn log_ends(&self) -> LogEnds {
         ends_of(&self.lock().log)
+    }
+
+    /// Returns the last leader epoch and the end offset, by which elections compare replicas.
+    pub fn end_with_epoch(&self) -> LogEnd {
+        self.lock().log.end_with_epoch()
     }
 
     /// How many committed offsets an open transaction keeps from `read_committed` consumers.

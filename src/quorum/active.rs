@@ -30,8 +30,8 @@ use super::voters::Voters;
 use crate::base::World;
 use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
 use crate::base::limits::{
-    ACTIVATION_RETRY_MS, CATCH_UP_MS_MAX, COMMAND_BYTES_MAX, COMMANDS_PER_ENTRY_MAX, ENTRY_BYTES_MAX,
-    VOTER_SILENCE_MS_MAX, VOTERS_REVIEW_MS,
+    ACTIVATION_RETRY_MS, COMMAND_BYTES_MAX, COMMANDS_PER_ENTRY_MAX, ENTRY_BYTES_MAX, VOTER_SILENCE_MS_MAX,
+    VOTERS_REVIEW_MS,
 };
 use crate::config::Resolved;
 use crate::controller::{Command, CreateCluster, Defaults, Env, Refusal, Refused, Reply, decide};
@@ -291,7 +291,7 @@ impl Active {
 
     async fn catch_up(&self, leader_term: LeaderTerm) -> Result<(), ProposeError> {
         let late = |_| ProposeError::Unknown("no quorum confirms the term".to_owned());
-        timeout(Duration::from_millis(CATCH_UP_MS_MAX), self.quorum.catch_up(leader_term)).await.map_err(late)?
+        timeout(self.quorum.commit_timeout(), self.quorum.catch_up(leader_term)).await.map_err(late)?
     }
 
     fn not_active(&self) -> SubmitError {

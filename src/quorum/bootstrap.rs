@@ -12,11 +12,16 @@
 //! Invariants: a plan is made only while every seed is there and empty, so that a wiped founder can never make a second
 //! one beside the first; it is durable on most founders before Raft is founded on one, and a node follows one plan
 //! only, so that of two plans at most one becomes a cluster; a founder that was never prepared has never voted.
+//!
+//! A sole seed has no other seed to ask, so after a wipe it could bootstrap next to its former cluster. It therefore
+//! waits briefly for calls from that cluster's nodes, and rejoins if it gets one. A call that arrives after the
+//! bootstrap is reported by [`Bootstrap::wait_for_older_cluster`], and the node stops.
+//!
 //! Absent on purpose: the file in which all that is kept (`node` passes in the function that writes it).
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -29,8 +34,9 @@ use super::roster::{Roster, directory, id};
 use super::seeds::Seeds;
 use super::types::Member;
 use crate::base::World;
-use crate::base::ids::{ClusterId, DirectoryId, NodeId};
-use crate::base::limits::{FOUNDERS_MAX, SEED_ANSWER_MS_MAX, SEED_ROUND_MS};
+use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
+use crate::base::limits::{FOUNDERS_MAX, SEED_ANSWER_MS_MAX, SEED_ROUND_MS, SOLE_SEED_WAIT_MS};
+use crate::metadata::record::FeatureLevel;
 use crate::rpc::controller as proto;
 use proto::probe_reply::State;
 
@@ -48,6 +54,8 @@ pub struct Newcomer {
     pub cluster: Option<ClusterId>,
     pub seeds: Vec<String>,
     pub is_controller: bool,
+    /// The highest feature level that this node supports.
+    pub level_max: FeatureLevel,
 }
 
 /// How far a node has come on its way into a cluster.
@@ -77,7 +85,9 @@ pub enum Confirmed {
     /// One of them is of the same cluster, and has these controllers.
     Ours(Roster),
     /// They are of another cluster, such as this seed.
-    Others { seed: String, cluster: ClusterId },
+    Others { seed: String, cluster: ClusterIdentity },
+    /// This seed was a controller of our cluster, and has since bootstrapped another one.
+    Rebootstrapped { seed: String },
     /// None of them has said anything.
     Unanswered,
 }
@@ -91,11 +101,65 @@ pub struct Bootstrap {
     me: Newcomer,
     keep: Arc<Keep>,
     standing: Arc<watch::Sender<Standing>>,
+    /// Whether this process started with an empty data directory.
+    started_empty: bool,
+    /// The address of a node that called while this one had no cluster. Empty if the call did not include one.
+    early_caller: Arc<Mutex<Option<String>>>,
+    /// The address of a caller from a cluster that is older than the one which this node bootstrapped.
+    older_caller: watch::Sender<Option<String>>,
 }
 
 impl Bootstrap {
     pub fn new(me: Newcomer, standing: Standing, keep: Keep) -> Self {
-        Self { me, keep: Arc::new(keep), standing: Arc::new(watch::Sender::new(standing)) }
+        let started_empty = standing == Standing::Empty;
+        let (keep, standing) = (Arc::new(keep), Arc::new(watch::Sender::new(standing)));
+        Self { me, keep, standing, started_empty, early_caller: Arc::default(), older_caller: watch::Sender::new(None) }
+    }
+
+    /// Creates the identity of a new cluster whose initial voters all support `level`.
+    pub fn new_identity(&self, world: &World, level: FeatureLevel) -> ClusterIdentity {
+        let id = self.me.cluster.unwrap_or_else(|| ClusterId(world.entropy.uuid()));
+        let bootstrap = match level >= FeatureLevel::DATA_PROTECTION {
+            true => BootstrapId::new(world.clock.now().0, world.entropy.uuid()),
+            false => BootstrapId::default(),
+        };
+        ClusterIdentity { id, bootstrap }
+    }
+
+    /// Records that a node with the encoded identity `cluster` called this node as one of its controllers.
+    pub fn record_call(&self, cluster: &[u8], address: &str) {
+        // Older releases send no identity in Raft requests.
+        let theirs = ClusterIdentity::decode(cluster);
+        let is_other_id = |theirs: ClusterIdentity| self.me.cluster.is_some_and(|id| id != theirs.id);
+        if theirs.map_or(!cluster.is_empty(), is_other_id) {
+            return;
+        }
+        let theirs = theirs.unwrap_or_default();
+        match &*self.standing.borrow() {
+            Standing::Empty => {
+                let mut caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner);
+                if caller.as_ref().is_none_or(String::is_empty) {
+                    *caller = Some(address.to_owned());
+                }
+            }
+            // A cluster that has gained other voters is not an accident, and must not be stopped from outside.
+            Standing::Founding { plan: roster, .. } | Standing::Member(roster) => {
+                let is_sole_voter = matches!(&roster.controllers[..], [only] if only.directory == self.me.directory);
+                // After a restart, a caller with another cluster id has probably just met a reused address.
+                let is_related = self.started_empty || theirs.id == roster.cluster.id;
+                if is_sole_voter && is_related && theirs.bootstrap < roster.cluster.bootstrap {
+                    self.older_caller.send_replace(Some(address.to_owned()));
+                }
+            }
+        }
+    }
+
+    /// Waits for a call from a cluster that had a controller at this address before this node bootstrapped its own.
+    /// Returns the caller's address, which may be empty.
+    pub async fn wait_for_older_cluster(&self) -> String {
+        let mut callers = self.older_caller.subscribe();
+        let caller = callers.wait_for(Option::is_some).await.expect("`self` holds the sender");
+        caller.clone().unwrap_or_default()
     }
 
     pub fn directory(&self) -> DirectoryId {
@@ -131,7 +195,7 @@ impl Bootstrap {
     }
 
     /// The cluster that this node belongs to, or is a founder of.
-    pub(super) fn cluster(&self) -> Option<ClusterId> {
+    pub(super) fn cluster(&self) -> Option<ClusterIdentity> {
         match &*self.standing.borrow() {
             Standing::Member(roster) | Standing::Founding { plan: roster, .. } => Some(roster.cluster),
             Standing::Empty => None,
@@ -140,20 +204,21 @@ impl Bootstrap {
 
     /// Answers a newcomer, maybe ourselves.
     pub fn on_probe(&self) -> proto::ProbeReply {
-        let uninitialized = |founding: Option<ClusterId>| {
+        let uninitialized = |founding: Option<ClusterIdentity>| {
             State::Uninitialized(proto::Uninitialized {
                 directory_id: id(self.me.directory.0),
                 node_id: self.me.node.map(|node| node.0),
                 seeds_hash: hash(&self.me.seeds),
                 is_controller: self.me.is_controller,
-                founding_cluster_id: founding.map(|cluster| id(cluster.0)),
+                founding_cluster_id: founding.map(ClusterIdentity::encode),
+                feature_level_max: self.me.level_max.0,
             })
         };
         let state = match &*self.standing.borrow() {
             Standing::Empty => uninitialized(None),
             Standing::Founding { plan, .. } => uninitialized(Some(plan.cluster)),
             Standing::Member(roster) => State::Initialized(proto::Initialized {
-                cluster_id: id(roster.cluster.0),
+                cluster_id: roster.cluster.encode(),
                 controllers: roster.controllers.iter().map(Member::to_message).collect(),
                 directory_id: id(self.me.directory.0),
                 run: self.me.run,
@@ -211,7 +276,11 @@ impl Bootstrap {
             if let Standing::Founding { plan, .. } = &*standing.borrow_and_update() {
                 return Ok(Discovery::Plan(plan.clone()));
             }
-            match self.judge(&seeds.probe().await, world) {
+            let mut round = self.judge(&seeds.probe().await, world);
+            if self.me.seeds.len() == 1 && matches!(round, Round::Discovery(Discovery::Plan(_))) {
+                round = self.look_for_former_cluster(world).await.unwrap_or(round);
+            }
+            match round {
                 Round::Discovery(Discovery::Plan(plan)) => {
                     // Another founder's plan may have come meanwhile: then that one counts.
                     if *self.standing.borrow() == Standing::Empty {
@@ -230,6 +299,21 @@ impl Bootstrap {
                 }
             }
         }
+    }
+
+    /// Waits for calls from a cluster to which this sole seed belonged before it was wiped. Returns `None` if there are
+    /// none.
+    async fn look_for_former_cluster(&self, world: &World) -> Option<Round> {
+        sleep(Duration::from_millis(SOLE_SEED_WAIT_MS)).await;
+        let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        if let Some(Ok(State::Initialized(there))) = Seeds::new(world, &[caller]).probe().await.pop()
+            && let Some(roster) = Roster::read(&there.cluster_id, &there.controllers)
+        {
+            return Some(Round::Discovery(Discovery::Cluster { node: self.node_in(&roster, Some(0)), roster }));
+        }
+        let reason = "the data directory is empty, but nodes of an existing cluster expect a controller at this \
+                      address. Restore the directory, or stop those nodes to bootstrap a new cluster";
+        Some(Round::Wait(reason.to_owned()))
     }
 
     /// Has the founders keep the plan, until most of them do: the others find the cluster when they come. May take for
@@ -263,7 +347,7 @@ impl Bootstrap {
 
     /// Asks the seeds, once, whether they are of this cluster. The first one that is settles it; the node itself does
     /// not count, and who does not answer soon is not waited for.
-    pub async fn confirm(&self, world: &World, cluster: ClusterId) -> Confirmed {
+    pub async fn confirm(&self, world: &World, ours: &Roster) -> Confirmed {
         let seeds = Seeds::new(world, &self.me.seeds);
         let mut replies: FuturesUnordered<_> =
             seeds.iter().map(|seed| async { (&seed.address, seed.probe().await) }).collect();
@@ -273,7 +357,10 @@ impl Bootstrap {
             let Ok(State::Initialized(there)) = reply else { continue };
             let is_me = there.directory_id.as_ref() == self.me.directory.0.0;
             match Roster::read(&there.cluster_id, &there.controllers).filter(|_| !is_me) {
-                Some(roster) if roster.cluster == cluster => return Confirmed::Ours(roster),
+                Some(roster) if roster.cluster == ours.cluster => return Confirmed::Ours(roster),
+                Some(roster) if has_replaced_controller(ours, &roster, seed) => {
+                    confirmed = Confirmed::Rebootstrapped { seed: seed.clone() };
+                }
                 Some(roster) => confirmed = Confirmed::Others { seed: seed.clone(), cluster: roster.cluster },
                 None => {}
             }
@@ -369,7 +456,11 @@ impl Bootstrap {
             problems.push(format!("more than {FOUNDERS_MAX} seeds cannot found a cluster together"));
         }
         if problems.is_empty() {
-            let cluster = self.me.cluster.unwrap_or_else(|| ClusterId(world.entropy.uuid()));
+            let levels = replies.iter().flatten().filter_map(|reply| match reply {
+                State::Uninitialized(seed) => Some(FeatureLevel(seed.feature_level_max)),
+                State::Initialized(_) => None,
+            });
+            let cluster = self.new_identity(world, levels.min().unwrap_or_default());
             return Ok(Roster { cluster, controllers: founders });
         }
         Err(problems.join("; "))
@@ -381,6 +472,13 @@ enum Round {
     Discovery(Discovery),
     /// What is missing.
     Wait(String),
+}
+
+/// Returns whether `seed` has bootstrapped the cluster `theirs` alone, at the address of one of our controllers.
+fn has_replaced_controller(ours: &Roster, theirs: &Roster, seed: &str) -> bool {
+    let [voter] = &theirs.controllers[..] else { return false };
+    let was_ours = ours.controllers.iter().any(|member| member.address == seed || member.address == voter.address);
+    was_ours && theirs.cluster.bootstrap > ours.cluster.bootstrap
 }
 
 /// A seed as a founder, or why it cannot be one.
@@ -419,5 +517,5 @@ fn hash(seeds: &[String]) -> u64 {
 
 fn plan_out(plan: &Roster) -> proto::PrepareRequest {
     let members = plan.controllers.iter().map(Member::to_message).collect();
-    proto::PrepareRequest { cluster_id: id(plan.cluster.0), members }
+    proto::PrepareRequest { cluster_id: plan.cluster.encode(), members }
 }

@@ -119,9 +119,17 @@ fn membership_in(membership: proto::Membership) -> io::Result<Members> {
     Members::new(sets, members).map_err(io::Error::other)
 }
 
-pub(super) fn append_out(to: RaftId, request: AppendEntriesRequest<Types>, sender: &str) -> proto::AppendRequest {
+/// The fields that identify the sender of a request.
+pub(super) struct Sender {
+    /// The encoded cluster identity.
+    pub cluster: Bytes,
+    pub address: String,
+}
+
+pub(super) fn append_out(to: RaftId, request: AppendEntriesRequest<Types>, sender: &Sender) -> proto::AppendRequest {
     proto::AppendRequest {
-        sender_address: sender.to_owned(),
+        cluster: sender.cluster.clone(),
+        sender_address: sender.address.clone(),
         to: to.0,
         vote: Some(vote_out(&request.vote)),
         previous: request.prev_log_id.as_ref().map(log_id_out),
@@ -162,9 +170,10 @@ pub(super) fn append_reply_in(reply: proto::AppendReply) -> io::Result<AppendEnt
     })
 }
 
-pub(super) fn vote_request_out(to: RaftId, request: &VoteRequest<Types>, sender: &str) -> proto::VoteRequest {
+pub(super) fn vote_request_out(to: RaftId, request: &VoteRequest<Types>, sender: &Sender) -> proto::VoteRequest {
     proto::VoteRequest {
-        sender_address: sender.to_owned(),
+        cluster: sender.cluster.clone(),
+        sender_address: sender.address.clone(),
         to: to.0,
         vote: Some(vote_out(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_out),
@@ -198,11 +207,13 @@ pub(super) fn install_out(
     to: RaftId,
     vote: &VoteOf<Types>,
     snapshot: SnapshotOf<Types, Bytes>,
-) -> impl Iterator<Item = proto::InstallPart> + Send + 'static {
+    sender: &Sender,
+) -> impl Iterator<Item = proto::InstallPart> + Send + use<> {
     use proto::install_part::Part;
     let mut snapshot = snapshot_out(snapshot);
     let mut state = std::mem::take(&mut snapshot.state);
     let head = proto::InstallHead {
+        cluster: sender.cluster.clone(),
         to: to.0,
         vote: Some(vote_out(vote)),
         snapshot: Some(snapshot),
@@ -232,8 +243,13 @@ pub(super) fn install_reply_in(reply: proto::InstallReply) -> io::Result<Snapsho
     Ok(SnapshotResponse::new(vote_in(reply.vote.ok_or_else(|| missing("vote"))?)))
 }
 
-pub(super) fn transfer_out(to: RaftId, request: &TransferLeaderRequest<Types>) -> proto::TransferRequest {
+pub(super) fn transfer_out(
+    to: RaftId,
+    request: &TransferLeaderRequest<Types>,
+    sender: &Sender,
+) -> proto::TransferRequest {
     proto::TransferRequest {
+        cluster: sender.cluster.clone(),
         to: to.0,
         from: Some(vote_out(request.from_leader())),
         heir: request.to_node_id().0,

@@ -22,7 +22,7 @@ use super::types::{Member, RaftId};
 use super::voters::Voters;
 use crate::base::World;
 use crate::base::executor::Task;
-use crate::base::ids::{ClusterId, MetadataIndex};
+use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::limits::{COMMANDS_QUEUE_MAX, SESSION_EVENTS_QUEUE_MAX};
 use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
@@ -33,7 +33,7 @@ use crate::rpc::controller as proto;
 /// One controller of the quorum, active or not. Clones are the same one.
 #[derive(Clone)]
 pub struct Controller {
-    cluster: ClusterId,
+    cluster: ClusterIdentity,
     quorum: Quorum,
     log: RaftLog,
     image: Published,
@@ -69,7 +69,7 @@ impl Controller {
         let (list, silent) = watch::channel(Vec::new());
         let voters = Voters::new(quorum.clone(), image.clone(), controller_config.settings.clone());
         let controller = Self {
-            cluster: controller_config.founding.cluster,
+            cluster: quorum.cluster,
             quorum: quorum.clone(),
             log: log.clone(),
             image: image.clone(),
@@ -112,7 +112,7 @@ impl Controller {
         (controller, tasks)
     }
 
-    pub fn cluster(&self) -> ClusterId {
+    pub fn cluster(&self) -> ClusterIdentity {
         self.cluster
     }
 

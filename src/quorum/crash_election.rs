@@ -18,11 +18,22 @@ use tracing::info;
 use super::handle::Quorum;
 use super::members::Fellow;
 use super::probe::{Probed, probe};
+use crate::base::World;
+use crate::base::executor::Task;
 use crate::base::limits::{FELLOW_DIAL_MS_MAX, FELLOW_REDIAL_MS};
 use crate::base::network::Network;
 
+impl Quorum {
+    /// Keeps the connections to the other voters up, and has elections not wait for a leader that is seen to die.
+    pub fn hasten(&self, world: &World) -> Task {
+        world
+            .executor
+            .spawn_essential("quorum.crash_election", Box::pin(watch(Arc::clone(&world.network), self.clone())))
+    }
+}
+
 /// Watches the other voters, for as long as this node is a controller.
-pub(super) async fn watch(network: Arc<dyn Network>, quorum: Quorum) {
+async fn watch(network: Arc<dyn Network>, quorum: Quorum) {
     loop {
         let fellows = quorum.fellows();
         let watching = async {

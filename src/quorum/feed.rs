@@ -22,7 +22,7 @@ use super::image::Published;
 use super::log::RaftLog;
 use super::types::Member;
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{FEED_ENTRIES_MAX, FEED_QUIET_MS_MAX, FEED_SNAPSHOT_FACTS_MAX};
+use crate::base::limits::{FEED_ENTRIES_MAX, FEED_QUIET_MS_MAX, FEED_REPLAY_ENTRIES_MAX, FEED_SNAPSHOT_FACTS_MAX};
 use crate::metadata::{Fact, Image, codec, snapshot};
 use crate::rpc::controller as proto;
 use proto::feed_frame::Frame;
@@ -70,13 +70,13 @@ impl Subscriber {
         }
     }
 
-    /// Fetches the next entries, or the image where they are purged.
+    /// Fetches the next entries, or the whole image if they are purged or too many.
     async fn read(&mut self, image: &Image) -> io::Result<()> {
         let (from, applied) = (self.next.0, image.applied().0);
         let until = (applied + 1).min(from + FEED_ENTRIES_MAX);
         let entries = self.log.limited_get_log_entries(from, until).await?;
         self.is_told = false;
-        if entries.first().is_none_or(|first| first.index() != from) {
+        if applied - from > FEED_REPLAY_ENTRIES_MAX || entries.first().is_none_or(|first| first.index() != from) {
             self.ready = whole(image);
             self.next = MetadataIndex(applied + 1);
             return Ok(());

@@ -9,21 +9,22 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::impls::leader_id_adv::LeaderId;
-use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest};
+use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest, VoteResponse};
 use openraft::{Config, Instant as _, ReadPolicy, ServerState, SnapshotPolicy, Vote};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::codec;
-use super::crash_election;
 use super::freshness::Freshness;
 use super::log::RaftLog;
 use super::machine::Machine;
 use super::members::heir;
-use super::network::{Ways, addressed_to, garbled, gather};
+use super::network::{Ways, check_recipient, garbled, gather};
+use super::timeouts::{SharedTimeouts, Timeouts};
+use super::timers;
 use super::types::{Facts, Member, Raft, RaftId, Runtime, founders};
 use crate::base::World;
 use crate::base::executor::Task;
-use crate::base::ids::MetadataIndex;
+use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::limits::{
     ELECTION_STAGGER_MS, FRESH_MS_MAX, HAND_OVER_MS_MAX, RULE_CONFIRMED_MS_MAX, VOTER_SILENCE_MS_MAX,
 };
@@ -34,23 +35,28 @@ use crate::rpc::raft as proto;
 /// This node's part in the quorum. Clones are the same part.
 #[derive(Clone)]
 pub struct Quorum {
+    pub(super) cluster: ClusterIdentity,
     pub(super) me: RaftId,
     /// Where it is found now; members may still know an older address.
     pub(super) myself: Arc<Member>,
     pub(super) raft: Raft,
+    pub(super) log: RaftLog,
     pub(super) ways: Ways,
     /// The highest feature level that this node says it understands.
     pub(super) level_max: FeatureLevel,
     freshness: Arc<Mutex<Freshness>>,
+    /// Stops the timers when the last clone is dropped. It is `None` in the clone that they use themselves.
+    _timers: Option<Arc<Task>>,
 }
 
 /// How patient Raft is, and how much of its log it keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tuning {
-    /// Also how long openraft waits for the answer to one: a leader that gets only later ones can decide nothing.
     pub heartbeat_ms: u64,
-    pub election_ms_min: u64,
-    pub election_ms_max: u64,
+    /// The minimum time without a leader after which a voter stands for election.
+    pub election_ms: u64,
+    /// The minimum timeout of a request to another controller.
+    pub request_ms: u64,
     /// A snapshot is made each time this many entries have come since the last one.
     pub snapshot_after_entries: u64,
     /// Entries before the snapshot that stay in the log, so that who was away briefly needs no snapshot.
@@ -62,9 +68,9 @@ impl Default for Tuning {
     fn default() -> Self {
         Self {
             heartbeat_ms: 100,
-            election_ms_min: 200,
-            election_ms_max: 400,
-            snapshot_after_entries: 100_000,
+            election_ms: 600,
+            request_ms: 1_000,
+            snapshot_after_entries: 10_000,
             kept_entries: 200_000,
         }
     }
@@ -103,18 +109,26 @@ impl Quorum {
     /// Starts this node's part, from its log.
     pub async fn start(
         world: &World,
+        cluster: ClusterIdentity,
         myself: Member,
         log: RaftLog,
         machine: Machine,
         tuning: Tuning,
     ) -> Result<Self, QuorumError> {
         let config = config(tuning).map_err(|error| QuorumError::Start(error.to_string()))?;
-        let ways = Ways::new(Arc::clone(&world.network), &myself.address);
+        let [heartbeat, election, request] =
+            [tuning.heartbeat_ms, tuning.election_ms, tuning.request_ms].map(Duration::from_millis);
+        let timeouts = SharedTimeouts::new(Timeouts::new(heartbeat, election, request, Instant::now()));
+        let sender = codec::Sender { cluster: cluster.encode(), address: myself.address.clone() };
+        let ways = Ways::new(Arc::clone(&world.network), sender, timeouts);
         let me = myself.raft_id();
-        let raft = Raft::new(me, Arc::new(config), ways.clone(), log, machine);
+        let raft = Raft::new(me, Arc::new(config), ways.clone(), log.clone(), machine);
         let raft = Runtime::scope(world.entropy.number(), raft).await;
         let raft = raft.map_err(|error| QuorumError::Start(error.to_string()))?;
-        Ok(Self { me, myself: Arc::new(myself), raft, ways, level_max: FeatureLevel::MAX, freshness: Arc::default() })
+        let (myself, level_max, freshness) = (Arc::new(myself), FeatureLevel::MAX, Arc::default());
+        let quorum = Self { cluster, me, myself, raft, log, ways, level_max, freshness, _timers: None };
+        let timers = timers::run(quorum.clone(), tuning, Arc::clone(&world.entropy));
+        Ok(Self { _timers: Some(Arc::new(world.executor.spawn("quorum.timers", Box::pin(timers)))), ..quorum })
     }
 
     /// Has this node tell others that it understands no more than this.
@@ -124,6 +138,7 @@ impl Quorum {
 
     /// Makes these members the quorum. Only one of them does it, once; doing it again on the same log changes nothing.
     pub async fn found(&self, members: impl IntoIterator<Item = Member>) -> Result<(), QuorumError> {
+        self.ways.timeouts.lock().on_election(Instant::now());
         match self.raft.initialize(founders(members)).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(QuorumError::Found(error.to_string())),
@@ -139,9 +154,25 @@ impl Quorum {
     pub async fn stand_if_alone(&self) {
         let alone = self.raft.voter_ids().eq([self.me]);
         if alone && !self.leader_term().is_ours {
-            // It fails only if Raft has ended, which `ended` reports.
-            let _ = self.raft.trigger().elect(false).await;
+            self.stand().await;
         }
+    }
+
+    /// Stands for election without a pre-vote.
+    pub(super) async fn stand(&self) {
+        self.ways.timeouts.lock().on_election(Instant::now());
+        // This fails only when Raft has stopped, which `ended` reports.
+        let _ = self.raft.trigger().elect(false).await;
+    }
+
+    /// Returns the extra time that a deadline needs because of the observed latency.
+    pub(super) fn slack(&self) -> Duration {
+        self.ways.timeouts.lock().slack(Instant::now())
+    }
+
+    /// Returns how long the leader waits for the quorum to confirm its term or a membership change.
+    pub(super) fn commit_timeout(&self) -> Duration {
+        self.ways.timeouts.lock().request(Instant::now()) + 3 * self.log.sync_latency()
     }
 
     /// Has the facts committed, and answers when they are and this node has applied them. Facts were decided in a
@@ -149,6 +180,10 @@ impl Quorum {
     /// between.
     pub async fn propose(&self, leader_term: LeaderTerm, facts: Bytes) -> Result<MetadataIndex, ProposeError> {
         let leader = self.own(leader_term)?;
+        // A leader that has lost its quorum fails fast, so that the caller tries another controller.
+        if self.raft.as_leader().is_ok_and(|leader| leader.last_quorum_acked().is_some()) && !self.rules() {
+            return Err(self.not_leader());
+        }
         let (responder, committed) = ProgressResponder::complete_only();
         let unknown = |error: String| ProposeError::Unknown(error);
         self.raft
@@ -228,7 +263,7 @@ impl Quorum {
 
     /// Whether we lead, and a quorum has heard so a moment ago.
     pub fn rules(&self) -> bool {
-        let moment = Duration::from_millis(RULE_CONFIRMED_MS_MAX);
+        let moment = Duration::from_millis(RULE_CONFIRMED_MS_MAX) + self.slack();
         let is_confirmed = || Instant::now().checked_sub(moment).is_some_and(|since| self.confirmed_since(since));
         self.leader_term().is_ours && is_confirmed()
     }
@@ -236,7 +271,7 @@ impl Quorum {
     /// Whether this voter takes part: it leads, or its leader has said something to it a moment ago. One that others
     /// look for in vain may remember who led for as long as it likes.
     pub fn takes_part(&self) -> bool {
-        let moment = Duration::from_millis(VOTER_SILENCE_MS_MAX);
+        let moment = Duration::from_millis(VOTER_SILENCE_MS_MAX) + self.slack();
         if self.leader_term().is_ours {
             self.rules()
         } else {
@@ -246,7 +281,7 @@ impl Quorum {
 
     /// Whether what is applied here is what was committed a moment ago; the opposite of having lost the quorum.
     pub(super) fn is_fresh(&self) -> bool {
-        let moment = Duration::from_millis(FRESH_MS_MAX);
+        let moment = Duration::from_millis(FRESH_MS_MAX) + self.slack();
         if self.leader_term().is_ours { self.rules() } else { self.freshness().is_within(moment, Instant::now()) }
     }
 
@@ -261,14 +296,6 @@ impl Quorum {
 
     pub fn myself(&self) -> &Member {
         &self.myself
-    }
-
-    /// Keeps the connections to the other voters up, and has elections not wait for a leader that is seen to die.
-    pub fn hasten(&self, world: &World) -> Task {
-        world.executor.spawn_essential(
-            "quorum.crash_election",
-            Box::pin(crash_election::watch(Arc::clone(&world.network), self.clone())),
-        )
     }
 
     /// Waits until Raft has ended here, and says why. An entry that cannot be applied and a store that fails end it.
@@ -307,8 +334,8 @@ impl Quorum {
     }
 
     /// Checks that a request is for this voter, and notes where its sender is found.
-    fn hear(&self, to: u64, vote: Option<&proto::Vote>, address: &str) -> Result<(), tonic::Status> {
-        addressed_to(self.me, to)?;
+    fn hear(&self, cluster: &[u8], to: u64, vote: Option<&proto::Vote>, address: &str) -> Result<(), tonic::Status> {
+        check_recipient(self.cluster, self.me, cluster, to)?;
         if let Some(sender) = vote.map(|vote| RaftId(vote.voted_for)) {
             self.ways.learn(sender, address.to_owned());
         }
@@ -317,10 +344,17 @@ impl Quorum {
 
     /// Answers a leader that appends.
     pub async fn on_append(&self, request: proto::AppendRequest) -> Result<proto::AppendReply, tonic::Status> {
-        self.hear(request.to, request.vote.as_ref(), &request.sender_address)?;
+        self.hear(&request.cluster, request.to, request.vote.as_ref(), &request.sender_address)?;
         let committed = request.committed.as_ref().map_or(0, |committed| committed.index);
-        let reply = self.raft.append_entries(codec::append_in(request).map_err(garbled)?).await.map_err(stopping)?;
+        let request = codec::append_in(request).map_err(garbled)?;
+        let term = request.vote.leader_id.term;
+        // The contact is recorded before and after the append, because a slow disk can take longer than the timeout.
+        if Some(request.vote) >= self.log.vote_and_last_id().0 {
+            self.ways.timeouts.lock().on_leader_contact(term, Instant::now());
+        }
+        let reply = self.raft.append_entries(request).await.map_err(stopping)?;
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            self.ways.timeouts.lock().on_leader_contact(term, Instant::now());
             let applied = self.raft.metrics().borrow_watched().last_applied.map_or(0, |last| last.index());
             self.freshness().on_word(committed, applied, Instant::now());
         }
@@ -329,16 +363,34 @@ impl Quorum {
 
     /// Answers a candidate.
     pub async fn on_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
-        self.hear(request.to, request.vote.as_ref(), &request.sender_address)?;
-        let reply = self.raft.vote(codec::vote_request_in(request).map_err(garbled)?).await;
-        Ok(codec::vote_reply_out(&reply.map_err(stopping)?))
+        self.hear(&request.cluster, request.to, request.vote.as_ref(), &request.sender_address)?;
+        let mut request = codec::vote_request_in(request).map_err(garbled)?;
+        // This flag overrides openraft's leader lease, which is far longer than ours.
+        request.leadership_transfer |= !self.has_live_leader();
+        let (vote, last) = self.log.vote_and_last_id();
+        // The timer restarts before the vote is synced, so that this node does not compete with the candidate.
+        if request.leadership_transfer && request.last_log_id >= last && Some(request.vote) > vote {
+            self.ways.timeouts.lock().on_election(Instant::now());
+        }
+        Ok(codec::vote_reply_out(&self.raft.vote(request).await.map_err(stopping)?))
     }
 
-    /// Answers who would be a candidate.
-    pub async fn on_pre_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
-        self.hear(request.to, request.vote.as_ref(), &request.sender_address)?;
-        let reply = self.raft.pre_vote(codec::vote_request_in(request).map_err(garbled)?).await;
-        Ok(codec::vote_reply_out(&reply.map_err(stopping)?))
+    /// Handles a pre-vote without waiting for the disk.
+    ///
+    /// The candidate's term is ignored. If it is too low, the candidate learns ours in the real election.
+    pub fn on_pre_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
+        self.hear(&request.cluster, request.to, request.vote.as_ref(), &request.sender_address)?;
+        let request = codec::vote_request_in(request).map_err(garbled)?;
+        let (vote, last) = self.log.vote_and_last_id();
+        let is_granted = !self.has_live_leader() && request.last_log_id >= last;
+        Ok(codec::vote_reply_out(&VoteResponse::new(vote.unwrap_or_else(|| Vote::new(0, self.me)), last, is_granted)))
+    }
+
+    fn has_live_leader(&self) -> bool {
+        match self.leader_term().is_ours {
+            true => self.rules(),
+            false => self.ways.timeouts.lock().has_live_leader(Instant::now()),
+        }
     }
 
     /// Answers a leader whose log no longer reaches back to what this node lacks.
@@ -346,7 +398,7 @@ impl Quorum {
         &self,
         parts: impl Stream<Item = Result<proto::InstallPart, tonic::Status>> + Unpin,
     ) -> Result<proto::InstallReply, tonic::Status> {
-        let (vote, snapshot) = gather(self.me, parts).await?;
+        let (vote, snapshot) = gather(self.cluster, self.me, parts).await?;
         let reply = self.raft.install_full_snapshot(vote, snapshot).await;
         let reply = reply.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         Ok(proto::InstallReply { vote: Some(codec::vote_out(&reply.vote)) })
@@ -354,7 +406,10 @@ impl Quorum {
 
     /// Answers a leader that leaves.
     pub async fn on_transfer(&self, request: proto::TransferRequest) -> Result<proto::TransferReply, tonic::Status> {
-        addressed_to(self.me, request.to)?;
+        check_recipient(self.cluster, self.me, &request.cluster, request.to)?;
+        if request.heir == self.me.0 {
+            self.ways.timeouts.lock().on_election(Instant::now());
+        }
         let reply = self.raft.handle_transfer_leader(codec::transfer_in(request).map_err(garbled)?).await;
         let reply = reply.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         Ok(codec::transfer_reply_out(&reply))
@@ -370,6 +425,9 @@ impl Quorum {
         let rank = self.raft.voter_ids().filter(|voter| *voter != dead && *voter < self.me).count();
         sleep(Duration::from_millis(ELECTION_STAGGER_MS) * u32::try_from(rank).unwrap_or(u32::MAX)).await;
         let vote = Vote { leader_id: LeaderId { term, node_id: dead }, committed: true };
+        if self.leader_term().leader == Some(dead) {
+            self.ways.timeouts.lock().on_election(Instant::now());
+        }
         // It fails if Raft has ended, and is refused if this node has nothing of that leader: time will tell then.
         let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, self.me, None)).await;
     }
@@ -397,15 +455,21 @@ impl Quorum {
     }
 }
 
+/// The adaptive timeout of a request can grow to this multiple of its configured minimum.
+const RPC_DEADLINE_FACTOR: u64 = 7;
+
 /// Each purge is a write: not one for every entry.
 const PURGED_ENTRIES_AT_ONCE: u64 = 256;
 
 fn config(tuning: Tuning) -> Result<Config, openraft::ConfigError> {
+    // openraft uses these values as RPC deadlines and as the leader lease. `timers` triggers heartbeats and elections.
+    let deadline_ms = RPC_DEADLINE_FACTOR * tuning.request_ms.max(tuning.election_ms);
     Config {
         cluster_name: "dohle".to_owned(),
-        heartbeat_interval: tuning.heartbeat_ms,
-        election_timeout_min: tuning.election_ms_min,
-        election_timeout_max: tuning.election_ms_max,
+        heartbeat_interval: deadline_ms,
+        election_timeout_min: deadline_ms + 1,
+        election_timeout_max: 2 * deadline_ms,
+        enable_heartbeat: false,
         enable_pre_vote: Some(true),
         // A restarted leader stands for election like any other voter: what it remembers may be out of date.
         enable_leader_restore: Some(false),

@@ -9,7 +9,7 @@ use super::roster::{Roster, id};
 use super::seeds::{Seed, Seeds, call};
 use super::types::Member;
 use crate::base::World;
-use crate::base::ids::{ClusterId, DirectoryId, NodeId};
+use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId};
 use crate::base::limits::{SEED_ROUND_MS, STILL_WAITING_MS};
 use crate::net::Peer;
 use crate::rpc::controller as proto;
@@ -34,9 +34,9 @@ pub async fn allocate_node_id(world: &World, roster: &Roster, directory: Directo
     }
 }
 
-async fn ask_for_node_id(peer: &Peer, cluster: ClusterId, directory: DirectoryId) -> Option<NodeId> {
+async fn ask_for_node_id(peer: &Peer, cluster: ClusterIdentity, directory: DirectoryId) -> Option<NodeId> {
     let request = proto::SubmitRequest {
-        cluster_id: id(cluster.0),
+        cluster_id: cluster.encode(),
         origin: None,
         command: Some(proto::submit_request::Command::AllocateNodeId(proto::AllocateNodeId {
             directory_id: id(directory.0),
@@ -54,13 +54,13 @@ async fn ask_for_node_id(peer: &Peer, cluster: ClusterId, directory: DirectoryId
 /// reached.
 pub async fn ask_for_place(
     world: &World,
-    cluster: ClusterId,
+    cluster: ClusterIdentity,
     mut addresses: Vec<String>,
     me: &Member,
     runs_raft: bool,
 ) -> Option<bool> {
     use proto::apply_reply::Result as Applied;
-    let request = proto::ApplyRequest { cluster_id: id(cluster.0), member: Some(me.to_message()), runs_raft };
+    let request = proto::ApplyRequest { cluster_id: cluster.encode(), member: Some(me.to_message()), runs_raft };
     let mut asked = 0;
     while let Some(address) = addresses.get(asked).cloned() {
         asked += 1;

@@ -14,6 +14,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
@@ -21,6 +22,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use prost::Message;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::codec;
 use super::hard_state::{HardState, Promise};
@@ -61,6 +63,8 @@ struct Book {
     /// A job is on its way that will write what is pending.
     flush_is_due: bool,
     failure: Option<String>,
+    /// How long the last write took, including its syncs.
+    sync_latency: Duration,
 }
 
 /// What waits for a sync: an append of openraft's, or a caller.
@@ -92,6 +96,17 @@ impl RaftLog {
     /// The index that the next entry will have, as long as no other leader appends.
     pub(super) fn end(&self) -> MetadataIndex {
         MetadataIndex(self.book().last.map_or(0, |last| last.index() + 1))
+    }
+
+    /// Returns the current vote and the id of the last entry. Either may not be durable yet.
+    pub(super) fn vote_and_last_id(&self) -> (Option<VoteOf<Types>>, Option<LogIdOf<Types>>) {
+        let book = self.book();
+        (book.vote, book.last)
+    }
+
+    /// Returns how long the last write took, including its syncs.
+    pub(super) fn sync_latency(&self) -> Duration {
+        self.book().sync_latency
     }
 
     fn book(&self) -> MutexGuard<'_, Book> {
@@ -134,9 +149,11 @@ impl RaftLog {
             let (batch, waiting) = (std::mem::take(&mut book.pending), std::mem::take(&mut book.waiting));
             (batch, waiting, book.promise(), book.cut.take(), book.tail.end)
         };
+        let started = Instant::now();
         let result = self.write(batch, promise, cut);
         let failure = {
             let mut book = self.book();
+            book.sync_latency = started.elapsed();
             match &result {
                 Ok(()) => book.tail.written(written_end),
                 Err(error) => book.failure = Some(format!("the metadata store failed for good: {error}")),

@@ -29,6 +29,8 @@ mod handle;
 mod members;
 mod membership;
 mod probe;
+mod timeouts;
+mod timers;
 
 mod active;
 mod auto_rebalance;

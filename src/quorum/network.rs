@@ -8,8 +8,8 @@
 //! address is heard as soon as it asks the others for their votes. To be wrong about it does no harm, because a request
 //! names the voter that it is for.
 //!
-//! Heartbeats and votes have the time that openraft gives them. What has to be carried and stored has time for each of
-//! its bytes, because a member that comes back has much to fetch, and over a slow link it would never be done in time.
+//! Requests time out as `timeouts` says. Appends and snapshots get extra time for each byte, because a member that
+//! returns after a long absence would otherwise never catch up over a slow link.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -27,15 +27,17 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use prost::Message;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::codec;
+use super::timeouts::SharedTimeouts;
 use super::types::{Member, RaftId, Types};
+use crate::base::ids::ClusterIdentity;
 use crate::base::limits::{
-    PEER_MESSAGE_BYTES_MAX, RAFT_APPEND_MS_MAX, RAFT_BULK_BYTES_MIN, RAFT_BYTES_PER_SECOND_MIN,
-    RAFT_INSTALLED_BYTES_PER_SECOND_MIN, RAFT_SNAPSHOT_STALL_MS_MAX,
+    PEER_MESSAGE_BYTES_MAX, RAFT_BULK_BYTES_MIN, RAFT_BYTES_PER_SECOND_MIN, RAFT_INSTALLED_BYTES_PER_SECOND_MIN,
+    RAFT_SNAPSHOT_STALL_MS_MAX,
 };
 use crate::base::network::Network;
 use crate::metadata::record::FeatureLevel;
@@ -48,8 +50,8 @@ use proto::raft_client::RaftClient;
 #[derive(Clone)]
 pub(super) struct Ways {
     network: Arc<dyn Network>,
-    /// Where this member is found.
-    here: Arc<str>,
+    pub(super) sender: Arc<codec::Sender>,
+    pub(super) timeouts: SharedTimeouts,
     peers: Arc<Mutex<Peers>>,
     /// Like `peers`, but for large appends and snapshots.
     bulk: Arc<Mutex<Peers>>,
@@ -63,10 +65,11 @@ pub(super) struct Ways {
 type Peers = BTreeMap<(RaftId, String), Arc<Peer>>;
 
 impl Ways {
-    pub(super) fn new(network: Arc<dyn Network>, here: &str) -> Self {
+    pub(super) fn new(network: Arc<dyn Network>, sender: codec::Sender, timeouts: SharedTimeouts) -> Self {
         Self {
             network,
-            here: here.into(),
+            sender: Arc::new(sender),
+            timeouts,
             peers: Arc::default(),
             bulk: Arc::default(),
             moved: watch::Sender::default(),
@@ -98,6 +101,21 @@ impl Ways {
     /// The connection to a member.
     pub(super) fn peer(&self, to: RaftId, address: &str) -> Arc<Peer> {
         self.one_of(&self.peers, to, address)
+    }
+
+    /// Asks a voter whether it would grant `request`.
+    pub(super) async fn pre_vote(
+        &self,
+        to: RaftId,
+        peer: &Peer,
+        request: &VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let request = codec::vote_request_out(to, request, &self.sender);
+        // Without a leader, pre-votes are the only source of latency samples, so they must not time out early.
+        let (timeout, sent_at) = (3 * self.timeouts.lock().request(Instant::now()), Instant::now());
+        let reply = call(peer, timeout, |mut client| async move { client.pre_vote(request).await }).await?;
+        self.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
+        understood(codec::vote_reply_in(reply))
     }
 
     /// Another one, for what is large.
@@ -171,17 +189,19 @@ impl RaftNetworkV2<Types> for Way {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let is_heartbeat = request.entries.is_empty();
-        let request = codec::append_out(self.to, request, &self.ways.here);
+        let request = codec::append_out(self.to, request, &self.ways.sender);
         let bytes = request.encoded_len();
         let peer = if bytes < RAFT_BULK_BYTES_MIN { self.peer() } else { self.bulk() };
-        let patience = match is_heartbeat {
-            true => option.hard_ttl() * 19 / 20, // to notice the silence before openraft drops the call
-            false => patience(RAFT_APPEND_MS_MAX, bytes, RAFT_BYTES_PER_SECOND_MIN),
-        };
+        let patience =
+            self.ways.timeouts.lock().request(Instant::now()) + patience(0, bytes, RAFT_BYTES_PER_SECOND_MIN);
+        let sent_at = Instant::now();
         let reply = call(&peer, patience, |mut client| async move { client.append(request).await }).await?;
+        if is_heartbeat {
+            self.ways.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
+        }
         let level = FeatureLevel(reply.feature_level_max).max(FeatureLevel::FIRST);
         self.ways.levels.send_if_modified(|levels| levels.insert(self.to, level) != Some(level));
         understood(codec::append_reply_in(reply))
@@ -192,7 +212,8 @@ impl RaftNetworkV2<Types> for Way {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let request = codec::vote_request_out(self.to, &request, &self.ways.here);
+        let request = codec::vote_request_out(self.to, &request, &self.ways.sender);
+        // A voter syncs twice before it replies, so a vote gets the longest timeout that openraft allows.
         let (peer, patience) = (self.peer(), option.soft_ttl());
         let reply = call(&peer, patience, |mut client| async move { client.vote(request).await }).await?;
         understood(codec::vote_reply_in(reply))
@@ -201,12 +222,9 @@ impl RaftNetworkV2<Types> for Way {
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let request = codec::vote_request_out(self.to, &request, &self.ways.here);
-        let (peer, patience) = (self.peer(), option.soft_ttl());
-        let reply = call(&peer, patience, |mut client| async move { client.pre_vote(request).await }).await?;
-        understood(codec::vote_reply_in(reply))
+        self.ways.pre_vote(self.to, &self.peer(), &request).await
     }
 
     async fn transfer_leader(
@@ -214,7 +232,7 @@ impl RaftNetworkV2<Types> for Way {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let asked = codec::transfer_out(self.to, &request);
+        let asked = codec::transfer_out(self.to, &request, &self.ways.sender);
         let (peer, patience) = (self.peer(), option.soft_ttl());
         let reply = call(&peer, patience, |mut client| async move { client.transfer(asked).await }).await?;
         understood(codec::transfer_reply_in(&request, reply))
@@ -230,7 +248,8 @@ impl RaftNetworkV2<Types> for Way {
         let unreachable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let (moves, stalled) = stall(snapshot.snapshot.len());
         // The next part is taken only when the connection has room for it.
-        let parts = codec::install_out(self.to, &vote, snapshot).inspect(move |_| moves.send_replace(()));
+        let parts =
+            codec::install_out(self.to, &vote, snapshot, &self.ways.sender).inspect(move |_| moves.send_replace(()));
         let install = |mut client: Client| async move { client.install(stream::iter(parts)).await };
         let bulk = self.bulk();
         let reply = tokio::select! {
@@ -265,6 +284,7 @@ fn stall(bytes: usize) -> (watch::Sender<()>, impl Future<Output = io::Error>) {
 
 /// Gathers a snapshot that arrives in parts, if it is for this voter.
 pub(super) async fn gather(
+    cluster: ClusterIdentity,
     me: RaftId,
     mut parts: impl Stream<Item = Result<proto::InstallPart, Status>> + Unpin,
 ) -> Result<(VoteOf<Types>, SnapshotOf<Types, Bytes>), Status> {
@@ -276,7 +296,7 @@ pub(super) async fn gather(
     let Some(Part::Head(head)) = next().await? else {
         return Err(garbled(codec::missing("head of a snapshot")));
     };
-    addressed_to(me, head.to)?;
+    check_recipient(cluster, me, &head.cluster, head.to)?;
     let mut state = BytesMut::new();
     while let Some(Part::State(piece)) = next().await? {
         state.extend_from_slice(&piece);
@@ -284,8 +304,12 @@ pub(super) async fn gather(
     codec::install_in(head, state.freeze()).map_err(garbled)
 }
 
-/// What a member asks of us, told apart from what it asks of somebody else.
-pub(super) fn addressed_to(me: RaftId, to: u64) -> Result<(), Status> {
+/// Checks that a request comes from our cluster and is addressed to this voter.
+pub(super) fn check_recipient(ours: ClusterIdentity, me: RaftId, cluster: &[u8], to: u64) -> Result<(), Status> {
+    // Releases below feature level 3 send no identity, and their clusters have no bootstrap id.
+    if !(cluster.is_empty() && ours.bootstrap.0.is_zero()) {
+        ours.check_peer(cluster).map_err(Status::failed_precondition)?;
+    }
     if to == me.0 {
         return Ok(());
     }

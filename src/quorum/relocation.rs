@@ -25,7 +25,9 @@ pub async fn follow_controllers(world: World, bootstrap: Bootstrap, quorum: Quor
         } else if let Some(cluster) = bootstrap.cluster() {
             let among_seeds = bootstrap.controllers_among_seeds(&world).await;
             quorum.locate(&among_seeds);
-            let known = among_seeds.into_iter().chain(quorum.voters());
+            // A node that has just rejoined has no Raft log yet, and may be its own only seed.
+            let reported = bootstrap.roster().map(|roster| roster.controllers).unwrap_or_default();
+            let known = among_seeds.into_iter().chain(quorum.voters()).chain(reported);
             let addresses = known.map(|controller| controller.address).collect();
             ask_for_place(&world, cluster, addresses, quorum.myself(), true).await;
         }

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::types::Member;
-use crate::base::ids::{ClusterId, DirectoryId, NodeId, Uuid};
+use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, Uuid};
 use crate::base::limits::FOUNDERS_MAX;
 use crate::rpc::controller as proto;
 
 /// A cluster that is being founded, or was: its id and its controllers. The first of them is the founder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Roster {
-    pub cluster: ClusterId,
+    pub cluster: ClusterIdentity,
     pub controllers: Vec<Member>,
 }
 
@@ -27,7 +27,7 @@ impl Roster {
 
     /// Reads the controllers of a cluster from a message; nothing if that makes no sense.
     pub(super) fn read(cluster: &Bytes, members: &[proto::Member]) -> Option<Self> {
-        let cluster = ClusterId(uuid(cluster)?);
+        let cluster = ClusterIdentity::decode(cluster)?;
         let controllers = members.iter().map(Member::read).collect::<Option<Vec<_>>>()?;
         (1..=FOUNDERS_MAX).contains(&controllers.len()).then_some(Self { cluster, controllers })
     }

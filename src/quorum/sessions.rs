@@ -26,7 +26,7 @@ use super::inquiries::{Inquiries, Silent};
 use super::presence::Presence;
 use super::probe::{PROBES, Probed, probe};
 use crate::base::executor::BoxFuture;
-use crate::base::ids::{BrokerEpoch, ClusterId, NodeId};
+use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
 use crate::base::limits::PROBE_AGAIN_MS;
 use crate::base::network::Network;
 use crate::base::time::Millis;
@@ -295,7 +295,7 @@ pub(super) struct Session<Up> {
     pub silent: Silent,
     pub stream: StreamId,
     pub session_timeout: Duration,
-    pub cluster: ClusterId,
+    pub cluster: ClusterIdentity,
     /// Once the node has said who it is.
     pub open: Option<Open>,
 }
@@ -366,12 +366,7 @@ impl<Up: Stream<Item = Result<proto::SessionUp, Status>> + Unpin> Session<Up> {
     }
 
     async fn opened(&mut self, hello: proto::Hello) -> Result<Event, Status> {
-        if hello.cluster_id.as_ref() != self.cluster.0.0 {
-            return Err(Status::failed_precondition(format!(
-                "this is cluster {}, the node is of another",
-                self.cluster
-            )));
-        }
+        self.cluster.check_peer(&hello.cluster_id).map_err(Status::failed_precondition)?;
         let (node, epoch) = (NodeId(hello.node_id), BrokerEpoch(hello.broker_epoch));
         let speaker = Speaker { node, stream: self.stream, epoch, address: hello.peer_address.into() };
         let place = self.events.clone().reserve_owned().await;

@@ -19,7 +19,7 @@ use super::image::Published;
 use super::membership::{Standing, Vote, Wanted};
 use super::types::{Member, RaftId};
 use crate::base::ids::NodeId;
-use crate::base::limits::{CATCH_UP_MS_MAX, HEIR_AWAITED_MS, VOTER_SILENCE_MS_MAX};
+use crate::base::limits::{HEIR_AWAITED_MS, VOTER_SILENCE_MS_MAX};
 use crate::config::Resolved;
 use crate::metadata::configs::{ConfigScope, QUORUM_MEMBER, QUORUM_VOTERS};
 
@@ -100,7 +100,7 @@ impl Voters {
             voters: set.unwrap_or_else(configured),
             lost_after: Duration::from_millis(lost_after_ms),
             awaits_heirs: unwanted_for < Duration::from_millis(HEIR_AWAITED_MS),
-            missed_after: Duration::from_millis(VOTER_SILENCE_MS_MAX),
+            missed_after: Duration::from_millis(VOTER_SILENCE_MS_MAX) + self.quorum.slack(),
             vote: &vote,
             rack: &|node| image.nodes().get(node)?.registration.rack.as_deref(),
         })
@@ -109,7 +109,7 @@ impl Voters {
     /// Makes the next change that is due, if there is one.
     pub async fn review(&self) {
         let members = self.members();
-        let patience = Duration::from_millis(CATCH_UP_MS_MAX);
+        let patience = self.quorum.commit_timeout();
         let late = || ProposeError::Unknown("the quorum has not agreed to it in time".to_owned());
         match timeout(patience, self.change(&members)).await.unwrap_or_else(|_| Err(late())) {
             Ok(()) => {}

@@ -50,3 +50,6 @@ pub mod peer {
 
 /// The admin services as protobuf describes them, documentation included: what reflection tells.
 pub const ADMIN_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.descriptors"));
+
+/// The header that marks an admin response whose data may be out of date.
+pub const STALE_HEADER: &str = "dohle-stale";

@@ -78,6 +78,10 @@ impl Health {
         self.met.send_if_modified(|met| met.insert(condition, is_met) != Some(is_met));
     }
 
+    pub fn is_met(&self, condition: Condition) -> bool {
+        !self.unmet().contains(&condition)
+    }
+
     /// What still keeps the node from being ready.
     pub fn missing(&self) -> Vec<Condition> {
         self.unmet().into_iter().filter(|condition| condition.degradation().is_none()).collect()

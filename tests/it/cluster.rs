@@ -150,6 +150,18 @@ impl Cluster {
         server.kill();
     }
 
+    /// Kills all nodes as a power loss would: they are frozen first, so that none sees another die.
+    pub fn kill_all(&mut self) {
+        let processes = (1..=self.nodes.len()).map(|id| self.process(id).to_string());
+        assert!(Command::new("kill").arg("-STOP").args(processes).status().unwrap().success());
+        (1..=self.nodes.len()).for_each(|id| self.kill(id));
+    }
+
+    /// Waits for a node to exit by itself, and returns its exit code.
+    pub fn wait_for_exit(&mut self, id: usize) -> Option<i32> {
+        self.node(id).server.take().expect("the node was started").wait_for_exit()
+    }
+
     /// Starts a node that was killed or stopped, and waits until it serves clients.
     pub fn restart(&mut self, id: usize) {
         self.launch(id);

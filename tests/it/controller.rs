@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::World;
-use dohle::base::ids::{BrokerEpoch, ClusterId, DirectoryId, IncarnationId, MetadataIndex, NodeId, Uuid};
+use dohle::base::ids::{
+    BootstrapId, BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, MetadataIndex, NodeId, Uuid,
+};
 use dohle::base::limits::COMMAND_BYTES_MAX;
 use dohle::base::store::Store;
 use dohle::config::{Resolved, Roles};
@@ -31,6 +33,7 @@ use tonic::Status;
 use crate::process::TIMEOUT;
 
 pub const CLUSTER: ClusterId = ClusterId(Uuid([5; 16]));
+pub const IDENTITY: ClusterIdentity = ClusterIdentity { id: CLUSTER, bootstrap: BootstrapId(Uuid::ZERO) };
 const NODE: NodeId = NodeId(1);
 const DIRECTORY: DirectoryId = DirectoryId(Uuid([1; 16]));
 /// Far beyond any test: whoever is fenced within it is fenced by evidence.
@@ -67,7 +70,7 @@ impl Alone {
         let (metadata, image) = Metadata::new();
         let me = Member { node: NODE, directory: DIRECTORY, address: "127.0.0.1:1".to_owned() };
         let machine = Machine::new(store, worker, metadata);
-        let quorum = Quorum::start(&world, me.clone(), log.clone(), machine, tuning).await.unwrap();
+        let quorum = Quorum::start(&world, IDENTITY, me.clone(), log.clone(), machine, tuning).await.unwrap();
         let (controller, tasks) = start_controller(&world, &quorum, log, image, session_timeout);
         if quorum.is_founded().await.unwrap() {
             quorum.stand_if_alone().await;
@@ -129,7 +132,7 @@ fn start_controller(
     session_timeout: Duration,
 ) -> (Controller, ControllerTasks) {
     let founders = vec![(NODE, DIRECTORY)];
-    let founding = CreateCluster { cluster: CLUSTER, founders, configs: Vec::new() };
+    let founding = CreateCluster { cluster: IDENTITY, founders, configs: Vec::new() };
     let defaults = Defaults { partitions: 1, replication_factor: 1 };
     let config = ControllerConfig { node: NODE, founding, defaults, settings: Resolved::default() };
     let patience = FailureDetectorConfig { session_timeout, ..FailureDetectorConfig::default() };

@@ -34,7 +34,7 @@ use tokio::time::timeout;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::controller::{Alone, CLUSTER, registration, topics};
+use crate::controller::{Alone, CLUSTER, IDENTITY, registration, topics};
 use crate::process::TIMEOUT;
 
 /// What one feed says.
@@ -168,8 +168,8 @@ fn identity(folder: &TempDir, controllers: Vec<String>) -> Identity {
     let registration = registration(1, directory, Roles { controller: false, broker: true });
     Identity {
         node,
-        cluster: CLUSTER,
-        directory: DirMeta { cluster: CLUSTER.to_string(), node, directory },
+        cluster: IDENTITY,
+        directory: DirMeta { cluster: CLUSTER.to_string(), node, directory, bootstrap: Default::default() },
         data_dir: folder.path().to_owned(),
         log_dirs: vec![folder.path().to_owned()],
         last_run: LastShutdown::ProcessCrash,
@@ -337,7 +337,7 @@ async fn a_deletion_whose_answer_is_lost_spares_the_next_topic_of_that_name() {
     };
     let world = dohle::host::world();
     let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(decide) as Decide)).await;
-    let link = ControllerLink::new(world, CLUSTER, vec![address]);
+    let link = ControllerLink::new(world, IDENTITY, vec![address]);
     let delete = DeleteTopics { topics: vec![TopicName::Name("orders".to_owned())], validate_only: false };
     let (reply, _) = link.submit(&Command::DeleteTopics(delete), &Origin::default(), TIMEOUT).await.unwrap();
     let Reply::DeletedTopics(deleted) = reply else { panic!("{reply:?}") };
@@ -359,7 +359,7 @@ async fn isr_change_is_in_doubt_if_it_is_refused_after_an_attempt_without_an_ans
     };
     let world = dohle::host::world();
     let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(decide) as Decide)).await;
-    let link = ControllerLink::new(world, CLUSTER, vec![address]);
+    let link = ControllerLink::new(world, IDENTITY, vec![address]);
     let command =
         Command::AlterPartitions(AlterPartitions { leader: NodeId(1), epoch: BrokerEpoch(1), partitions: Vec::new() });
     assert!(matches!(link.submit(&command, &Origin::default(), TIMEOUT).await, Err(SubmitError::Unknown(_))));

@@ -123,6 +123,15 @@ fn a_node_without_an_active_controller_is_not_ready_and_warns() {
     assert!(lacks.as_array().unwrap().contains(&json!("quorum has a leader")), "{lacks}");
     let (code, said) = dohle(&cluster, 1, "cluster status --wait --timeout 0");
     assert!(code == Some(1) && said.contains("no controller is active"), "{said}");
+    for command in ["cluster status", "quorum status"] {
+        let (code, output) = dohle(&cluster, 1, command);
+        assert!(code == Some(1) && output.contains("Unreachable nodes: 2,3"), "{output}");
+    }
+    let status = json_at(cluster.admin(1), "cluster status");
+    assert_eq!(status["nodes"][2]["state"], "unreachable");
+    assert_eq!(status["quorum"]["voters"].as_array().unwrap().len(), 3);
+    let (code, output) = dohle(&cluster, 1, "topic list");
+    assert!(code == Some(0) && output.contains("may be stale"), "{output}");
 }
 
 #[test]

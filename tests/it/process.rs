@@ -98,6 +98,8 @@ pub struct Server {
     log: Arc<Log>,
     /// How many lines of the log [`Server::event`] has read.
     read: usize,
+    /// Set if the test has checked the exit code itself, so that a failure code is not reported as a crash.
+    is_exit_checked: bool,
 }
 
 impl Server {
@@ -105,7 +107,7 @@ impl Server {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let log = Log::capture(name, command.get_program() == DOHLE, process.stderr.take().unwrap());
-        Self { name: name.to_owned(), process, log, read: 0 }
+        Self { name: name.to_owned(), process, log, read: 0, is_exit_checked: false }
     }
 
     /// Reads the log up to an event.
@@ -144,6 +146,12 @@ impl Server {
         self.process.try_wait().unwrap()
     }
 
+    /// Waits for the process to exit by itself, and returns its exit code.
+    pub fn wait_for_exit(&mut self) -> Option<i32> {
+        self.is_exit_checked = true;
+        look_until("the process exits", || self.ended(), Option::is_some)?.code()
+    }
+
     pub fn id(&self) -> u32 {
         self.process.id()
     }
@@ -166,7 +174,7 @@ impl Server {
 
     /// Records the exit status of a process that has ended, and waits for the rest of its log.
     fn collect_log(&mut self) {
-        self.log.written.lock().unwrap().status = self.process.wait().ok();
+        self.log.written.lock().unwrap().status = self.process.wait().ok().filter(|_| !self.is_exit_checked);
         if self.log.is_node {
             self.log.ends(Instant::now() + TIMEOUT);
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dohle::base::executor::BoxFuture;
-use dohle::base::ids::{DirectoryId, MetadataIndex, NodeId, Uuid};
+use dohle::base::ids::{ClusterIdentity, DirectoryId, MetadataIndex, NodeId, Uuid};
 use dohle::base::limits::HAND_OVER_MS_MAX;
 use dohle::base::network::{Connection, Listener};
 use dohle::quorum::{
@@ -30,8 +30,8 @@ use crate::process::{TIMEOUT, look_until};
 /// Election timeouts far beyond [`TIMEOUT`], so that no test can pass because one of them expired.
 const SLOW: Tuning = Tuning {
     heartbeat_ms: 60,
-    election_ms_min: 1_200_000,
-    election_ms_max: 2_400_000,
+    election_ms: 2_400_000,
+    request_ms: 1_000,
     snapshot_after_entries: 100_000,
     kept_entries: 200_000,
 };
@@ -136,9 +136,17 @@ async fn start(me: Member, listener: Box<dyn Listener>, folder: &TempDir, seen: 
     let worker = world.executor.worker("raft-log");
     let floor = HardState::open(&*world.disk, &folder).unwrap();
     let log = RaftLog::open(Arc::clone(&store), Arc::clone(&worker), floor).unwrap();
-    let quorum =
-        Quorum::start(&world, me, log, Machine::new(store, worker, Counted(Arc::clone(seen))), tuning).await.unwrap();
-    let control = Server::builder().add_service(grpc::raft::service(quorum.clone()));
+    let quorum = Quorum::start(
+        &world,
+        ClusterIdentity::default(),
+        me,
+        log,
+        Machine::new(store, worker, Counted(Arc::clone(seen))),
+        tuning,
+    )
+    .await
+    .unwrap();
+    let control = Server::builder().add_service(grpc::raft::service(quorum.clone(), |_, _| {}));
     let listener = Box::new(Counting(listener, Arc::clone(seen)));
     // Both run for as long as the runtime does.
     let services =
@@ -204,7 +212,7 @@ fn a_leader_that_dies_is_replaced_by_evidence_long_before_any_timer() {
 #[test]
 fn a_quorum_that_all_members_found_at_once_is_one() {
     // Their first votes may split; time solves that, and then the leader stays.
-    let patient = Tuning { election_ms_min: 1_000, election_ms_max: 2_000, ..Tuning::default() };
+    let patient = Tuning { election_ms: 2_000, ..Tuning::default() };
     for _ in 0..3 {
         // They agree on a leader, and all apply what it has committed.
         drop(quorum_founded_by(3, patient));
@@ -255,4 +263,11 @@ fn a_leader_that_stops_lets_another_lead_first() {
     });
     let after = quorum.leader_term();
     assert!(after.term > before.term && after.leader != before.leader, "{before:?}, then {after:?}");
+}
+
+#[test]
+fn a_leader_that_cannot_reach_a_quorum_steps_down() {
+    let mut processes = quorum_founded_by(1, Tuning::default());
+    processes.truncate(1);
+    look_until("no leader is left", || processes[0].quorum.leader_term().leader, Option::is_none);
 }

@@ -196,19 +196,15 @@ fn seeds_are_of_another_cluster(hosts: &mut Hosts<'_>) -> Result<(), String> {
     }
 }
 
-/// Its directory id is in a plan that the others follow; in another cluster it must not answer to that.
+/// The node bootstraps its own cluster while the others still count it as a voter. It must stop, and leave them alone.
 fn a_founder_changes_its_mind(hosts: &mut Hosts<'_>) -> Result<(), String> {
     (0..FOUNDER_COUNT).for_each(|at| hosts.start(at, &format!("{FOUNDERS} --node-id {}", at + 1)));
     hosts.until("there is a plan", |all| all[0].stage().as_deref() == Some(STAGES[1]))?;
     hosts.start(2, "--node-id 3");
-    let is_apart = |all: &[Arc<Host>]| all[2].cluster().is_some() && all[2].cluster() != all[0].cluster();
-    hosts
-        .until("both clusters serve", |all| serve(all, &[(0, 1), (1, 2)]) && serve(all, &[(2, 3)]) && is_apart(all))?;
+    let has_stopped = |all: &[Arc<Host>]| all[2].ended().is_some_and(|why| why.contains("an older cluster"));
+    hosts.until("the second cluster stops", has_stopped)?;
     hosts.pass(Duration::from_secs(5))?;
-    match serve(&hosts.all, &[(0, 1), (1, 2)]) && serve(&hosts.all, &[(2, 3)]) && is_apart(&hosts.all) {
-        true => Ok(()),
-        false => Err("one has meddled with the other".to_owned()),
-    }
+    hosts.until("the first cluster serves", |all| serve(all, &[(0, 1), (1, 2)]))
 }
 
 /// The active controller suspects its own network first. That it is heard takes longer to learn than one of its ticks.

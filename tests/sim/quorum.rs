@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::World;
-use dohle::base::ids::{DirectoryId, MetadataIndex, NodeId, Uuid};
+use dohle::base::ids::{ClusterIdentity, DirectoryId, MetadataIndex, NodeId, Uuid};
 use dohle::base::network::Connection;
 use dohle::quorum::{
     Encode, Facts, HardState, Machine as RaftMachine, Member, ProposeError, Quorum, RaftLog, SetOnce, State, Tuning,
@@ -38,13 +38,8 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const PEER_PORT: u16 = 9093;
 const CLIENT_PORT: u16 = 9092;
 /// Snapshots often and a short log, so that some node needs one.
-const TUNING: Tuning = Tuning {
-    heartbeat_ms: 100,
-    election_ms_min: 200,
-    election_ms_max: 400,
-    snapshot_after_entries: 150,
-    kept_entries: 50,
-};
+const TUNING: Tuning =
+    Tuning { heartbeat_ms: 100, election_ms: 600, request_ms: 1_000, snapshot_after_entries: 150, kept_entries: 50 };
 const FAULTS_END: Duration = Duration::from_secs(30);
 /// Of those who are just writing a vote or a snapshot, which is when they are easily lost.
 const WRITERS_CRASH_PERCENT: u64 = 10;
@@ -255,12 +250,13 @@ async fn serve(cluster: &Arc<Cluster>, place: usize, world: &World, trace: &Trac
     let log = RaftLog::open(Arc::clone(&store), Arc::clone(&worker), floor)?;
     let me = cluster.members[place].clone();
     let state = Numbers { cluster: Arc::clone(cluster), place, trace: trace.clone() };
-    let quorum = Quorum::start(world, me, log, RaftMachine::new(store, worker, state), TUNING)
-        .await
-        .map_err(io::Error::other)?;
+    let quorum =
+        Quorum::start(world, ClusterIdentity::default(), me, log, RaftMachine::new(store, worker, state), TUNING)
+            .await
+            .map_err(io::Error::other)?;
     cluster.quorums().insert(place, quorum.clone());
     let peers = world.network.listen(&format!(":{PEER_PORT}")).await?;
-    let control = Server::builder().add_service(grpc::raft::service(quorum.clone()));
+    let control = Server::builder().add_service(grpc::raft::service(quorum.clone(), |_, _| {}));
     let _peer_port = PeerPort::open(
         world,
         peers,

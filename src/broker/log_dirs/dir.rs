@@ -3,17 +3,19 @@
 //! Invariants: a dir that failed is neither read nor written again in this run; when `write_if_behind` succeeds,
 //! everything that any thread had noted before is durable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use tracing::info;
+
 use crate::base::disk::{Disk, Open};
-use crate::base::ids::{DirectoryId, Offset, PartitionIndex};
+use crate::base::ids::{DirectoryId, Offset, PartitionIndex, TopicId};
 use crate::base::limits::{ROOM_BYTES_MIN, ROOM_PERCENT_MIN};
 use crate::base::world::World;
-use crate::log::{DirMeta, LogDir, LogError, Offsets, PartitionOffsets};
+use crate::log::{DirMeta, Log, LogDir, LogError, Offsets, PartitionFolder, PartitionOffsets, StrayOffsets};
 
 pub(super) struct Dir {
     pub files: LogDir,
@@ -29,6 +31,8 @@ pub(super) struct Dir {
     writing: Mutex<()>,
     /// What the checkpoints said, or were told last, of each partition here.
     marks: Mutex<BTreeMap<Name, Marks>>,
+    /// Removed partitions that the checkpoint files may still list.
+    forgotten: Mutex<BTreeSet<Name>>,
     /// Why it is not used any more.
     failed: OnceLock<Arc<str>>,
 }
@@ -43,6 +47,8 @@ pub(super) struct Marks {
     pub recovery_point: Offset,
     pub log_start: Offset,
     pub cleaned_to: Offset,
+    /// Set until a restored stray is opened, because it may have been set aside after a machine crash. Not stored.
+    pub is_restored: bool,
 }
 
 impl Marks {
@@ -56,7 +62,9 @@ impl Dir {
     /// Opens a log dir of the node that `meta` names, or makes it: then it gets an id of its own.
     pub fn open(world: &World, path: &Path, meta: &DirMeta) -> Result<Self, LogError> {
         let dir = LogDir::open(Arc::clone(&world.disk), path)?;
-        let id = match dir.meta()? {
+        let found = dir.meta()?;
+        let is_from_other_bootstrap = found.as_ref().is_some_and(|found| found.bootstrap != meta.bootstrap);
+        let id = match found {
             None => {
                 let directory = DirectoryId(world.entropy.uuid());
                 dir.write_meta(&DirMeta { directory, ..meta.clone() })?;
@@ -72,7 +80,39 @@ impl Dir {
         let was_clean = dir.take_clean_stop()?.is_some();
         let marks = marks_of(&dir)?;
         let disk_bytes = world.disk.space(path).map_or(0, |space| space.total);
-        Ok(Self { id: Some(id), was_clean, disk_bytes, ..Self::of(dir, marks) })
+        let dir = Self { id: Some(id), was_clean, disk_bytes, ..Self::of(dir, marks) };
+        // The metadata of this bootstrap says nothing about these replicas, even if it has adopted their topic.
+        if is_from_other_bootstrap {
+            for folder in dir.files.partitions()? {
+                if let Ok(Some(topic)) = Log::topic_id(&*world.disk, &folder.path) {
+                    dir.set_aside(topic, &folder.topic, folder.partition)?;
+                }
+            }
+            dir.write_if_behind()?;
+            dir.files.write_meta(&DirMeta { directory: id, ..meta.clone() })?;
+        }
+        Ok(dir)
+    }
+
+    /// Moves a replica to the stray directory, together with its checkpointed offsets.
+    pub fn set_aside(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<(), LogError> {
+        let Marks { log_start, recovery_point, .. } = self.marks_of(name, index).unwrap_or_default();
+        let path = self.files.set_aside(topic, name, index, StrayOffsets { log_start, recovery_point })?;
+        self.forget(name, index);
+        let path = path.display();
+        info!(event = "partition.set_aside", %path, "moved a replica of an unknown topic to the stray directory");
+        Ok(())
+    }
+
+    /// Moves a stray replica back. Its offsets are checkpointed first, or recovery would treat a deleted prefix of the
+    /// log as damage.
+    pub fn restore_stray(&self, stray: &PartitionFolder, name: &str) -> Result<(), LogError> {
+        let StrayOffsets { log_start, recovery_point } = self.files.stray_offsets(&stray.path)?;
+        let marks =
+            Marks { high_watermark: log_start, log_start, recovery_point, is_restored: true, ..Marks::default() };
+        self.remark(name, stray.partition, |_| Some(marks));
+        self.write_if_behind()?;
+        self.files.restore_stray(stray, name)
     }
 
     /// A log dir that could not be opened.
@@ -91,6 +131,7 @@ impl Dir {
             is_behind: AtomicBool::new(false),
             writing: Mutex::new(()),
             marks: Mutex::new(marks),
+            forgotten: Mutex::default(),
             failed: OnceLock::new(),
         }
     }
@@ -147,8 +188,20 @@ impl Dir {
     /// Has the checkpoints say nothing more of a partition.
     pub fn forget(&self, name: &str, index: PartitionIndex) {
         if self.marks().remove(&(name.to_owned(), index)).is_some() {
+            self.forgotten().insert((name.to_owned(), index));
             self.is_behind.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Makes sure that the checkpoint files do not list a partition. Waits for the disk only if they might.
+    pub fn forget_durably(&self, name: &str, index: PartitionIndex) -> Result<(), LogError> {
+        self.forget(name, index);
+        let may_be_listed = self.forgotten().contains(&(name.to_owned(), index));
+        if may_be_listed { self.write_if_behind() } else { Ok(()) }
+    }
+
+    fn forgotten(&self) -> MutexGuard<'_, BTreeSet<Name>> {
+        self.forgotten.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes the checkpoints if they are behind. On success, everything noted before is durable, even if another
@@ -174,6 +227,7 @@ impl Dir {
     }
 
     fn write(&self) -> Result<(), LogError> {
+        let forgotten = self.forgotten().clone();
         let marks = self.marks().clone();
         let column = |of: fn(&Marks) -> Offset| {
             PartitionOffsets(marks.iter().map(|(key, marks)| (key.clone(), of(marks))).collect())
@@ -181,7 +235,9 @@ impl Dir {
         self.files.write_offsets(Offsets::HighWatermark, &column(|marks| marks.high_watermark))?;
         self.files.write_offsets(Offsets::RecoveryPoint, &column(|marks| marks.recovery_point))?;
         self.files.write_offsets(Offsets::LogStart, &column(|marks| marks.log_start))?;
-        self.files.write_offsets(Offsets::Cleaned, &column(|marks| marks.cleaned_to))
+        self.files.write_offsets(Offsets::Cleaned, &column(|marks| marks.cleaned_to))?;
+        self.forgotten().retain(|name| !forgotten.contains(name));
+        Ok(())
     }
 
     fn marks(&self) -> MutexGuard<'_, BTreeMap<Name, Marks>> {

@@ -72,7 +72,7 @@ pub(super) async fn run(
         }
     };
     console.answer(&shown(&status, target.output, text));
-    Ok(())
+    status.quorum.as_ref().map_or(Ok(()), quorum::check_leader)
 }
 
 /// When a disk fails, all that was on it is offline for the same reason.
@@ -103,6 +103,10 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     }
     if let Some(more) = status.offline_replicas.len().checked_sub(OFFLINE_SHOWN_MAX).filter(|more| *more > 0) {
         facts.row(["".into(), format!("and {more} more; -o json lists them all")]);
+    }
+    if !status.strays.is_empty() {
+        let count: usize = status.strays.iter().map(|topic| topic.partitions.len()).sum();
+        facts.row(["stray replicas".into(), format!("{count} (run `dohle stray list`)")]);
     }
     for node in status.nodes.iter().filter(|node| !node.full_log_dirs.is_empty()) {
         facts.row(["full disk".into(), format!("node {}: {}", node.node_id, node.full_log_dirs.join(", "))]);

@@ -17,6 +17,7 @@ mod nodes;
 mod operator;
 mod quorum;
 mod restart;
+mod strays;
 mod topics;
 mod transactions;
 mod upgrade;
@@ -48,6 +49,8 @@ pub(super) enum AdminCommand {
     Rebalance(Noun<moves::RebalanceCommand>),
     /// Creates, shows and deletes topics
     Topic(Noun<topics::TopicCommand>),
+    /// Adopt or purge replicas of topics that the metadata does not know
+    Stray(Noun<strays::StrayCommand>),
     /// Shows consumer groups, moves them to other offsets, and deletes them
     Group(Noun<groups::GroupCommand>),
     /// Shows transactions, and aborts those that hang
@@ -97,12 +100,14 @@ async fn perform(command: AdminCommand, world: &World, console: &mut Console) ->
         AdminCommand::Node(noun) => nodes::run(noun.command, &node, output, console).await?,
         AdminCommand::Rebalance(noun) => moves::run(noun.command, &node, world, output, console).await?,
         AdminCommand::Topic(noun) => topics::run(noun.command, &node, output).await?,
+        AdminCommand::Stray(noun) => strays::run(noun.command, &node, output).await?,
         AdminCommand::Group(noun) => groups::run(noun.command, &node, world, output).await?,
         AdminCommand::Transaction(noun) => transactions::run(noun.command, &node, world, output).await?,
         AdminCommand::Events(arguments) => return events::run(&arguments, &node, console).await,
         AdminCommand::Health(arguments) => health::run(&arguments, &node).await?,
     };
     console.answer(&text);
+    node.warn_if_stale(console);
     Ok(())
 }
 
@@ -114,6 +119,7 @@ impl AdminCommand {
             Self::Node(noun) => &noun.target,
             Self::Rebalance(noun) => &noun.target,
             Self::Topic(noun) => &noun.target,
+            Self::Stray(noun) => &noun.target,
             Self::Group(noun) => &noun.target,
             Self::Transaction(noun) => &noun.target,
             Self::Events(arguments) => &arguments.target,

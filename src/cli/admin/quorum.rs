@@ -7,9 +7,9 @@ use tokio::time::sleep;
 
 use super::moves::Progress;
 use super::target::{Failure, Node};
-use super::{or_none, shown};
+use super::{listed, or_none, shown};
 use crate::cli::table::Table;
-use crate::cli::{Console, Output};
+use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::quorum_client::QuorumClient;
 use crate::rpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
 
@@ -56,7 +56,8 @@ pub(super) async fn run(
     let change = match command {
         QuorumCommand::Status => {
             let status = node.answer(QuorumClient::new(node.channel()).status(QuorumStatusRequest {})).await?;
-            return Ok(shown(&status, output, text));
+            let text = shown(&status, output, text);
+            return check_leader(&status).inspect_err(|_| console.answer(&text)).map(|()| text);
         }
         QuorumCommand::Add { node } => ChangeQuorumRequest { add: vec![node], remove: Vec::new() },
         QuorumCommand::Remove { node } => ChangeQuorumRequest { add: Vec::new(), remove: vec![node] },
@@ -64,6 +65,19 @@ pub(super) async fn run(
     };
     let status = self::change(node, &change, &mut Progress::new(console, output)).await?;
     Ok(shown(&status, output, text))
+}
+
+/// Fails if the quorum has no leader, and names the nodes that are unreachable.
+pub(super) fn check_leader(status: &QuorumStatus) -> Result<(), Failure> {
+    if status.leader.is_some() {
+        return Ok(());
+    }
+    let unreachable = if status.unreachable.is_empty() { "none".to_owned() } else { listed(&status.unreachable) };
+    let message = format!(
+        "no controller is active, so this data may be stale. Unreachable nodes: {unreachable}. Start a majority of the \
+         voters"
+    );
+    Err(Failure { exit: Exit::Failed, message })
 }
 
 /// Says who is to vote, and waits until it is so.
@@ -116,6 +130,7 @@ pub(super) fn text(status: &QuorumStatus) -> String {
         let role = match voter.problem {
             Some(_) => "absent",
             None if status.leader == Some(voter.node_id) => "leader",
+            None if status.leader.is_none() => "candidate",
             None => "follower",
         };
         let (peer, directory) = (voter.peer_address.clone(), voter.directory_id.clone());

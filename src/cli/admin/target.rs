@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::future::Future;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
@@ -12,10 +13,11 @@ use tonic::{Code, Response, Status, Streaming};
 
 use crate::base::World;
 use crate::base::limits::{ADMIN_ANSWER_MS_MAX, ADMIN_CONNECT_MS_MAX};
-use crate::cli::{Exit, Output};
+use crate::cli::{Console, Exit, Output};
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::net;
+use crate::rpc::STALE_HEADER;
 
 const VARIABLE: &str = "DOHLE_ADMIN";
 const DEFAULT: &str = "localhost:9094";
@@ -64,6 +66,8 @@ pub(in crate::cli) struct Failure {
 pub(super) struct Node {
     address: String,
     channel: Channel,
+    /// Whether the node marked its last response as stale.
+    is_stale: AtomicBool,
 }
 
 impl Node {
@@ -75,7 +79,7 @@ impl Node {
         };
         let dialled = timeout(Duration::from_millis(ADMIN_CONNECT_MS_MAX), dial).await;
         match dialled.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut))) {
-            Ok(channel) => Ok(Self { address, channel }),
+            Ok(channel) => Ok(Self { address, channel, is_stale: AtomicBool::new(false) }),
             Err(why) => Err(unreachable(&address, &why)),
         }
     }
@@ -91,8 +95,20 @@ impl Node {
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Failure> {
         match timeout(Duration::from_millis(ADMIN_ANSWER_MS_MAX), call).await {
-            Ok(answer) => answer.map(Response::into_inner).map_err(|status| self.refused(&status)),
+            Ok(Ok(response)) => {
+                self.is_stale.store(response.metadata().contains_key(STALE_HEADER), Ordering::Relaxed);
+                Ok(response.into_inner())
+            }
+            Ok(Err(status)) => Err(self.refused(&status)),
             Err(_) => Err(self.silent()),
+        }
+    }
+
+    /// Prints a warning if the node has marked its last response as stale.
+    pub(super) fn warn_if_stale(&self, console: &mut Console) {
+        if self.is_stale.load(Ordering::Relaxed) {
+            let address = &self.address;
+            console.complain(&format!("warning: this data may be stale, because {address} hears no active controller"));
         }
     }
 

@@ -140,6 +140,7 @@ fn a_cluster_as_text() {
     second.is_controller = false;
     let status = proto::ClusterStatus {
         cluster_id: "TWtVM09FVkJOVGN3TlRKRQ".into(),
+        strays: Vec::new(),
         answered_by: Some(1),
         applied: 1234,
         feature_level: 1,
@@ -188,6 +189,7 @@ fn a_quorum_as_text() {
         problem: problem.map(str::to_owned),
     };
     let status = proto::QuorumStatus {
+        unreachable: Vec::new(),
         is_changing: false,
         leader: Some(2),
         term: 7,

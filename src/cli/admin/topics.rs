@@ -70,7 +70,7 @@ pub(in crate::cli) struct Create {
     pub(super) if_not_exists: bool,
 }
 
-fn pair(text: &str) -> Result<(String, String), String> {
+pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.to_owned())),
         _ => Err("expected KEY=VALUE, as in retention.ms=86400000".to_owned()),

@@ -166,7 +166,7 @@ fn every_command_that_a_broker_may_give_comes_out_as_it_went_in() {
 #[test]
 fn what_only_a_controller_decides_cannot_be_sent() {
     let (node, epoch) = (NodeId(1), BrokerEpoch(2));
-    let found = CreateCluster { cluster: ClusterId::default(), founders: Vec::new(), configs: Vec::new() };
+    let found = CreateCluster { cluster: Default::default(), founders: Vec::new(), configs: Vec::new() };
     for own in [Command::CreateCluster(found), Command::Activate { node }, Command::Fence(Fence { node, epoch })] {
         assert_eq!(encode_command(&own), None, "{own:?}");
     }

@@ -4,6 +4,7 @@ use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::controller::{AlterPartition, Command, ElectionKind};
 use crate::metadata::nodes::{Boot, NodeState};
 use crate::metadata::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
+use crate::metadata::record::FeatureLevel;
 use crate::metadata::{Image, snapshot};
 use std::collections::BTreeMap;
 
@@ -132,8 +133,14 @@ impl Promises {
             let asked = matches!(command, Command::ElectLeaders(request) if request.kind == ElectionKind::Unclean);
             let allowed = asked || image.configs().unclean_leader_election(key.0) || new.replicas.len() == 1;
             let nobody_better = old.state.isr.with(old.state.elr).is_subset_of(lost);
-            let remembered = old.state.last_known_leader == Some(leader) && !own.is_subset_of(*wiped);
-            assert!(allowed || nobody_better && remembered, "{key:?}: the leader lacks committed records: {new:?}");
+            let is_best_left = if image.cluster().feature_level < FeatureLevel::DATA_PROTECTION {
+                old.state.last_known_leader == Some(leader) && !own.is_subset_of(*wiped)
+            } else {
+                let end = |node: &NodeId| image.nodes().get(*node)?.log_ends.get(&key).map(|(_, end)| *end);
+                let is_no_better = |node| end(node).is_some() && end(node) <= end(&leader);
+                new.replicas.iter().all(is_no_better)
+            };
+            assert!(allowed || nobody_better && is_best_left, "{key:?}: the leader lacks committed records: {new:?}");
             assert_eq!(new.state.recovery, Recovery::Recovering, "{key:?}: nobody is told of the loss: {new:?}");
             let epoch = Some(new.state.leader_epoch);
             assert_eq!(new.state.unclean_epoch, epoch, "{key:?}: who comes back late will not know: {new:?}");

@@ -5,8 +5,8 @@
 
 use super::world::{CLUSTER, World, registration, text_id};
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, DirectoryId, IncarnationId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch,
-    PartitionIndex, TopicId,
+    BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId,
+    Offset, PartitionEpoch, PartitionIndex, TopicId,
 };
 use crate::base::time::Millis;
 use crate::controller::liveness::{FailureDetectorConfig, Liveness};
@@ -15,11 +15,13 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Boot;
 use crate::metadata::partitions::{Partition, Recovery};
 use crate::metadata::record::FeatureLevel;
+use crate::metadata::reports::Strays;
 use crate::metadata::{Fact, Image};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "stories are read from the repository")]
@@ -143,11 +145,47 @@ impl Stage {
         (topic.to_owned(), PartitionIndex(index.parse().expect("a partition has a number")))
     }
 
+    /// Parses `log-ends NODE orders-0=EPOCH/OFFSET`, `strays NODE orders-0=EPOCH/OFFSET`, `adopt orders` and
+    /// `purge orders`. The id of a stray topic is derived from its name.
+    fn log_command(&self, verb: &str, words: &Words<'_>) -> Command {
+        let stray_id = |name: &str| TopicId(text_id(name));
+        let logs = words.named.iter().map(|(partition, end)| {
+            let (epoch, offset) = end.split_once('/').unwrap();
+            let end = LogEnd { epoch: LeaderEpoch(epoch.parse().unwrap()), offset: Offset(offset.parse().unwrap()) };
+            (self.partition(partition), end)
+        });
+        match verb {
+            "log-ends" => {
+                let report = |((name, index), end): ((String, _), _)| {
+                    let topic = self.world.image.topics().named(&name).unwrap();
+                    ((topic.id, index), (topic.partition(index).unwrap().state.leader_epoch, end))
+                };
+                let log_ends = Arc::new(logs.map(report).collect());
+                Command::ReportLogEnds { node: words.node(), epoch: self.world.epoch(words.node()), log_ends }
+            }
+            "strays" => {
+                let mut strays = Strays::new();
+                for ((name, index), end) in logs {
+                    let topic = strays.entry(stray_id(&name)).or_default();
+                    topic.name = name;
+                    topic.partitions.insert(index, end);
+                }
+                let (node, strays) = (words.node(), Arc::new(strays));
+                Command::ReportStrays { node, epoch: self.world.epoch(node), strays }
+            }
+            "adopt" => {
+                let name = words.named.get("name").map(|name| (*name).to_owned());
+                Command::AdoptStrays(AdoptStrays { topic: stray_id(words.plain[0]), name, configs: Vec::new() })
+            }
+            _ => Command::PurgeStrays { topic: stray_id(words.plain[0]) },
+        }
+    }
+
     fn command(&self, verb: &str, words: &Words<'_>) -> Option<Command> {
         let known = |node| words.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
         Some(match verb {
             "found" => Command::CreateCluster(CreateCluster {
-                cluster: CLUSTER,
+                cluster: ClusterIdentity { id: CLUSTER, ..Default::default() },
                 founders: (1..).map(NodeId).zip(words.plain.iter().map(|disk| DirectoryId(text_id(disk)))).collect(),
                 configs: words.named.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
             }),
@@ -172,6 +210,7 @@ impl Stage {
                 epoch: known(words.node()),
                 bytes: words.number("bytes")?,
             },
+            "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, words),
             "remove" => Command::Remove { node: words.node() },
             "offline" => self.take_offline(words),
             "create" => self.create(words),
@@ -261,12 +300,13 @@ impl Stage {
     }
 
     fn grow(&self, words: &Words<'_>) -> Command {
-        let topic = MorePartitions {
-            name: words.plain[0].to_owned(),
+        let topic = |name: &str| MorePartitions {
+            name: name.to_owned(),
             count: words.number("to").expect("grow needs to="),
             assignments: words.named.get("assign").map(|text| text.split('/').map(nodes).collect()),
         };
-        Command::CreatePartitions(CreatePartitions { topics: vec![topic], validate_only: words.has("validate-only") })
+        let topics = words.plain[0].split(',').map(topic).collect();
+        Command::CreatePartitions(CreatePartitions { topics, validate_only: words.has("validate-only") })
     }
 
     /// As the present leader with the present epochs, if nothing else is said.
@@ -429,6 +469,9 @@ impl Teller<'_> {
             Fact::NodeDraining { node, draining } => format!("NodeDraining {node} {draining}"),
             Fact::NodeDiskSize { node, bytes } => format!("NodeDiskSize {node} {bytes}"),
             Fact::NodeFull { node, log_dirs, .. } => format!("NodeFull {node} {}", log_dirs.join(" ")),
+            Fact::NodeStrays { node, strays } => format!("NodeStrays {node} topics={}", strays.len()),
+            Fact::NodeLogEnds { node, log_ends } => format!("NodeLogEnds {node} partitions={}", log_ends.len()),
+            Fact::TopicTombstones { topics } => format!("TopicTombstones count={}", topics.len()),
             Fact::NodeRemoved { node } => format!("NodeRemoved {node}"),
             Fact::TopicCreated { name, .. } => format!("TopicCreated {name}"),
             Fact::TopicDeleted { topic } => format!("TopicDeleted {}", self.name(*topic)),

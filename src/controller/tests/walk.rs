@@ -2,12 +2,15 @@
 
 use super::world::{CLUSTER, World, registration, text_id};
 use crate::base::ids::{
-    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId,
+    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, NodeId, Offset, PartitionEpoch, PartitionIndex,
+    TopicId,
 };
 use crate::controller::*;
 use crate::metadata::nodes::Boot;
 use crate::metadata::partitions::Partition;
+use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
+use std::sync::Arc;
 
 const NODES: i32 = 6;
 const STEPS: usize = 1_500;
@@ -35,10 +38,10 @@ impl Dice {
 #[test]
 fn every_promise_holds_on_random_walks() {
     let (mut elections, mut unclean, mut reassigned, mut led, mut refused) = (0, 0, 0, 0, 0);
-    for seed in 0..12 {
+    for seed in 0..24 {
         println!("seed {seed}");
         let mut dice = Dice(seed);
-        let mut world = World::of(NODES);
+        let mut world = World::at_level(NODES, [FeatureLevel::DISK_SIZES, FeatureLevel::MAX][seed as usize % 2]);
         world.pace_ms = 3_000; // of those who can lead, some have returned lately
         let mut runs = 0;
         for _ in 0..STEPS {
@@ -84,8 +87,18 @@ fn command(dice: &mut Dice, world: &World, runs: &mut usize) -> Command {
         66..67 => Command::Activate { node },
         67..71 => take_offline(dice, world, node),
         74..80 => reassign(dice, world),
+        80..85 => report_log_ends(dice, world, node),
         _ => alter(dice, world),
     }
+}
+
+fn report_log_ends(dice: &mut Dice, world: &World, node: NodeId) -> Command {
+    let leaderless = world.image.topics().hosted_by(node).filter(|(_, _, partition)| partition.state.leader.is_none());
+    let log_ends = leaderless.map(|(topic, index, partition)| {
+        let end = LogEnd { epoch: LeaderEpoch(dice.below(3) as i32), offset: Offset(dice.below(3) as i64) };
+        ((topic.id, index), (partition.state.leader_epoch, end))
+    });
+    Command::ReportLogEnds { node, epoch: world.epoch(node), log_ends: Arc::new(log_ends.collect()) }
 }
 
 /// Mostly a later run of the same disk, sometimes of another one.

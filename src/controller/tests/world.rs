@@ -3,7 +3,7 @@
 use super::promises::Promises;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId, Uuid,
+    BrokerEpoch, ClusterId, ClusterIdentity, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId, Uuid,
 };
 use crate::base::machine::Decision;
 use crate::config::Roles;
@@ -47,9 +47,14 @@ impl World {
 
     /// A founded cluster with these nodes, all active.
     pub fn of(nodes: i32) -> Self {
-        let mut world = Self::new();
+        Self::at_level(nodes, FeatureLevel::MAX)
+    }
+
+    /// Like [`Self::of`], at the given feature level.
+    pub fn at_level(nodes: i32, level: FeatureLevel) -> Self {
+        let mut world = Self { controllers: vec![(NodeId(1), Some(level))], ..Self::new() };
         world.must(Command::CreateCluster(CreateCluster {
-            cluster: CLUSTER,
+            cluster: ClusterIdentity { id: CLUSTER, ..Default::default() },
             founders: Vec::new(),
             configs: Vec::new(),
         }));
@@ -133,6 +138,7 @@ fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
         }
         "min.insync.replicas"
         | "retention.ms"
+        | "retention.bytes"
         | "cleanup.policy"
         | "durability"
         | "unclean.leader.election.enable"

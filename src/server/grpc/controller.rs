@@ -99,12 +99,10 @@ impl proto::controller_server::Controller for ControllerService {
 impl ControllerService {
     /// The controller, if it belongs to the cluster that the caller names.
     fn of_cluster(&self, cluster: &Bytes) -> Result<&Controller, Status> {
+        self.bootstrap.record_call(cluster, "");
         let controller = self.controller.get()?;
-        let ours = controller.cluster();
-        if cluster.as_ref() == ours.0.0 {
-            return Ok(controller);
-        }
-        Err(Status::failed_precondition(format!("this is cluster {ours}, the caller is of another")))
+        controller.cluster().check_peer(cluster).map_err(Status::failed_precondition)?;
+        Ok(controller)
     }
 }
 

@@ -8,20 +8,26 @@ use crate::rpc::raft::raft_server::{Raft, RaftServer};
 use crate::rpc::raft::{AppendReply, AppendRequest, InstallPart, InstallReply, VoteReply, VoteRequest};
 use crate::rpc::raft::{TransferReply, TransferRequest};
 
-struct RaftService {
+struct RaftService<Observer> {
     quorum: SetOnce<Quorum>,
+    on_call: Observer,
 }
 
-/// The service, for the peer port.
-pub fn service(quorum: impl Into<SetOnce<Quorum>>) -> RaftServer<impl Raft> {
-    RaftServer::new(RaftService { quorum: quorum.into() })
+/// Creates the service. `on_call` gets the cluster identity and the address of each leader or candidate that calls,
+/// even before the quorum has started.
+pub fn service(
+    quorum: impl Into<SetOnce<Quorum>>,
+    on_call: impl Fn(&[u8], &str) + Send + Sync + 'static,
+) -> RaftServer<impl Raft> {
+    RaftServer::new(RaftService { quorum: quorum.into(), on_call })
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
 }
 
 #[tonic::async_trait]
-impl Raft for RaftService {
+impl<Observer: Fn(&[u8], &str) + Send + Sync + 'static> Raft for RaftService<Observer> {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendReply>, Status> {
+        (self.on_call)(&request.get_ref().cluster, &request.get_ref().sender_address);
         self.quorum.get()?.on_append(request.into_inner()).await.map(Response::new)
     }
 
@@ -30,7 +36,8 @@ impl Raft for RaftService {
     }
 
     async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
-        self.quorum.get()?.on_pre_vote(request.into_inner()).await.map(Response::new)
+        (self.on_call)(&request.get_ref().cluster, &request.get_ref().sender_address);
+        self.quorum.get()?.on_pre_vote(request.into_inner()).map(Response::new)
     }
 
     async fn install(&self, request: Request<Streaming<InstallPart>>) -> Result<Response<InstallReply>, Status> {

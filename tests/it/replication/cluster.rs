@@ -377,7 +377,7 @@ impl Parts {
         let listener = world.network.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let no_quorum: SetOnce<Quorum> = SetOnce::default();
-        let control = Server::builder().add_service(grpc::raft::service(no_quorum));
+        let control = Server::builder().add_service(grpc::raft::service(no_quorum, |_, _| {}));
         let services = PeerServices {
             control,
             leading: SetOnce::from(Arc::clone(&leading)),

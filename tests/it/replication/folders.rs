@@ -53,7 +53,7 @@ impl Disks {
     /// As a node does that starts.
     fn start(&self) -> Result<LogDirs, LogError> {
         let directory = DirectoryId(Uuid([1; 16]));
-        let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory };
+        let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory, bootstrap: Default::default() };
         let dirs = [self.path("a"), self.path("b")];
         let opened = LogDirs::open(&dohle::host::world(), &dirs, &meta, LastShutdown::ProcessCrash)?;
         Ok(opened.with_ids_noted_in(self.folder.path()))
@@ -389,7 +389,12 @@ fn a_replica_for_which_there_is_no_room_is_made_when_there_is() {
     let machine = Machine::new("machine", &Dice::new(1), &Trace::default());
     let world = machine.boot_process();
     let around = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-    let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory: DirectoryId(Uuid([1; 16])) };
+    let meta = DirMeta {
+        cluster: "lab".into(),
+        node: NodeId(1),
+        directory: DirectoryId(Uuid([1; 16])),
+        bootstrap: Default::default(),
+    };
     let folders = LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap();
     let partitions = Partitions::new(around, Arc::new(folders), Resolved::default());
     let (image, key) = (led_by_node_1(), (TOPIC, PartitionIndex(0)));
@@ -410,7 +415,12 @@ fn a_partition_that_wants_room_appends_nothing_until_it_is_told_of_some() {
     let machine = Machine::new("machine", &Dice::new(1), &Trace::default());
     let world = machine.boot_process();
     let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-    let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory: DirectoryId(Uuid([1; 16])) };
+    let meta = DirMeta {
+        cluster: "lab".into(),
+        node: NodeId(1),
+        directory: DirectoryId(Uuid([1; 16])),
+        bootstrap: Default::default(),
+    };
     let log_dirs = LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap();
     let partitions = Partitions::new(context, Arc::new(log_dirs), Resolved::default());
     assert_eq!(partitions.apply_metadata(&led_by_node_1(), &[(TOPIC, PartitionIndex(0))]), 1);
@@ -431,7 +441,12 @@ fn a_disk_has_not_failed_when_too_many_files_are_open() {
     let machine = Machine::new("machine", &Dice::new(1), &Trace::default());
     let world = machine.boot_process();
     let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-    let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory: DirectoryId(Uuid([1; 16])) };
+    let meta = DirMeta {
+        cluster: "lab".into(),
+        node: NodeId(1),
+        directory: DirectoryId(Uuid([1; 16])),
+        bootstrap: Default::default(),
+    };
     let log_dirs = Arc::new(LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap());
     let partitions = Partitions::new(context, Arc::clone(&log_dirs), Resolved::default());
     assert_eq!(partitions.apply_metadata(&led_by_node_1(), &[(TOPIC, PartitionIndex(0))]), 1);
@@ -485,7 +500,12 @@ fn a_deleted_partition_goes_also_where_folders_cannot_be_moved() {
     machine.disk.set_layered(true);
     let world = machine.boot_process();
     let around = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-    let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory: DirectoryId(Uuid([1; 16])) };
+    let meta = DirMeta {
+        cluster: "lab".into(),
+        node: NodeId(1),
+        directory: DirectoryId(Uuid([1; 16])),
+        bootstrap: Default::default(),
+    };
     let folders = LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap();
     let open = |topic| folders.open_partition(&around, (topic, NAME.into(), PartitionIndex(0)), settings());
     let home = Path::new("/log").join(format!("{NAME}-0"));

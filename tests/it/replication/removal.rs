@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
-use dohle::base::ids::{DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
+use dohle::base::ids::{
+    BootstrapId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid,
+};
 use dohle::broker::{LogDirs, Partitions};
 use dohle::config::Resolved;
 use dohle::log::{Compaction, CompactionRules, DirMeta, LastShutdown, LogOptions, Step};
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
+use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Delta, Fact, Image};
 use dohle::partition::{BrokerContext, Keep, Partition, PartitionEffect, TargetRole, TopicSettings};
 use dohle::record::BatchBuilder;
@@ -43,12 +46,18 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        Self::start(Machine::new("machine", &Dice::new(1), &Trace::default()), Image::default())
+        let mut node = Self::start(Machine::new("machine", &Dice::new(1), &Trace::default()), Image::default());
+        node.apply(&[Fact::FeatureLevelSet { level: FeatureLevel::MAX }]);
+        node
     }
 
     fn start(machine: Machine, image: Image) -> Self {
+        Self::start_in(BootstrapId::default(), machine, image)
+    }
+
+    fn start_in(bootstrap: BootstrapId, machine: Machine, image: Image) -> Self {
         let world = machine.boot_process();
-        let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory: DirectoryId(Uuid([1; 16])) };
+        let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory: DirectoryId(Uuid([1; 16])), bootstrap };
         let folders = Arc::new(LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap());
         let around = Arc::new(BrokerContext::new(NodeId(1), world));
         let partitions = Partitions::new(Arc::clone(&around), Arc::clone(&folders), Resolved::default());
@@ -178,8 +187,6 @@ fn what_was_deleted_while_a_node_was_down_is_gone_after_its_next_start() {
     node.apply(&[Fact::TopicDeleted { topic: NEW }]);
     let image = node.image.clone();
     let node = Node::start(node.machine, image);
-    node.partitions.remove_strays(&Image::default());
-    assert!(folders(&node).contains("deleted-0"), "who knows of nothing removes nothing");
     node.partitions.apply_metadata(&node.image, &[(KEPT, PARTITION)]);
     node.partitions.remove_strays(&known);
     assert!(folders(&node).contains("deleted-0"), "it is not deleted yet");
@@ -187,6 +194,69 @@ fn what_was_deleted_while_a_node_was_down_is_gone_after_its_next_start() {
     assert!(node.folders.has_discarded());
     node.folders.remove_discarded();
     assert_eq!(folders(&node), ["kept-0".to_owned()].into());
+}
+
+#[test]
+fn a_replica_of_an_unknown_topic_is_set_aside_until_its_id_has_a_tombstone() {
+    let mut node = Node::new();
+    let empty = node.image.clone();
+    node.create(OLD, NAME);
+    node.create(KEPT, "kept");
+
+    // The metadata is lost, and one of the two names is used again.
+    let mut node = Node::start(node.machine, empty);
+    node.create(NEW, NAME);
+    node.partitions.remove_strays(&node.image);
+    node.folders.remove_discarded();
+    let ends_of_strays = |node: &Node| {
+        node.folders.review_strays(&node.image);
+        let strays = node.folders.watch_strays().borrow().clone().unwrap();
+        strays.iter().map(|(id, topic)| (*id, topic.partitions[&PARTITION].offset)).collect::<Vec<_>>()
+    };
+    assert_eq!(ends_of_strays(&node), [(OLD, Offset(60)), (KEPT, Offset(60))]);
+
+    node.apply(&[Fact::TopicTombstones { topics: vec![OLD] }]);
+    assert_eq!(ends_of_strays(&node), [(KEPT, Offset(60))]);
+}
+
+/// Returns an image in which `OLD` was adopted by `node`, in leader epoch 1.
+fn adopted_by(node: NodeId, mut image: Image) -> Image {
+    let (isr, leader_epoch) = (ReplicaSet::first(1), LeaderEpoch(1));
+    let state = PartitionState { isr, leader: Some(node), leader_epoch, ..Default::default() };
+    let partitions = vec![Assigned { replicas: [node].into(), state }];
+    image.apply(MetadataIndex(1), &Fact::TopicCreated { topic: OLD, name: "adopted".into() });
+    image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
+    image
+}
+
+#[test]
+fn an_adopted_log_keeps_its_start_offset_and_all_later_records() {
+    let mut node = Node::new();
+    let image = adopted_by(NodeId(1), node.image.clone());
+    let partition = node.create(OLD, NAME);
+    let start = partition.delete_before(Some(Offset(50))).unwrap().log_start;
+    assert!(node.folders.checkpoint([&partition].into_iter()).is_empty());
+    partition.retire(start).unwrap().0.run().unwrap();
+    assert!(!node.files().keys().any(|path| path.ends_with("00000000000000000000.log")));
+
+    let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, image);
+    assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 1);
+    let ends = node.partitions.get(OLD, PARTITION).unwrap().log_ends();
+    assert_eq!((ends.log_start, ends.end), (Offset(50), Offset(60)));
+}
+
+#[test]
+fn a_broker_that_joins_after_an_adoption_keeps_its_replica() {
+    let mut node = Node::new();
+    let image = adopted_by(NodeId(2), node.image.clone());
+    node.create(OLD, NAME);
+
+    let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, image);
+    node.partitions.remove_strays(&node.image);
+    node.folders.remove_discarded();
+    node.folders.review_strays(&node.image);
+    let strays = node.folders.watch_strays().borrow().clone().unwrap();
+    assert_eq!(strays[&OLD].partitions[&PARTITION].offset, Offset(60));
 }
 
 #[test]

@@ -36,7 +36,12 @@ impl Led {
         let machine = Machine::new("machine", &Dice::new(1), &trace);
         let world = machine.boot_process();
         let around = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
-        let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory: DirectoryId(Uuid([1; 16])) };
+        let meta = DirMeta {
+            cluster: "lab".into(),
+            node: NodeId(1),
+            directory: DirectoryId(Uuid([1; 16])),
+            bootstrap: Default::default(),
+        };
         let folders = LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap();
         let key = (TopicId(Uuid([7; 16])), "orders".into(), PartitionIndex(0));
         let partition = folders.open_partition(&around, key, settings).unwrap();

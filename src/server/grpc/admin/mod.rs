@@ -21,14 +21,19 @@ mod events;
 mod nodes;
 mod partitions;
 mod quorum;
+mod strays;
 mod topics;
 
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use axum::Router;
+use axum::middleware::map_response;
+use axum::response::Response;
+use http::HeaderValue;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::service::Routes;
@@ -37,14 +42,16 @@ use super::health;
 use crate::base::World;
 use crate::base::executor::BoxFuture;
 use crate::base::ids::NodeId;
+use crate::base::network::Network;
 use crate::broker::Broker;
 use crate::metadata::Image;
-use crate::quorum::{Controller, SetOnce};
-use crate::rpc::ADMIN_DESCRIPTORS;
+use crate::net::{Inquiring, Inquiry};
+use crate::quorum::{Controller, Member, SetOnce};
 use crate::rpc::admin as proto;
 use crate::rpc::controller::QuorumState;
+use crate::rpc::{ADMIN_DESCRIPTORS, STALE_HEADER};
 use crate::server::kafka::PortFigures;
-use crate::telemetry::Health;
+use crate::telemetry::{Condition, Health};
 pub use change_counts::ChangeCounts;
 use events::History;
 use proto::cluster_server::ClusterServer;
@@ -52,6 +59,7 @@ use proto::events_server::EventsServer;
 use proto::nodes_server::NodesServer;
 use proto::partitions_server::PartitionsServer;
 use proto::quorum_server::QuorumServer;
+use proto::strays_server::StraysServer;
 use proto::topics_server::TopicsServer;
 
 /// The services of the node that the admin services ask, available once it has found its cluster.
@@ -78,6 +86,7 @@ pub struct AdminServices(Arc<OnceLock<Behind>>);
 /// What the admin services work with once the node has found its cluster.
 struct Behind {
     services: NodeServices,
+    network: Arc<dyn Network>,
     history: Arc<History>,
     changes: Arc<Mutex<ChangeCounts>>,
 }
@@ -97,7 +106,7 @@ impl AdminServices {
             clock: Arc::clone(&world.clock),
         };
         let recording = recorder.record(services.images.clone());
-        let is_first = self.0.set(Behind { services, history, changes }).is_ok();
+        let is_first = self.0.set(Behind { services, network: Arc::clone(&world.network), history, changes }).is_ok();
         assert!(is_first, "a node finds its cluster once");
         recording
     }
@@ -125,8 +134,27 @@ impl AdminServices {
     }
 
     async fn quorum(&self) -> Result<proto::QuorumStatus, Status> {
-        let state = (self.behind()?.services.quorum)().await;
-        Ok(show::quorum(&*self.image()?, state.as_ref()))
+        let Behind { services, network, .. } = self.behind()?;
+        if let Some(state) = (services.quorum)().await {
+            return Ok(show::quorum(&*self.image()?, &state));
+        }
+        let voters = match (services.controller.get(), &services.broker) {
+            (Ok(controller), _) => controller.voters(),
+            (Err(_), broker) => {
+                broker.iter().flat_map(Broker::controllers).filter_map(|it| Member::read(&it)).collect()
+            }
+        };
+        let image = self.image()?;
+        let brokers = image.nodes().iter().map(|node| (node.id, node.registration.peer_address.clone()));
+        let nodes: BTreeMap<_, _> = brokers.chain(voters.iter().map(|it| (it.node, it.address.clone()))).collect();
+        let mut probes = Inquiring::new(Arc::clone(network));
+        nodes.iter().for_each(|(node, address)| probes.begin(*node, address.clone()));
+        let mut unreachable = Vec::new();
+        for _ in 0..nodes.len() {
+            let (node, outcome) = probes.next().await;
+            unreachable.extend((outcome != Inquiry::Answered).then_some(node.0));
+        }
+        Ok(show::lost_quorum(&image, voters, unreachable))
     }
 }
 
@@ -144,8 +172,9 @@ pub fn routes(admin: &AdminServices, health: Health) -> Router {
         .add_service(QuorumServer::new(admin.clone()))
         .add_service(TopicsServer::new(admin.clone()))
         .add_service(PartitionsServer::new(admin.clone()))
+        .add_service(StraysServer::new(admin.clone()))
         .add_service(EventsServer::new(admin.clone()))
-        .add_service(health::service(health, &SERVICES));
+        .add_service(health::service(health.clone(), &SERVICES));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(ADMIN_DESCRIPTORS)
@@ -155,16 +184,23 @@ pub fn routes(admin: &AdminServices, health: Health) -> Router {
     // Older tools know reflection only as `v1alpha`.
     let services = services.add_service(reflection().build_v1().expect(readable));
     let services = services.add_service(reflection().build_v1alpha().expect(readable));
+    let mark_stale = move |mut response: Response| {
+        if !health.is_met(Condition::QuorumLeader) {
+            response.headers_mut().insert(STALE_HEADER, HeaderValue::from_static("true"));
+        }
+        std::future::ready(response)
+    };
     // An unknown path is answered with HTTP's 404, which gRPC clients understand too.
-    services.into_axum_router().reset_fallback()
+    services.into_axum_router().layer(map_response(mark_stale)).reset_fallback()
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 6] = [
+const SERVICES: [&str; 7] = [
     proto::cluster_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
     proto::quorum_server::SERVICE_NAME,
     proto::topics_server::SERVICE_NAME,
     proto::partitions_server::SERVICE_NAME,
+    proto::strays_server::SERVICE_NAME,
     proto::events_server::SERVICE_NAME,
 ];

@@ -10,6 +10,7 @@ use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::topics::Topic;
+use crate::quorum::Member;
 use crate::rpc::admin as proto;
 use crate::rpc::controller::{MemberState, QuorumState};
 
@@ -24,18 +25,33 @@ pub(super) fn cluster(
     let active = active.map(|it| proto::Controller { node_id: it.node.0, epoch: it.epoch.0 });
     let mut partitions = proto::PartitionCounts::default();
     image.topics().iter().for_each(|topic| count(image, topic, &mut partitions));
+    let mut nodes = nodes(image);
+    for node in nodes.iter_mut().filter(|node| quorum.unreachable.contains(&node.node_id)) {
+        node.set_state(proto::NodeState::Unreachable);
+    }
     proto::ClusterStatus {
         cluster_id: cluster.id.unwrap_or_default().to_string(),
         answered_by: answered_by.map(|node| node.0),
         applied: image.applied().0,
         feature_level: cluster.feature_level.0,
         controller: active,
-        nodes: nodes(image),
+        nodes,
         topics: image.topics().count() as u64,
         partitions: Some(partitions),
         offline_replicas: offline.into_iter().map(offline_replica).collect(),
         quorum: Some(quorum),
+        strays: image.nodes().iter().flat_map(strays).collect(),
     }
+}
+
+fn strays(node: &Node) -> impl Iterator<Item = proto::StrayTopic> {
+    node.strays.iter().map(|(id, topic)| proto::StrayTopic {
+        topic_id: id.to_string(),
+        name: topic.name.clone(),
+        node_id: node.id.0,
+        partitions: topic.partitions.keys().map(|index| index.0).collect(),
+        bytes: topic.bytes,
+    })
 }
 
 pub(super) fn upgrade(image: &Image, quorum: &QuorumState) -> proto::Upgrade {
@@ -128,9 +144,8 @@ pub(super) fn node_state(state: NodeState) -> proto::NodeState {
 }
 
 /// The quorum as the active controller has described it, if there is one.
-pub(super) fn quorum(image: &Image, state: Option<&QuorumState>) -> proto::QuorumStatus {
+pub(super) fn quorum(image: &Image, state: &QuorumState) -> proto::QuorumStatus {
     let applied = image.applied().0;
-    let Some(state) = state else { return proto::QuorumStatus { applied, ..Default::default() } };
     let mut voters: Vec<_> = state.voters.iter().map(|it| voter(image, it)).collect();
     voters.sort_by(|one, other| (one.node_id, &one.directory_id).cmp(&(other.node_id, &other.directory_id)));
     let present = voters.iter().filter(|voter| voter.problem.is_none()).count();
@@ -143,7 +158,21 @@ pub(super) fn quorum(image: &Image, state: Option<&QuorumState>) -> proto::Quoru
         applied,
         can_lose: if state.is_changing { 0 } else { present.saturating_sub(majority) as u32 },
         is_changing: state.is_changing,
+        unreachable: Vec::new(),
     }
+}
+
+/// Describes a quorum without a leader, from the last known voters and the nodes that did not answer a probe.
+pub(super) fn lost_quorum(image: &Image, voters: Vec<Member>, mut unreachable: Vec<i32>) -> proto::QuorumStatus {
+    unreachable.sort_unstable();
+    let voter = |member: Member| proto::Voter {
+        node_id: member.node.0,
+        directory_id: member.directory.to_string(),
+        problem: unreachable.contains(&member.node.0).then(|| "it is unreachable".to_owned()),
+        peer_address: member.address,
+    };
+    let voters = voters.into_iter().map(voter).collect();
+    proto::QuorumStatus { applied: image.applied().0, voters, unreachable, ..Default::default() }
 }
 
 fn voter(image: &Image, state: &MemberState) -> proto::Voter {

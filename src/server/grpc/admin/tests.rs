@@ -205,7 +205,7 @@ fn described(voters: &[(i32, Option<u64>, i32, &str)]) -> QuorumState {
 #[test]
 fn the_quorum_is_shown_by_node_ids_with_how_many_may_fail() {
     let all = [(3, Some(20), 3, "node-3:9093"), (1, Some(0), 1, "node-1:9093"), (2, Some(1_000), 2, "node-2:9093")];
-    let status = show::quorum(&before(), Some(&described(&all)));
+    let status = show::quorum(&before(), &described(&all));
     let voter = |node| proto::Voter {
         node_id: node,
         directory_id: directory(node).to_string(),
@@ -214,15 +214,14 @@ fn the_quorum_is_shown_by_node_ids_with_how_many_may_fail() {
     };
     let voters = [1, 2, 3].map(voter).to_vec();
     assert_eq!(status, proto::QuorumStatus { leader: Some(1), term: 7, voters, can_lose: 1, ..Default::default() });
-    assert_eq!(show::quorum(&before(), None).leader, None);
-    let changing = show::quorum(&before(), Some(&QuorumState { is_changing: true, ..described(&all) }));
+    let changing = show::quorum(&before(), &QuorumState { is_changing: true, ..described(&all) });
     assert_eq!((changing.can_lose, show::stopped(&before(), NodeId(4), &changing).keeps_quorum), (0, false));
 }
 
 #[test]
 fn a_voter_that_is_not_heard_is_shown_with_what_is_known_of_it() {
     let problem = |image: &Image, voter| {
-        let status = show::quorum(image, Some(&described(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), voter])));
+        let status = show::quorum(image, &described(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), voter]));
         assert_eq!(status.can_lose, 0);
         status.voters[2].problem.clone().expect("it was not heard")
     };

@@ -1,0 +1,171 @@
+//! Stores replicas that were set aside because the metadata does not know their topic.
+//!
+//! They are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are not changed, but two are added:
+//! the offsets from the log dir's checkpoints, and a cache of the log's end.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use super::LogError;
+use super::dirs::{LogDir, PartitionFolder};
+use super::folder::EPOCHS;
+use super::scan::Scan;
+use crate::base::disk::{Disk, Open};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId};
+
+const STRAY_DIR: &str = "stray";
+const OFFSETS_FILE: &str = "aside-offsets";
+const END_FILE: &str = "aside-end";
+
+/// The checkpointed offsets that are needed to recover a stray replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StrayOffsets {
+    pub log_start: Offset,
+    pub recovery_point: Offset,
+}
+
+impl LogDir {
+    /// Returns the directory that holds the stray replicas of a topic.
+    fn stray_dir(&self, topic: TopicId) -> PathBuf {
+        self.path().join(STRAY_DIR).join(topic.to_string())
+    }
+
+    /// Moves a replica into the stray directory, and returns its new path.
+    pub fn set_aside(
+        &self,
+        topic: TopicId,
+        name: &str,
+        partition: PartitionIndex,
+        offsets: StrayOffsets,
+    ) -> Result<PathBuf, LogError> {
+        let stray_dir = self.stray_dir(topic);
+        let target = LogDir::at(self.disk.clone(), &stray_dir).folder(name, partition);
+        let source = self.folder(name, partition);
+        let set_aside = || {
+            let text = format!("{} {}", offsets.log_start, offsets.recovery_point);
+            // A cache from an earlier time as a stray is out of date. The next line makes its removal durable.
+            drop(self.disk.remove_file(&source.join(END_FILE)));
+            self.disk.replace(&source.join(OFFSETS_FILE), text.as_bytes())?;
+            self.disk.create_folder(&stray_dir)?;
+            // The destination must be durable before the source disappears.
+            self.disk.sync_folder(self.path())?;
+            self.disk.sync_folder(&self.path().join(STRAY_DIR))?;
+            move_directory(&*self.disk, &source, &target)
+        };
+        set_aside().map_err(LogError::io(&target))?;
+        Ok(target)
+    }
+
+    /// Moves a stray replica back, under the topic's current name.
+    pub fn restore_stray(&self, stray: &PartitionFolder, name: &str) -> Result<(), LogError> {
+        move_directory(&*self.disk, &stray.path, &self.folder(name, stray.partition)).map_err(LogError::io(&stray.path))
+    }
+
+    /// Lists the topics that have a stray directory.
+    pub fn stray_topics(&self) -> Result<Vec<TopicId>, LogError> {
+        let path = self.path().join(STRAY_DIR);
+        match self.disk.list(&path) {
+            Ok(entries) => Ok(entries.iter().filter_map(|entry| entry.name.to_str()?.parse().ok()).collect()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => Err(LogError::io(path)(error)),
+        }
+    }
+
+    /// Lists the stray replicas of a topic.
+    pub fn strays(&self, topic: TopicId) -> Result<Vec<PartitionFolder>, LogError> {
+        match self.stray_topics()?.contains(&topic) {
+            true => LogDir::at(self.disk.clone(), &self.stray_dir(topic)).partitions(),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    /// Deletes the stray replicas of a topic.
+    pub fn delete_strays(&self, topic: TopicId) -> Result<(), LogError> {
+        let path = self.stray_dir(topic);
+        self.disk.remove_folder(&path).map_err(LogError::io(path))
+    }
+
+    /// Returns the offsets from which a stray replica can be recovered. Its segments stand in for lost checkpoints.
+    pub fn stray_offsets(&self, log: &Path) -> Result<StrayOffsets, LogError> {
+        let read =
+            || io::Result::Ok((read_numbers(&*self.disk, &log.join(OFFSETS_FILE))?, segments(&*self.disk, log)?));
+        let (saved, segments) = read().map_err(LogError::io(log))?;
+        let [log_start, recovery_point] = saved.unwrap_or_default().map(Offset);
+        let base = |segment: Option<&(Offset, PathBuf)>| segment.map_or(Offset(0), |(base, _)| *base);
+        Ok(StrayOffsets {
+            log_start: log_start.max(base(segments.first())),
+            recovery_point: if recovery_point > Offset(0) { recovery_point } else { base(segments.last()) },
+        })
+    }
+
+    /// Returns the end and the size of a stray replica. The first call reads its last segment.
+    pub fn inspect(&self, log: &Path) -> Result<(LogEnd, u64), LogError> {
+        let cache = log.join(END_FILE);
+        if let Ok(Some([epoch, offset, bytes])) = read_numbers(&*self.disk, &cache) {
+            return Ok((LogEnd { epoch: LeaderEpoch(epoch as i32), offset: Offset(offset) }, bytes as u64));
+        }
+        let (end, bytes) = inspect(&*self.disk, log).map_err(LogError::io(log))?;
+        // Without the cache, the next call only takes longer.
+        drop(self.disk.replace(&cache, format!("{} {} {bytes}", end.epoch, end.offset).as_bytes()));
+        Ok((end, bytes))
+    }
+}
+
+/// Reads a file of `N` numbers. Returns `None` if it is missing or malformed.
+fn read_numbers<const N: usize>(disk: &dyn Disk, path: &Path) -> io::Result<Option<[i64; N]>> {
+    let bytes = disk.read(path)?.unwrap_or_default();
+    let numbers: Option<Vec<i64>> = String::from_utf8_lossy(&bytes).split(' ').map(|it| it.parse().ok()).collect();
+    Ok(numbers.and_then(|numbers| numbers.try_into().ok()))
+}
+
+/// Lists the segment files of a log in the order of their base offsets.
+fn segments(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
+    let segment = |name: &Path| Some((Offset(name.to_str()?.strip_suffix(".log")?.parse().ok()?), log.join(name)));
+    Ok(disk.list(log)?.iter().filter_map(|entry| segment(&entry.name)).collect())
+}
+
+fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    match disk.rename(from, to) {
+        // An overlay file system cannot move a directory of the image, but it can move the files in it.
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+            disk.create_folder(to)?;
+            // `partition.metadata` sorts last, so an interrupted move is recognised and repeated.
+            for entry in disk.list(from)? {
+                disk.rename(&from.join(&entry.name), &to.join(&entry.name))?;
+            }
+            disk.sync_folder(to)?;
+            disk.remove_folder(from)?;
+        }
+        result => result?,
+    }
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| disk.sync_folder(parent))
+}
+
+fn inspect(disk: &dyn Disk, log: &Path) -> io::Result<(LogEnd, u64)> {
+    let (mut end, mut bytes) = (None, 0);
+    for (base, path) in segments(disk, log)?.into_iter().rev() {
+        let file = disk.open(&path, Open::Read)?;
+        let length = file.len()?;
+        bytes += length;
+        if end.is_some_and(|end: LogEnd| end.epoch != LogEnd::EMPTY.epoch) {
+            continue;
+        }
+        let end = end.get_or_insert(LogEnd { offset: base, ..LogEnd::EMPTY });
+        let mut scan = Scan::new(file, 0, length);
+        while let Some(Ok(header)) = scan.header()?
+            && scan.verify(&header)?.is_ok()
+        {
+            *end = LogEnd { epoch: header.leader_epoch, offset: header.next_offset() };
+            scan.skip(&header);
+        }
+    }
+    let end = end.unwrap_or(LogEnd::EMPTY);
+    // A new leader epoch must also exceed the epochs in which this replica led without appending anything.
+    let epochs = disk.read(&log.join(EPOCHS))?.unwrap_or_default();
+    let epochs = String::from_utf8_lossy(&epochs);
+    let begun = epochs.lines().filter_map(|line| {
+        let (epoch, start) = line.split_once(' ')?;
+        epoch.parse().ok().filter(|_| start.parse().is_ok_and(|start| Offset(start) <= end.offset))
+    });
+    Ok((LogEnd { epoch: LeaderEpoch(begun.fold(end.epoch.0, i32::max)), ..end }, bytes))
+}

@@ -1,0 +1,147 @@
+//! Operator accidents that must not destroy data: wiped seeds, lost metadata and power loss.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::health::{dohle, json, json_at, quorum};
+use crate::kafka_api::Wire;
+use crate::process::{eventually, look_until};
+
+const CLUSTER_ID: &str = "dohle.cluster.id=4L6g3nShT-eMCtK--X86sw";
+const RECORDS: i64 = 20;
+
+/// Creates a topic with one partition on three nodes, and appends [`RECORDS`] records to it.
+fn create_and_fill(cluster: &Cluster, topic: &str) {
+    assert_healthy(cluster);
+    json(cluster, 1, &format!("topic create {topic} --partitions 1 --replication-factor 3"));
+    append(cluster, topic, RECORDS);
+}
+
+fn append(cluster: &Cluster, topic: &str, count: i64) {
+    let leader = json(cluster, 1, &format!("topic describe {topic}"))["partitions"][0]["leader"].as_u64().unwrap();
+    let address = cluster.admin(leader as usize);
+    look_until("the leader knows the topic", || json_at(address, &format!("topic describe {topic}")), Value::is_object);
+    let mut wire = Wire::to(cluster.kafka(leader as usize));
+    let id = wire.topic_id(topic);
+    (0..count).for_each(|_| wire.produce(id, 0, b"record"));
+}
+
+fn end_offset(cluster: &Cluster, topic: &str) -> i64 {
+    let consumer: BaseConsumer = cluster.client().create().unwrap();
+    eventually("the end offset is known", || consumer.fetch_watermarks(topic, 0, Duration::from_secs(2))).1
+}
+
+fn assert_healthy(cluster: &Cluster) {
+    let (code, output) = dohle(cluster, 1, "cluster status --wait --brokers 3");
+    assert_eq!(code, Some(0), "{output}");
+}
+
+fn wait_for_voters(cluster: &Cluster) {
+    let has_three = |status: &Value| status["voters"].as_array().is_some_and(|voters| voters.len() == 3);
+    let is_settled = |status: &Value| has_three(status) && status["can_lose"] == 1;
+    look_until("there are three voters", || quorum(cluster.admin(2)), is_settled);
+}
+
+/// Starts three nodes whose only seed is node 1, and fills a topic.
+fn start_with_sole_seed() -> Cluster {
+    let mut cluster = Cluster::planned(3, &[CLUSTER_ID]);
+    cluster.know_only(1);
+    (1..=3).for_each(|id| cluster.restart(id));
+    wait_for_voters(&cluster);
+    create_and_fill(&cluster, "orders");
+    cluster
+}
+
+#[test]
+fn a_wiped_sole_seed_rejoins_its_running_cluster() {
+    let mut cluster = start_with_sole_seed();
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.data_directory(1)).unwrap();
+    cluster.restart(1);
+    wait_for_voters(&cluster);
+    assert_healthy(&cluster);
+    assert_eq!(end_offset(&cluster, "orders"), RECORDS);
+}
+
+#[test]
+fn a_wiped_sole_seed_stops_when_its_former_cluster_returns() {
+    let mut cluster = start_with_sole_seed();
+    (1..=3).for_each(|id| cluster.kill(id));
+    fs::remove_dir_all(cluster.data_directory(1)).unwrap();
+    cluster.restart(1);
+
+    (2..=3).for_each(|id| cluster.launch(id));
+    let marker = cluster.data_directory(1).join("second-cluster.txt");
+    assert!(eventually("node 1 detects the older cluster", || fs::read_to_string(&marker)).contains("--seeds"));
+    assert_eq!(cluster.wait_for_exit(1), Some(1));
+    cluster.launch(1);
+    assert_eq!(cluster.wait_for_exit(1), Some(1), "it stays stopped");
+
+    (2..=3).for_each(|id| cluster.until_ready(id));
+    assert_eq!(end_offset(&cluster, "orders"), RECORDS);
+}
+
+#[test]
+fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
+    let mut cluster = Cluster::start(3, &[CLUSTER_ID]);
+    ["orders", "scratch"].iter().for_each(|topic| create_and_fill(&cluster, topic));
+    (1..=3).for_each(|id| cluster.kill(id));
+    for directory in (1..=3).map(|id| cluster.data_directory(id)) {
+        fs::remove_dir_all(directory.join("metadata")).unwrap();
+        ["node.toml", "session.toml", "hard_state"].iter().for_each(|it| fs::remove_file(directory.join(it)).unwrap());
+    }
+    (1..=3).for_each(|id| cluster.launch(id));
+    let strays = |count| {
+        let has_count = |strays: &Value| strays.as_array().is_some_and(|strays| strays.len() == count);
+        look_until("the strays are reported", || json_at(cluster.admin(1), "stray list"), has_count)
+    };
+    let found = strays(6);
+    let id_of = |name: &str| {
+        found.as_array().unwrap().iter().find(|it| it["name"] == name).unwrap()["topic_id"].as_str().unwrap()
+    };
+    assert!(dohle(&cluster, 1, "cluster status").1.contains("stray replicas"));
+
+    // An application has created the topic again in the meantime.
+    create_and_fill(&cluster, "orders");
+    json(&cluster, 1, &format!("stray adopt {} --name old-orders", id_of("orders")));
+    assert_healthy(&cluster);
+    append(&cluster, "old-orders", 1);
+    assert_eq!((end_offset(&cluster, "old-orders"), end_offset(&cluster, "orders")), (RECORDS + 1, RECORDS));
+
+    let stray_directory = cluster.partition_folder(1, "stray").join(id_of("scratch"));
+    assert_eq!(dohle(&cluster, 1, &format!("stray purge {}", id_of("scratch"))).0, Some(5));
+    assert!(stray_directory.exists());
+    json(&cluster, 1, &format!("stray purge {} --yes", id_of("scratch")));
+    strays(0);
+    look_until("the files are deleted", || stray_directory.exists(), |exists| !exists);
+}
+
+#[test]
+fn the_longest_log_is_elected_after_a_power_loss() {
+    let mut cluster = Cluster::start(3, &[]);
+    create_and_fill(&cluster, "orders");
+    cluster.kill_all();
+    for id in 1..=3 {
+        // A session file that cannot be parsed counts as a machine crash.
+        fs::write(cluster.data_directory(id).join("session.toml"), "").unwrap();
+    }
+    cut_in_half(&cluster.partition_folder(3, "orders-0").join("00000000000000000000.log"));
+
+    (1..=2).for_each(|id| cluster.launch(id));
+    (1..=2).for_each(|id| cluster.until_ready(id));
+    let is_offline = |status: &Value| status["partitions"]["offline"] == 1;
+    look_until("the partition waits for node 3", || json_at(cluster.admin(1), "cluster status"), is_offline);
+    cluster.restart(3);
+    assert_healthy(&cluster);
+    assert_eq!(end_offset(&cluster, "orders"), RECORDS);
+}
+
+fn cut_in_half(path: &Path) {
+    let bytes = fs::read(path).unwrap();
+    fs::write(path, &bytes[..bytes.len() / 2]).unwrap();
+}
