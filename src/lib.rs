@@ -104,8 +104,6 @@
 //!   - in `Dispatch::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;
 //!   - in `Client` and `origin` (`server/kafka/request_context.rs`), for the principal, and in `Access`
 //!     (`server/kafka/access.rs`), which tells the `Authorizer` of it;
-//!   - in `ForwardedFor` (`proto/peer.proto`, from `broker/calls.rs` to `server/kafka/forwarded.rs`), by which
-//!     another broker that answers the client learns of it: such requests do not pass `Dispatch::take`;
 //!   - and on the peer port and the admin port (`server/grpc/admin/topics.rs`), where nobody is authenticated yet.
 //! - **Another API is to be served**: `server/kafka/api/mod.rs` lists the files to edit.
 //! - **Prometheus asks**: `server/http/metrics.rs` gathers what partitions, connections and metadata count.

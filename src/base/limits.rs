@@ -401,13 +401,6 @@ pub const COORDINATOR_UNCOMMITTED_RECORDS_MAX: i64 = 100_000;
 /// Threads that load coordinators.
 pub const COORDINATOR_LOADERS: usize = 2;
 
-/// For how long a coordinator that has moved has the next one answer, from the first such request on: heartbeats tell
-/// clients sooner.
-pub const COORDINATOR_FORWARDS_MS: u64 = 10_000;
-
-/// Requests that other brokers may be answering for this one; clients of further ones look for the coordinator.
-pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
-
 /// Pause between two looks at what standbys may replay.
 pub const COORDINATOR_STANDBY_MS: u64 = 50;
 

@@ -1,6 +1,5 @@
 //! Calls to other brokers in Kafka's own messages.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,22 +13,12 @@ use crate::rpc::peer::peer_client::PeerClient;
 impl Broker {
     /// Has another broker answer a request of this one. Nothing if it does not in time, or is fenced before it has.
     pub(super) async fn call(&self, node: NodeId, frame: Bytes) -> Option<Bytes> {
-        self.call_for(node, frame, None).await
-    }
-
-    /// Has another broker answer a client of this one, which must know by this node's metadata why.
-    pub async fn forward(&self, node: NodeId, frame: Bytes, client: SocketAddr) -> Option<Bytes> {
-        let metadata_index = self.image().applied().0;
-        let _place = self.0.forwarded.try_acquire().ok()?;
-        self.call_for(node, frame, Some(proto::ForwardedFor { address: client.to_string(), metadata_index })).await
-    }
-
-    async fn call_for(&self, node: NodeId, frame: Bytes, forwarded_for: Option<proto::ForwardedFor>) -> Option<Bytes> {
         let peer = {
             let image = self.image();
             self.0.peers.at(&image.nodes().get(node)?.registration.peer_address, self.world())
         };
-        let request = proto::KafkaRequest { cluster_id: self.cluster().0.0.to_vec().into(), frame, forwarded_for };
+        let request =
+            proto::KafkaRequest { cluster_id: self.cluster().0.0.to_vec().into(), frame, forwarded_for: None };
         let call = |channel| async move {
             let mut client = PeerClient::new(channel)
                 .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)

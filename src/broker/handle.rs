@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
@@ -59,8 +59,6 @@ pub(super) struct Inner {
     pub(super) recently_fenced: RecentlyFenced,
     pub(super) passing: ProduceForwarder,
     pub(super) peers: Peers,
-    /// How many requests of clients other brokers may be answering for this one.
-    pub(super) forwarded: Semaphore,
     pub(super) groups: Arc<Coordinators<Groups>>,
     pub(super) transactions: Arc<Coordinators<Transactions>>,
     /// This run's registration, once it has one.

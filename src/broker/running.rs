@@ -16,7 +16,7 @@ use super::{runner, session, subscription, transactions};
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
-use crate::base::limits::{FORWARDED_REQUESTS_MAX, GOODBYE_MS_MAX, LOG_OPENERS};
+use crate::base::limits::{GOODBYE_MS_MAX, LOG_OPENERS};
 use crate::config::Resolved;
 use crate::log::{DirMeta, LastShutdown, LogError};
 use crate::metadata::Image;
@@ -25,7 +25,7 @@ use crate::replication::{BrokerView, Following, Leading};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 /// Who this broker is and how its last run ended.
@@ -83,7 +83,6 @@ impl Running {
             recently_fenced: RecentlyFenced::default(),
             passing: ProduceForwarder::default(),
             peers: Peers::default(),
-            forwarded: Semaphore::new(FORWARDED_REQUESTS_MAX),
             groups: Arc::new(Coordinators::new(Arc::clone(&context), group_settings(node))),
             transactions: Arc::new(Coordinators::new(Arc::clone(&context), transactions)),
             epoch: watch::Sender::new(None),

@@ -19,12 +19,6 @@ impl Frame {
         Self { own, splices }
     }
 
-    /// With a body that was received.
-    pub fn of_body(body: Bytes) -> Self {
-        let length = i32::try_from(body.len()).expect("what was received was no longer");
-        Self { own: Bytes::copy_from_slice(&length.to_be_bytes()), splices: vec![(LENGTH_BYTES, body.into())] }
-    }
-
     /// In bytes, the length in front included.
     pub fn size(&self) -> usize {
         self.own.len() + self.splices.iter().map(|(_, records)| records.len()).sum::<usize>()

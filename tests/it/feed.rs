@@ -25,7 +25,11 @@ use dohle::metadata::record::{Batch, FeatureLevel, Header, Origin};
 use dohle::metadata::{Fact, Image, codec};
 use dohle::quorum::SetOnce;
 use dohle::rpc::controller as proto;
+use dohle::rpc::peer::{ForwardedFor, KafkaRequest};
+use dohle::server::kafka::PeerAnswerer;
 use dohle::server::peer::{PeerPort, PeerServices};
+use dohle::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
+use dohle::wire::{ApiKey, RequestHeader, Writer};
 use futures_util::{Stream, StreamExt, stream};
 use proto::controller_server::{Controller, ControllerServer};
 use proto::feed_frame::Frame;
@@ -254,6 +258,21 @@ async fn a_controller_that_has_lost_the_leader_is_left_for_another() {
     let current = Script { frames: vec![news, progress(false)], breaks_off: false };
     let story = Story::begin(2, [stale, current]).await;
     story.until_it_knows(&image).await;
+}
+
+#[tokio::test]
+async fn client_request_forwarded_by_an_older_release_is_rejected() {
+    let story = Story::begin(1, []).await;
+    let handler = PeerAnswerer::new(story.running.broker.clone());
+    let api = ApiKey::AddPartitionsToTxn;
+    let header =
+        RequestHeader { api, version: 5, correlation_id: 0, client_id: None, tagged_fields: Default::default() };
+    let frame = dohle::wire::Frame::request(&mut Writer::new(), &header, &AddPartitionsToTxnRequest::default());
+    let own =
+        KafkaRequest { cluster_id: CLUSTER.0.0.to_vec().into(), frame: frame.unwrap().body(), forwarded_for: None };
+    let forwarded = KafkaRequest { forwarded_for: Some(ForwardedFor {}), ..own.clone() };
+    assert!(handler.answer(own).await.is_ok());
+    assert_eq!(handler.answer(forwarded).await.unwrap_err().code(), tonic::Code::Unimplemented);
 }
 
 /// What it reports of its disk is refused then, for ever.

@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -11,9 +10,7 @@ use tokio::time::timeout;
 use super::cores::Core;
 use super::shard::{Phase, Shard, State};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
-use crate::base::limits::{
-    COORDINATOR_COMMIT_MS_MAX, COORDINATOR_FORWARDS_MS, COORDINATOR_FOUND_MS_MAX, COORDINATOR_LOAD_MS_MAX,
-};
+use crate::base::limits::{COORDINATOR_COMMIT_MS_MAX, COORDINATOR_LOAD_MS_MAX};
 use crate::base::time::Millis;
 use crate::coordinator::{Reply, RequestId};
 use crate::metadata::Image;
@@ -139,20 +136,6 @@ impl<C: Core> Shard<C> {
         let leader = image.topics().get(self.partition.topic)?.partition(self.partition.index)?.state.leader?;
         let is_well = image.nodes().is_active(leader) && !self.context.suspects.contains(leader, self.context.now());
         (leader != self.context.me && is_well).then_some(leader)
-    }
-
-    /// The broker that answers instead of this one. Waits a little until it is known. Nothing if clients have had time
-    /// to find it themselves.
-    pub async fn successor(&self) -> Option<NodeId> {
-        let now = self.context.now();
-        let since = self.refuses_since.compare_exchange(0, now.0, Ordering::Relaxed, Ordering::Relaxed);
-        if now >= Millis(since.err().unwrap_or(now.0)).plus(COORDINATOR_FORWARDS_MS) {
-            return None;
-        }
-        let mut images = self.image.clone();
-        let led = images.wait_for(|image| self.other_leader(image).is_some());
-        let led = timeout(Duration::from_millis(COORDINATOR_FOUND_MS_MAX), led).await;
-        self.other_leader(&*led.ok()?.ok()?)
     }
 
     /// An answer that waits for the log to be committed up to and with `after`, which was written in this epoch.

@@ -1,7 +1,6 @@
 //! A shard: the core of a coordinator beside one partition of its topic, and how far that is replayed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 
 use bytes::Bytes;
@@ -32,8 +31,6 @@ pub struct Shard<C: Core> {
     pub(super) watch: Arc<Watch>,
     pub(super) alarm: Arc<Alarm>,
     state: Mutex<State<C>>,
-    /// When it first refused a request because another broker leads, in ms; 0 if it has not since it led itself.
-    pub(super) refuses_since: AtomicU64,
 }
 
 pub(super) struct State<C: Core> {
@@ -96,16 +93,7 @@ impl<C: Core> Shard<C> {
         watch: Arc<Watch>,
         alarm: Arc<Alarm>,
     ) -> Self {
-        Self {
-            partition,
-            context,
-            of_core,
-            image,
-            watch,
-            alarm,
-            state: Mutex::new(State::new()),
-            refuses_since: AtomicU64::new(0),
-        }
+        Self { partition, context, of_core, image, watch, alarm, state: Mutex::new(State::new()) }
     }
 
     /// # Panics
@@ -240,7 +228,6 @@ impl<C: Core> Shard<C> {
             return false;
         }
         state.phase = Phase::Active(epoch);
-        self.refuses_since.store(0, Ordering::Relaxed);
         let Partition { name, index, .. } = &*self.partition;
         debug!(event = "coordinator.active", topic = %name, partition = %index, %epoch, "its clients are served");
         self.step(&mut state, epoch, C::take_over);

@@ -30,8 +30,6 @@ pub struct Groups {
     pub(super) open_transactions: BTreeMap<ProducerId, BTreeSet<Text>>,
     /// Where the last thing was deleted in the log: what is said of a group that is not there may rest on it.
     pub(super) deleted_at: Option<Offset>,
-    /// Where this node first wrote something since it took over.
-    pub(super) first_written: Option<Offset>,
 }
 
 impl Groups {
@@ -83,7 +81,6 @@ impl Groups {
     /// Writes records, and does to the state what replaying them would do.
     pub(super) fn write(&mut self, env: &mut Env<'_>, records: Vec<OffsetsRecord>) -> Result<Offset, AppendError> {
         let at = records::append(env.log, &records)?;
-        self.first_written.get_or_insert(at);
         for record in records {
             self.apply(at, record);
         }

@@ -19,7 +19,6 @@ use super::api;
 use super::api::produce::Together;
 use super::connection::Answerer;
 use super::disconnect::DisconnectReason;
-use super::forwarding::coordinated;
 use super::request_context::{Client, RequestContext};
 use super::request_times::ReactorTimes;
 use super::stalled_producer::StalledProducer;
@@ -28,15 +27,14 @@ use crate::wire::messages::produce::ProduceRequest;
 use crate::wire::{ApiKey, Message, Request, RequestHeader};
 
 /// Declares the handlers: `at_once` returns its response, `later` returns a future of it, `itself` chooses between the
-/// two. What is `coordinated` is answered later, too: by the next coordinator if the one here has moved. Produce
-/// requests are answered `together` with those that arrive with them, see [`Dispatch`].
+/// two. Produce requests are answered `together` with those that arrive with them, see [`Dispatch`].
 macro_rules! apis {
     (Produce => together; $($api:ident => $how:ident $module:ident;)*) => {
         /// The APIs that are served, in the order of their numbers.
         pub const SERVED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$api,)*];
 
         /// Answers any request but one to produce.
-        pub fn answer(client: Rc<Client>, header: RequestHeader, body: Bytes) -> Result<Answer, DisconnectReason> {
+        fn answer(client: Rc<Client>, header: RequestHeader, body: Bytes) -> Result<Answer, DisconnectReason> {
             match header.api {
                 $(ApiKey::$api => {
                     $how(RequestContext::new(client, header, api::$module::NEEDS), body, api::$module::answer)
@@ -52,26 +50,26 @@ apis! {
     Fetch => itself fetch;
     ListOffsets => later list_offsets;
     Metadata => later metadata;
-    OffsetCommit => coordinated offset_commit;
-    OffsetFetch => coordinated offset_fetch;
+    OffsetCommit => later offset_commit;
+    OffsetFetch => later offset_fetch;
     FindCoordinator => later find_coordinator;
-    JoinGroup => coordinated join_group;
+    JoinGroup => later join_group;
     Heartbeat => later heartbeat;
-    LeaveGroup => coordinated leave_group;
-    SyncGroup => coordinated sync_group;
+    LeaveGroup => later leave_group;
+    SyncGroup => later sync_group;
     DescribeGroups => later describe_groups;
     ListGroups => later list_groups;
     ApiVersions => at_once api_versions;
     CreateTopics => later create_topics;
     DeleteTopics => later delete_topics;
     DeleteRecords => later delete_records;
-    InitProducerId => coordinated init_producer_id;
+    InitProducerId => later init_producer_id;
     OffsetForLeaderEpoch => at_once offset_for_leader_epoch;
-    AddPartitionsToTxn => coordinated add_partitions_to_txn;
-    AddOffsetsToTxn => coordinated add_offsets_to_txn;
-    EndTxn => coordinated end_txn;
+    AddPartitionsToTxn => later add_partitions_to_txn;
+    AddOffsetsToTxn => later add_offsets_to_txn;
+    EndTxn => later end_txn;
     WriteTxnMarkers => later write_txn_markers;
-    TxnOffsetCommit => coordinated txn_offset_commit;
+    TxnOffsetCommit => later txn_offset_commit;
     DescribeAcls => at_once describe_acls;
     DescribeConfigs => at_once describe_configs;
     AlterConfigs => later alter_configs;
@@ -92,7 +90,7 @@ apis! {
     UnregisterBroker => later unregister_broker;
     DescribeTransactions => later describe_transactions;
     ListTransactions => later list_transactions;
-    ConsumerGroupHeartbeat => coordinated consumer_group_heartbeat;
+    ConsumerGroupHeartbeat => later consumer_group_heartbeat;
     ConsumerGroupDescribe => later consumer_group_describe;
     ListConfigResources => at_once list_config_resources;
     DescribeTopicPartitions => at_once describe_topic_partitions;

@@ -18,8 +18,8 @@ use super::connection::{Terms, serve};
 use super::connection_quotas::{ConnectionQuotas, ConnectionSlot, Limits, ListenerQuota, OF_ONE};
 use super::disconnect::DisconnectReason;
 use super::dispatch::Dispatch;
-use super::forwarded::PeerAnswerer;
 use super::listener_context::ListenerContext;
+use super::peer_requests::PeerAnswerer;
 use super::port_figures::PortFigures;
 use super::request_context::Client;
 use super::request_errors::RequestErrors;
@@ -76,7 +76,7 @@ impl KafkaPort {
             world.executor.spawn_essential("kafka.accept", Box::pin(reception.accept(listener)))
         });
         let accepting = accepting.collect();
-        let peer_answerer = PeerAnswerer::new(Arc::new(context));
+        let peer_answerer = PeerAnswerer::new(broker.clone());
         let limiting = follow_limits(broker.clone(), figures.connection_quotas.clone(), names);
         let limiting = world.executor.spawn_essential("kafka.limits", Box::pin(limiting));
         Self { figures, peer_answerer, accepting, _limiting: limiting, open }

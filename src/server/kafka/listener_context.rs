@@ -36,7 +36,7 @@ pub struct ListenerContext {
 }
 
 impl ListenerContext {
-    /// For clients that come by no listener of this broker, because another one forwards their requests.
+    /// Creates the state that all listeners share; [`Self::at`] derives the context of each listener from it.
     pub fn new(broker: Broker, figures: PortFigures, authorizer: Arc<dyn Authorizer>) -> Self {
         let (executor, settings) = (&broker.world().executor, broker.settings());
         let size = |key| usize::try_from(settings.number(key)).unwrap_or(0);

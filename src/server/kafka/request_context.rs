@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::access::{Access, Authorized, Needs, Operation, Resource, View};
 use super::declined::Declined;
 use super::disconnect::DisconnectReason;
-use super::forwarding::Forwarding;
 use super::listener_context::ListenerContext;
 use super::sequence_gaps::SequenceGaps;
 use super::values::Values;
@@ -26,8 +25,8 @@ pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
     pub sequence_gaps: RefCell<SequenceGaps>,
-    /// The local address that the client has connected to. Nothing if another broker asks for it.
-    dialled: Option<SocketAddr>,
+    /// The local address that the client has connected to.
+    dialled: SocketAddr,
     access: Rc<Access>,
     writer: RefCell<Writer>,
 }
@@ -38,7 +37,6 @@ pub struct RequestContext {
     pub header: RequestHeader,
     /// The operation of its API, and the kind of resource it is on.
     needs: Needs,
-    pub forwarding: Cell<Forwarding>,
     /// How many of its partitions were logged as refused.
     pub refusals: Cell<u8>,
 }
@@ -54,24 +52,15 @@ pub struct Endpoint {
 
 impl Client {
     pub fn new(listener_context: Arc<ListenerContext>, address: SocketAddr, dialled: SocketAddr) -> Self {
-        Self { dialled: Some(dialled), ..Self::forwarded(listener_context, address) }
-    }
-
-    /// One whose request another broker has forwarded.
-    pub fn forwarded(listener_context: Arc<ListenerContext>, address: SocketAddr) -> Self {
         let access = Rc::new(Access::new(Arc::clone(&listener_context.authorizer), address));
         let (sequence_gaps, writer) = Default::default();
-        Self { listener_context, address, sequence_gaps, dialled: None, access, writer }
-    }
-
-    pub fn is_forwarded(&self) -> bool {
-        self.dialled.is_none()
+        Self { listener_context, address, sequence_gaps, dialled, access, writer }
     }
 }
 
 impl RequestContext {
     pub fn new(client: Rc<Client>, header: RequestHeader, needs: Needs) -> Self {
-        Self { client, header, needs, forwarding: Cell::default(), refusals: Cell::default() }
+        Self { client, header, needs, refusals: Cell::default() }
     }
 
     pub fn listener_context(&self) -> &ListenerContext {
@@ -178,7 +167,7 @@ impl RequestContext {
     /// The address at which this client can reach a broker.
     pub fn endpoint(&self, node: &Node) -> Option<Endpoint> {
         let is_known_better = self.listener_context().is_guessed && node.id == self.listener_context().node();
-        endpoint(node, &self.listener_context().listener, self.client.dialled.filter(|_| is_known_better))
+        endpoint(node, &self.listener_context().listener, is_known_better.then_some(self.client.dialled))
     }
 
     /// The node that clients should send controller requests to: the active controller if clients can reach it, or else

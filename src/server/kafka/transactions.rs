@@ -2,9 +2,10 @@
 //!
 //! As with groups, a request acts before its handler returns a future: an EndTxn must not be lost with its connection.
 
-use std::future::Future;
-use std::rc::Rc;
+use std::future::{Future, ready};
 use std::sync::Arc;
+
+use futures_util::TryFutureExt;
 
 use super::access::{Needs, Operation, Resource, ResourceType};
 use super::request_context::RequestContext;
@@ -20,14 +21,14 @@ impl RequestContext {
     /// Has the coordinator of a producer's transactional id answer; that may take as long as the end of its
     /// transaction.
     pub fn ask_transactions<F>(
-        self: &Rc<Self>,
+        &self,
         transactional_id: &str,
         act: F,
     ) -> impl Future<Output = Result<Response, ErrorCode>> + use<F>
     where
         F: FnOnce(&mut Transactions, &mut Env<'_>, RequestId) + Send + 'static,
     {
-        self.ask(self.coordinator_of(transactional_id, TO_PRODUCE), |shard| shard.ask_and_wait(act))
+        ready(self.coordinator_of(transactional_id, TO_PRODUCE).map(|shard| shard.ask_and_wait(act))).try_flatten()
     }
 
     /// The coordinator of a transactional id, for whoever may do what is needed with that.

@@ -12,6 +12,7 @@ use dohle::wire::messages::create_partitions::{CreatePartitionsRequest, CreatePa
 use dohle::wire::messages::describe_groups::DescribeGroupsRequest;
 use dohle::wire::messages::describe_transactions::DescribeTransactionsRequest;
 use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
+use dohle::wire::messages::end_txn::EndTxnRequest;
 use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::wire::messages::heartbeat::HeartbeatRequest;
 use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
@@ -34,9 +35,8 @@ const TOPIC: &str = "orders";
 /// What FindCoordinator calls a transactional id.
 pub const TRANSACTION: i8 = 1;
 
-/// Who commits without being a member sends no heartbeats: nothing but an error could tell it of the next coordinator.
 #[test]
-fn offsets_are_committed_to_a_coordinator_that_stops_until_its_port_closes() {
+fn stopping_coordinator_keeps_acknowledged_commits_and_returns_only_retriable_errors() {
     let mut cluster = Cluster::start(3, &[]);
     create(&mut Wire::to(cluster.kafka(1)), vec![topic(TOPIC, 1, 3)], false);
     let coordinator = coordinator(cluster.kafka(1), GROUP);
@@ -50,16 +50,16 @@ fn offsets_are_committed_to_a_coordinator_that_stops_until_its_port_closes() {
         cluster.stop(coordinator);
         committing.join().unwrap()
     });
-    let refused = codes.iter().position(|code| code.is_error()).map(|at| (at, codes[at]));
-    assert_eq!(refused, None, "of {}", codes.len());
+    let fatal = codes.iter().find(|code| code.is_error() && !code.is_retriable());
+    assert_eq!(fatal, None);
+    let last_acknowledged = codes.iter().rposition(|code| !code.is_error()).map_or(-1, |offset| offset as i64);
     let other = coordinator % 3 + 1;
     let mut next = Wire::to(cluster.kafka(self::coordinator(cluster.kafka(other), GROUP)));
-    assert!(fetch(&mut next) + 1 >= i64::try_from(codes.len()).unwrap(), "what was acked is there");
+    assert!(fetch(&mut next) >= last_acknowledged, "an acknowledged commit was lost");
 }
 
-/// When a node is back, leadership returns to it. The one that has stood in goes on to serve who still asks it.
 #[test]
-fn former_coordinator_has_the_next_one_answer_all_but_heartbeats() {
+fn former_coordinator_returns_not_coordinator() {
     let mut cluster = Cluster::start(3, &["auto.leader.rebalance.enable=false"]);
     create(&mut Wire::to(cluster.kafka(1)), vec![topic(TOPIC, 1, 3)], false);
     let first = coordinator(cluster.kafka(1), GROUP);
@@ -77,11 +77,13 @@ fn former_coordinator_has_the_next_one_answer_all_but_heartbeats() {
         assert_eq!(Wire::to(&address).ask_newest(&elect).error_code, ErrorCode::None);
         coordinator(&address, GROUP) == first && coordinator_of(&address, TRANSACTION, &till) == first
     });
-    assert_eq!(wire.ask(8, &commit(8)).topics[0].partitions[0].error_code, ErrorCode::None);
-    assert_eq!(fetch(&mut wire), 8);
-    let group = |id: &str| OffsetFetchRequestGroup { group_id: id.into(), ..Default::default() };
-    let both = OffsetFetchRequest { groups: vec![group(GROUP), group("others")], ..Default::default() };
-    assert_eq!(wire.ask(8, &both).groups[0].error_code, ErrorCode::NotCoordinator, "each may have another one");
+    assert_eq!(wire.ask(8, &commit(8)).topics[0].partitions[0].error_code, ErrorCode::NotCoordinator);
+    assert_eq!(fetch(&mut Wire::to(cluster.kafka(first))), 7, "the rejected commit has no effect");
+    let groups = vec![OffsetFetchRequestGroup { group_id: GROUP.into(), ..Default::default() }];
+    let fetched = wire.ask(8, &OffsetFetchRequest { groups, ..Default::default() });
+    assert_eq!(fetched.groups[0].error_code, ErrorCode::NotCoordinator);
+    let end = EndTxnRequest { transactional_id: till.as_str().into(), committed: true, ..Default::default() };
+    assert_eq!(wire.ask(1, &end).error_code, ErrorCode::NotCoordinator);
     let init = InitProducerIdRequest {
         transactional_id: Some(till.into()),
         transaction_timeout_ms: 1_000,
@@ -89,20 +91,19 @@ fn former_coordinator_has_the_next_one_answer_all_but_heartbeats() {
         producer_epoch: -1,
         ..Default::default()
     };
-    assert_eq!(wire.ask(2, &init).error_code, ErrorCode::None);
+    assert_eq!(wire.ask(2, &init).error_code, ErrorCode::NotCoordinator);
 
     let group_id = Text::from(GROUP);
     let beat = HeartbeatRequest { group_id: group_id.clone(), ..Default::default() };
-    assert_eq!(wire.ask(4, &beat).error_code, ErrorCode::NotCoordinator, "so that members hear of the next one");
+    assert_eq!(wire.ask(4, &beat).error_code, ErrorCode::NotCoordinator);
     let beat = |member_epoch| {
         let member_id = "a member".into();
         ConsumerGroupHeartbeatRequest { group_id: group_id.clone(), member_id, member_epoch, ..Default::default() }
     };
     assert_eq!(wire.ask(1, &beat(1)).error_code, ErrorCode::NotCoordinator);
-    assert_eq!(wire.ask(1, &beat(-1)).error_code, ErrorCode::GroupIdNotFound, "who leaves says so only once");
+    assert_eq!(wire.ask(1, &beat(-1)).error_code, ErrorCode::NotCoordinator);
     let join = JoinGroupRequest { group_id, session_timeout_ms: 10_000, ..Default::default() };
-    assert_eq!(wire.ask(3, &join).error_code, ErrorCode::NotCoordinator, "each attempt is a member");
-    assert_eq!(wire.ask(4, &join).error_code, ErrorCode::InconsistentGroupProtocol, "it offers none");
+    assert_eq!(wire.ask(4, &join).error_code, ErrorCode::NotCoordinator);
 }
 
 #[test]

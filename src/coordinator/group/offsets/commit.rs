@@ -1,6 +1,5 @@
 //! OffsetCommit: a group says how far it has come.
 
-use super::Route;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
@@ -34,28 +33,6 @@ impl Groups {
         version: i16,
         request: &OffsetCommitRequest,
     ) -> Reply<OffsetCommitResponse> {
-        self.commit(env, version, request, Route::Direct)
-    }
-
-    /// The same for a request that the former coordinator has passed on. The client may have found this one meanwhile,
-    /// and have committed more here: then that stays.
-    pub fn commit_late_offsets(
-        &mut self,
-        env: &mut Env<'_>,
-        version: i16,
-        request: &OffsetCommitRequest,
-        client_port: u16,
-    ) -> Reply<OffsetCommitResponse> {
-        self.commit(env, version, request, Route::Forwarded { port: client_port })
-    }
-
-    fn commit(
-        &mut self,
-        env: &mut Env<'_>,
-        version: i16,
-        request: &OffsetCommitRequest,
-        route: Route,
-    ) -> Reply<OffsetCommitResponse> {
         let retention_ms = Some(request.retention_time_ms).filter(|retention_ms| *retention_ms >= 0);
         let permission = self.may_commit(env.now, version, request);
         let commit = Commit { group: request.group_id.detached(), permission, retention_ms };
@@ -63,37 +40,16 @@ impl Groups {
         let mut records = Vec::with_capacity(asked.min(RECORDS_USUAL));
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
-        let accepted = records.len();
-        records.retain(|record| route == Route::Direct || !self.is_overtaken(record, route));
         if records.is_empty() {
-            // What has overtaken it may not be committed yet.
-            let overtaking = self.by_id.get(&request.group_id).filter(|_| accepted > 0);
-            let overtaking = overtaking.and_then(|group| group.offsets.written_at);
-            return Reply { response, after: self.written_at(&request.group_id).max(overtaking) };
+            return Reply { response, after: self.written_at(&request.group_id) };
         }
         let written = self.write(env, records);
-        if route != Route::Direct
-            && written.is_ok()
-            && let Some(group) = self.by_id.get_mut(&request.group_id)
-        {
-            group.offsets.on_forwarded(route);
-        }
         if let Err(error) = written {
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             let accepted = partitions.filter(|partition| partition.error_code == ErrorCode::None);
             accepted.for_each(|partition| partition.error_code = commit_error(error));
         }
         Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.lives()) }
-    }
-
-    /// Whether a higher offset was committed since this coordinator took over. One from before says nothing: a client
-    /// may want to go back.
-    fn is_overtaken(&self, record: &OffsetsRecord, route: Route) -> bool {
-        let OffsetsRecord::OffsetCommit(key, Some(value)) = record else { return false };
-        let group = self.by_id.get(&key.group).zip(self.first_written);
-        let committed =
-            group.and_then(|(group, from)| group.offsets.committed_since(from, route, &key.topic, key.partition));
-        committed.is_some_and(|committed| committed > value.offset)
     }
 
     /// Who is in no generation may commit for a group that is not there, which makes one without members.

@@ -32,19 +32,6 @@ pub struct Offsets {
 struct Committed {
     at: Offset,
     value: OffsetCommitValue,
-    /// The log does not say so.
-    route: Route,
-}
-
-/// How a commit has come here.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Route {
-    Direct,
-    /// By way of a former coordinator, from the client's connection with this port. Those of one connection keep their
-    /// order.
-    Forwarded {
-        port: u16,
-    },
 }
 
 /// Topics that a group reads now, so that its offsets in them are kept.
@@ -60,7 +47,7 @@ impl Offsets {
     pub fn apply(&mut self, at: Offset, topic: Text, partition: i32, value: Option<OffsetCommitValue>) {
         self.written_at = Some(at);
         if let Some(value) = value {
-            self.insert(topic, partition, Committed { at, value, route: Route::Direct });
+            self.insert(topic, partition, Committed { at, value });
             return;
         }
         if let Some(partitions) = self.by_topic.get_mut(&topic) {
@@ -86,18 +73,6 @@ impl Offsets {
 
     fn get(&self, topic: &str, partition: i32) -> Option<&OffsetCommitValue> {
         self.by_topic.get(topic)?.get(&partition).map(|committed| &committed.value)
-    }
-
-    /// The offset of a partition, if it was committed by a record from there on, and not by this route.
-    fn committed_since(&self, from: Offset, route: Route, topic: &str, partition: i32) -> Option<i64> {
-        let committed = self.by_topic.get(topic)?.get(&partition)?;
-        (committed.at >= from && committed.route != route).then_some(committed.value.offset)
-    }
-
-    /// Notes how that has come which was written last.
-    fn on_forwarded(&mut self, route: Route) {
-        let all = self.by_topic.values_mut().flat_map(BTreeMap::values_mut);
-        all.filter(|it| Some(it.at) == self.written_at).for_each(|it| it.route = route);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Text, i32, &OffsetCommitValue)> {

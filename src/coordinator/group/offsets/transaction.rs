@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::commit::{Commit, Position};
-use super::{Committed, Offsets, Route};
+use super::{Committed, Offsets};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::coordinator::group::consumer::CommitPermission;
@@ -129,10 +129,7 @@ impl Groups {
 impl Offsets {
     fn add_pending(&mut self, at: Offset, producer: ProducerId, topic: Text, partition: i32, value: OffsetCommitValue) {
         self.written_at = Some(at);
-        self.pending
-            .entry((topic, partition))
-            .or_default()
-            .insert(producer, Committed { at, value, route: Route::Direct });
+        self.pending.entry((topic, partition)).or_default().insert(producer, Committed { at, value });
     }
 
     fn end_transaction(&mut self, at: Offset, producer: ProducerId, is_commit: bool) {

@@ -29,26 +29,6 @@ fn offsets_need_no_members() {
 }
 
 #[test]
-fn a_commit_that_comes_late_from_the_former_coordinator_takes_nothing_back() {
-    let mut shard = Shard::new();
-    assert_eq!(shard.commit(None, 5), ErrorCode::None);
-    shard.fail_over();
-    let late = |shard: &mut Shard, port, offset| {
-        let request = commit_request(None, ORDERS, 0, offset);
-        let reply = shard.with(|groups, env| groups.commit_late_offsets(env, 10, &request, port));
-        assert_eq!(reply.response.topics[0].partitions[0].error_code, ErrorCode::None);
-        assert!(reply.after.is_some(), "it waits for its record, or for the one that has overtaken it");
-        shard.committed()
-    };
-    assert_eq!(late(&mut shard, 1, 3), 3, "the client has gone back on purpose");
-    assert_eq!(shard.commit(None, 9), ErrorCode::None);
-    assert_eq!(late(&mut shard, 1, 7), 9);
-    assert_eq!(late(&mut shard, 1, 12), 12);
-    assert_eq!(late(&mut shard, 1, 10), 10, "what comes the same way has not overtaken it");
-    assert_eq!(late(&mut shard, 2, 8), 10, "it has waited on another connection");
-}
-
-#[test]
 fn commits_are_refused_as_their_version_knows_it() {
     let mut shard = Shard::new();
     let request = |topic: TopicId, partition: i32| commit_request(None, topic, partition, 1);

@@ -74,7 +74,8 @@ fn add(
     }
     let (unanswered, version) = (asked.clone(), context.version());
     let coordinator = context.coordinator_of(&asked.transactional_id, TO_PRODUCE);
-    let added = context.ask(coordinator, move |shard| shard.add_partitions(version, asked));
+    let added = coordinator.map(|shard| shard.add_partitions(version, asked));
+    let added = async { added?.await };
     Either::Right(async move { added.await.unwrap_or_else(|code| results(&unanswered, |_, _| code)) })
 }
 

@@ -14,7 +14,6 @@ use crate::base::ids::TopicId;
 use crate::coordinator::group::Client;
 use crate::metadata::features::Feature;
 use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::forwarding::Forwarding;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
@@ -26,9 +25,6 @@ pub fn answer(
     request: ConsumerGroupHeartbeatRequest,
 ) -> impl Future<Output = ConsumerGroupHeartbeatResponse> {
     let (group, version) = (request.group_id.clone(), context.version());
-    if request.member_epoch >= 0 {
-        context.forwarding.set(Forwarding::Never); // so members hear of the next coordinator; who leaves says so once
-    }
     let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
     let heard = check(&context, &request).map(|()| {
         context.ask_group(&group, move |groups, env| {

@@ -28,7 +28,7 @@ pub fn answer(
 
 fn describe(context: &Rc<RequestContext>, transactional_id: Text) -> impl Future<Output = TransactionState> + use<> {
     let (id, coordinator) = (transactional_id.clone(), context.coordinator_of(&transactional_id, NEEDS));
-    let described = context.ask(coordinator, |shard| shard.ask(move |transactions, _| transactions.describe(&id)));
+    let described = coordinator.map(|shard| shard.ask(move |transactions, _| transactions.describe(&id)));
     let refused = |error_code| TransactionState { error_code, transactional_id, ..Default::default() };
-    async move { described.await.unwrap_or_else(refused) }
+    async move { async { described?.await }.await.unwrap_or_else(refused) }
 }

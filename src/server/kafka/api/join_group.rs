@@ -9,20 +9,13 @@ use std::rc::Rc;
 
 use crate::coordinator::group::{Client, Response};
 use crate::server::kafka::access::{Needs, Operation};
-use crate::server::kafka::forwarding::Forwarding;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
-
-/// The first version in which a new member gets its id before it joins.
-const ID_FIRST: i16 = 4;
 
 pub const NEEDS: Needs = Needs::group(Operation::Read);
 
 pub fn answer(context: Rc<RequestContext>, request: JoinGroupRequest) -> impl Future<Output = JoinGroupResponse> {
     let (group, member_id, version) = (request.group_id.clone(), request.member_id.clone(), context.version());
-    if version < ID_FIRST && member_id.is_empty() {
-        context.forwarding.set(Forwarding::Never); // each attempt leaves a member behind, for whom nobody would speak
-    }
     let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
     let joined = context.ask_group_and_wait(&group, move |groups, env, to| {
         groups.join(env, to, Client { id: &id, host: &host }, version, &request);

@@ -20,15 +20,11 @@ pub const NEEDS: Needs = Needs::group(Operation::Read);
 
 pub fn answer(context: Rc<RequestContext>, request: OffsetCommitRequest) -> impl Future<Output = OffsetCommitResponse> {
     let (group, version) = (request.group_id.clone(), context.version());
-    let forwarded_for = context.client.is_forwarded().then(|| context.client.address.port());
     let refused = refused(&request.topics);
     let topics = request.topics.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
-    let committed = context.authorize_topics(Operation::Read, topics).map(|()| {
-        context.ask_group(&group, move |groups, env| match forwarded_for {
-            Some(port) => groups.commit_late_offsets(env, version, &request, port),
-            None => groups.commit_offsets(env, version, &request),
-        })
-    });
+    let committed = context
+        .authorize_topics(Operation::Read, topics)
+        .map(|()| context.ask_group(&group, move |groups, env| groups.commit_offsets(env, version, &request)));
     ready(committed).try_flatten().unwrap_or_else(refused)
 }
 

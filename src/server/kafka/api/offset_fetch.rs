@@ -10,7 +10,6 @@ use std::rc::Rc;
 use futures_util::future::join_all;
 
 use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::forwarding::Forwarding;
 use crate::server::kafka::repeated::once;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
@@ -28,9 +27,6 @@ const NONE: i64 = -1;
 pub fn answer(context: Rc<RequestContext>, request: OffsetFetchRequest) -> impl Future<Output = OffsetFetchResponse> {
     let (version, require_stable) = (context.version(), request.require_stable);
     let groups = if version >= 8 { request.groups } else { vec![in_new_form(request.group_id, request.topics)] };
-    if groups.len() > 1 {
-        context.forwarding.set(Forwarding::Never); // each may have another coordinator
-    }
     let fetched: Vec<_> = once(groups, |group| group.group_id.clone())
         .map(|group| fetch(&context, version, require_stable, group))
         .collect();
