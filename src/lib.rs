@@ -79,8 +79,8 @@
 //!   know (`broker/log_dirs/strays.rs`) until an operator adopts or purges them (`controller/strays.rs`).
 //! - **A release writes something new**: it gets a `FeatureLevel` (`metadata/record.rs`), which is put in force once
 //!   every node understands it (`controller/upgrades.rs`).
-//! - **A broker stops**: it asks to be replaced, holds what clients send meanwhile, and passes it on to whoever leads
-//!   then (`broker/passing.rs`); after that the quorum's leader hands over, and the node stops from the top down.
+//! - **A broker stops**: it asks the controller to move its leaderships (`broker/handle.rs`) and redirects clients to
+//!   the new leaders for a moment. Then the quorum's leader hands over, and the node stops from the top down.
 //! - **A disk fails**: its log dir is given up (`broker/log_dirs.rs`), the replicas in it go offline
 //!   (`broker/partitions.rs`), the controller is told (`broker/session.rs`) and has others lead them
 //!   (`controller/offline.rs`); the node goes on with its other dirs.

@@ -113,18 +113,6 @@ pub const HEIR_AWAITED_MS: u64 = 5_000;
 /// How long a leader that stops waits for another to take over.
 pub const HAND_OVER_MS_MAX: u64 = 500;
 
-/// How long a leader that stops holds produce requests while another one is elected.
-pub const HELD_MS_MAX: u64 = 200;
-
-/// How long after that a leader that stops forwards late produce requests to the new one: until clients know of it.
-pub const PASSED_ON_MS: u64 = 150;
-
-/// How long the answer to a forwarded request waits at most for others, to be sent together with them.
-pub const PASSED_ON_GATHER_MS: u64 = 10;
-
-/// How long the new leader may take for a forwarded request: less than clients are held.
-pub const PASSED_ON_PATIENCE_MS: u32 = 250;
-
 /// How long a broker that stops goes on telling clients who leads now: a connection that closes says nothing, and they
 /// would have to find out.
 pub const FAREWELL_MS: u64 = 300;

@@ -1,7 +1,6 @@
 //! `Broker`: what the APIs ask of this node's broker, how it acts on new metadata, and how it hands over.
 
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +11,6 @@ use tracing::{error, info, warn};
 
 use super::coordinators::{ChangedTopics, Coordinators};
 use super::emptied::warn_of_emptied;
-use super::forwarder::ProduceForwarder;
 use super::joining::Joining;
 use super::link::{ControllerLink, SubmitError, itself};
 use super::log_dirs::{DirReport, LogDirs};
@@ -24,7 +22,7 @@ use super::settled::settled;
 use crate::base::World;
 use crate::base::executor::{Reactor, Worker};
 use crate::base::ids::{BrokerEpoch, ClusterId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
-use crate::base::limits::{HAND_OVER_MS_MAX, HELD_MS_MAX, METADATA_UNSERVED_MS_MAX, PRODUCER_IDS_PATIENCE_MS};
+use crate::base::limits::{HAND_OVER_MS_MAX, METADATA_UNSERVED_MS_MAX, PRODUCER_IDS_PATIENCE_MS};
 use crate::config::Resolved;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::coordinator::group::Groups;
@@ -57,7 +55,6 @@ pub(super) struct Inner {
     /// Whether this node has read the metadata log up to its own start.
     pub(super) is_caught_up: watch::Sender<bool>,
     pub(super) recently_fenced: RecentlyFenced,
-    pub(super) passing: ProduceForwarder,
     pub(super) peers: Peers,
     pub(super) groups: Arc<Coordinators<Groups>>,
     pub(super) transactions: Arc<Coordinators<Transactions>>,
@@ -346,17 +343,8 @@ impl Broker {
         let Some(epoch) = self.epoch() else { return false };
         let command = Command::ShutDown { node: self.node(), epoch };
         let (origin, patience) = (itself("ControlledShutdown"), Duration::from_millis(HAND_OVER_MS_MAX));
-        let mut replaced = pin!(self.submit(&command, &origin, patience));
         info!(event = "broker.hands_over", partitions = led_before, "others are to lead what this broker leads");
-        self.0.context.hand_over.begin();
-        let in_time = timeout(Duration::from_millis(HELD_MS_MAX), &mut replaced).await;
-        self.0.context.hand_over.end(self.0.context.now());
-        self.0.partitions.all().iter().for_each(Partition::release);
-        let replaced = match in_time {
-            Ok(replaced) => replaced,
-            Err(_) => replaced.await,
-        };
-        if let Err(error) = replaced {
+        if let Err(error) = self.submit(&command, &origin, patience).await {
             warn!(event = "broker.leads_still", %error, "this broker stops while it leads");
         }
         let still_led = self.led();

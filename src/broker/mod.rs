@@ -14,7 +14,6 @@
 //!
 //! Absent on purpose: tasks, timers and descriptors of idle partitions; decisions about the cluster (the controller's).
 
-mod forwarder;
 mod log_dirs;
 mod partitions;
 mod recently_fenced;
@@ -33,7 +32,6 @@ mod emptied;
 mod handle;
 mod internal_topics;
 mod joining;
-mod passing;
 mod peers;
 mod producer_ids;
 mod proposals;

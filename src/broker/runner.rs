@@ -14,10 +14,10 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, interval, sleep_until};
 use tracing::error;
 
+use super::Broker;
 use super::compaction::Compactions;
 use super::proposals::propose;
 use super::upkeep::{self, Upkeep};
-use super::{Broker, passing};
 use crate::base::executor::Worker;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{CHECKPOINT_MS, FLUSHERS};
@@ -160,11 +160,6 @@ impl Runner {
                 }
                 PartitionEffect::Open(partition, after_ms) => self.broker.0.following.open(&partition, after_ms),
                 PartitionEffect::Acknowledge(partition, ack) => self.broker.0.following.acknowledge(&partition, &ack),
-                PartitionEffect::PassOn(partition) => {
-                    if self.broker.0.passing.join(partition) {
-                        self.under_way.push(Box::pin(passing::pass_on(self.broker.clone())));
-                    }
-                }
                 PartitionEffect::RefuseStream(stream) => self.broker.0.leading.refuse(stream),
             }
         }

@@ -1,7 +1,6 @@
 //! How a broker starts and stops.
 
 use super::coordinators::{self, Coordinators, group_settings};
-use super::forwarder::ProduceForwarder;
 use super::handle::{Broker, Inner};
 use super::joining::Joining;
 use super::link::ControllerLink;
@@ -81,7 +80,6 @@ impl Running {
             image,
             is_caught_up: watch::Sender::new(false),
             recently_fenced: RecentlyFenced::default(),
-            passing: ProduceForwarder::default(),
             peers: Peers::default(),
             groups: Arc::new(Coordinators::new(Arc::clone(&context), group_settings(node))),
             transactions: Arc::new(Coordinators::new(Arc::clone(&context), transactions)),

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::PartitionError;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, NodeId, Offset};
+use crate::base::ids::Offset;
 use crate::record::Batch;
 use crate::replica::leader::Acks;
 
@@ -19,8 +19,6 @@ pub struct Produced {
     pub log_start: Offset,
     /// Tells when it is committed; nothing if there is nothing to wait for.
     pub committed: Option<oneshot::Receiver<Result<(), PartitionError>>>,
-    /// Who made it, if it was passed on (`broker/passing.rs`).
-    pub by: Option<(NodeId, LeaderEpoch)>,
 }
 
 /// Appends that wait, the first one first.
@@ -29,30 +27,13 @@ pub(super) struct ParkedAppends {
     pub(super) waiting: VecDeque<Append>,
     pub(super) bytes: usize,
     pub(super) seen: u64,
-    /// A `PartitionEffect::PassOn` is under way: another leader appends what waits.
-    pub(super) passes_on: bool,
 }
 
 /// An append that waits.
-pub struct Append {
+pub(super) struct Append {
     pub(super) number: u64,
     pub(super) batches: Vec<Batch>,
     pub(super) acks: Acks,
     pub(super) bytes: usize,
     pub(super) outcome: oneshot::Sender<Result<Produced, PartitionError>>,
-}
-
-impl Append {
-    pub fn batches(&self) -> &[Batch] {
-        &self.batches
-    }
-
-    pub fn acks(&self) -> Acks {
-        self.acks
-    }
-
-    /// Tells its client what became of it; one that has gone away waits for nothing.
-    pub fn settle(self, outcome: Result<Produced, PartitionError>) {
-        drop(self.outcome.send(outcome));
-    }
 }

@@ -3,7 +3,6 @@
 use super::copy_throttle::CopyThrottle;
 use super::effects::PartitionEffects;
 use super::full_log_dirs::FullLogDirs;
-use super::hand_over::HandOver;
 use super::lease::Lease;
 use super::moment::Moment;
 use super::suspects::Suspects;
@@ -30,7 +29,6 @@ pub struct BrokerContext {
     pub suspects: Suspects,
     pub lease: Lease,
     pub full_log_dirs: FullLogDirs,
-    pub hand_over: HandOver,
     pub tail_memory: TailMemory,
     pub copy_throttle: CopyThrottle,
     /// Weak, because what runs on them holds this.
@@ -50,7 +48,6 @@ impl BrokerContext {
             suspects: Suspects::default(),
             lease: Lease::default(),
             full_log_dirs: FullLogDirs::default(),
-            hand_over: HandOver::default(),
             tail_memory: TailMemory::default(),
             copy_throttle: CopyThrottle::default(),
             reactors: Vec::new(),

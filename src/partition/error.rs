@@ -59,9 +59,6 @@ pub enum PartitionError {
     Record(#[from] RecordError),
     #[error("the disk of this partition is full, or this broker has too many files open")]
     NoSpace,
-    /// From the leader that an append was passed on to.
-    #[error("{why}")]
-    ByLeader { code: ErrorCode, why: String },
     /// From the coordinator whose state the partition holds.
     #[error("the coordinator that keeps its state in this partition has refused")]
     ByCoordinator { code: ErrorCode },
@@ -99,12 +96,6 @@ pub enum NotLeaderReason {
     NotInTime,
     #[error("the partition was removed from this broker while the request waited")]
     Removed,
-    #[error("the append was passed on to the next leader, which has not answered")]
-    PassedOnUnanswered,
-    #[error("the append was passed on to a broker that does not lead the partition either")]
-    PassedOnInVain,
-    #[error("the append was passed on to the next leader, which has not had its transaction confirmed")]
-    PassedOnUnconfirmed,
     #[error("the batch would overtake one of the same producer that was refused or had to wait, and comes again")]
     Overtaking,
 }
@@ -167,7 +158,7 @@ impl PartitionError {
             // when it produces; every client knows that after this one nothing was written, and tries again.
             Self::TooManyProducers => ErrorCode::NotEnoughReplicas,
             Self::Record(error) => record_code(error),
-            Self::ByLeader { code, .. } | Self::ByCoordinator { code } => *code,
+            Self::ByCoordinator { code } => *code,
             Self::NoSpace | Self::Storage(_) => ErrorCode::KafkaStorageError,
         }
     }

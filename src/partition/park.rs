@@ -1,10 +1,8 @@
-//! Parking: what a client asks of a replica that does not lead, but may in a moment; or of one that leads, but not for
-//! long.
+//! Parking: holds appends on a follower that may become the leader in a moment.
 //!
 //! The leader's connection has just broken off and nobody has been elected yet. To refuse now would send the client to
 //! a dead broker, or to a back-off longer than the election. So an append waits here, in the order of arrival, and is
-//! made before any other once this replica leads; when somebody else does, the refusal names them. A leader that stops
-//! parks appends for the next one, too (`broker/passing.rs`).
+//! made before any other once this replica leads; when somebody else does, the refusal names them.
 //!
 //! Invariants: what is parked is appended once or refused, and its client is told which; an idempotent producer's
 //! batches keep their order; the bytes are bounded.
@@ -15,8 +13,6 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::appends::Append;
-use super::effects::PartitionEffect;
-use super::hand_over::HandOver;
 use super::post_unlock::PostUnlock;
 use super::producers::info_of;
 use super::state::{Partition, Role, State};
@@ -40,48 +36,18 @@ impl Partition {
         self.leader().is_some_and(|(leader, _)| self.context.suspects.contains(leader, self.context.now()))
     }
 
-    /// Whether appends that come here are passed on, because another replica leads or will in a moment.
-    pub fn is_passed_on(&self) -> bool {
-        let hand_over = &self.context.hand_over;
-        hand_over.passes_on(|| self.context.now()) && {
-            let state = self.lock();
-            state.is_held(hand_over) || matches!(state.role, Role::Following(_)) && state.leader_hint.is_some()
-        }
-    }
-
-    /// The leader, and what it is to append instead of this replica, in order of arrival. None ends the passing on:
-    /// nothing waits, or no other replica leads.
-    pub fn next_to_pass_on(&self) -> Option<((NodeId, LeaderEpoch), Vec<Append>)> {
-        let mut state = self.lock();
-        let leader = state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)));
-        let leader = leader.filter(|_| !state.parked.waiting.is_empty());
-        if leader.is_none() {
-            state.parked.passes_on = false;
-        }
-        let leader = leader?;
-        state.parked.bytes = 0;
-        Some((leader, std::mem::take(&mut state.parked.waiting).into()))
-    }
-
     /// Refuses a batch, for now, unless all that its producer has sent before it is known to be in the log.
     pub fn check_in_turn(&self, batch: &Batch) -> Result<(), PartitionError> {
         self.lock().check_in_turn(self, batch)
     }
 
-    /// Appends what was held for another leader, if this replica still leads.
-    pub fn release(self: &Arc<Self>) {
-        self.within(|state, after| state.append_held(self, after));
-    }
-
-    /// Has batches appended once this replica leads; at once, if it does already and is to go on. They come from a
-    /// client or, passed on, from the leader before this one.
+    /// Appends the batches once this replica leads, or at once if it already does.
     pub fn park(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<Parked, PartitionError> {
         self.within(|state, after| {
-            state.append_held(self, after);
             let (answer, outcome) = oneshot::channel();
             state.parked.seen += 1;
             let number = state.parked.seen;
-            if matches!(state.role, Role::Leading(_)) && !state.is_held(&self.context.hand_over) {
+            if matches!(state.role, Role::Leading(_)) {
                 let produced = state.produce_held(self, &mut batches, acks, after);
                 after.produced(answer, produced);
             } else {
@@ -92,7 +58,6 @@ impl Partition {
                 }
                 state.parked.bytes += bytes;
                 state.parked.waiting.push_back(Append { number, batches, acks, bytes, outcome: answer });
-                state.pass_on(self, after);
             }
             Ok(Parked { partition: Arc::clone(self), number, outcome })
         })
@@ -134,20 +99,6 @@ impl Partition {
 }
 
 impl State {
-    /// Whether appends are held for the next leader: not without another in-sync replica, since none could take over.
-    fn is_held(&self, hand_over: &HandOver) -> bool {
-        let Role::Leading(leader) = &self.role else { return false };
-        hand_over.holds() && leader.core.isr().len() > 1
-    }
-
-    /// If this replica goes on leading, appends what was held for another leader, before anything that arrives now.
-    pub(super) fn append_held(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        let is_to_go_on = matches!(self.role, Role::Leading(_)) && !self.is_held(&partition.context.hand_over);
-        if is_to_go_on && !self.parked.waiting.is_empty() {
-            self.append_parked(partition, after);
-        }
-    }
-
     /// This replica leads: what waited for it comes first.
     pub(super) fn append_parked(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         for Append { mut batches, acks, outcome, .. } in std::mem::take(&mut self.parked.waiting) {
@@ -183,23 +134,8 @@ impl State {
         Ok(())
     }
 
-    /// Emits a `PartitionEffect::PassOn` if appends wait, this broker is stopping and another replica leads.
-    fn pass_on(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        let context = &partition.context;
-        let is_wanted = context.hand_over.passes_on(|| context.now()) && !self.parked.waiting.is_empty();
-        let is_led = self.leader_hint.is_some() && matches!(self.role, Role::Following(_));
-        if is_wanted && is_led && !self.parked.passes_on {
-            self.parked.passes_on = true;
-            after.effect(PartitionEffect::PassOn(Arc::clone(partition)));
-        }
-    }
-
-    /// This replica does not lead: what waits is refused, unless it is passed on to the leader.
-    pub(super) fn refuse_parked(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        self.pass_on(partition, after);
-        if self.parked.passes_on {
-            return self.tell_readers(after);
-        }
+    /// Rejects the parked appends, because this replica has not become the leader.
+    pub(super) fn refuse_parked(&mut self, after: &mut PostUnlock) {
         let Err(refusal) = self.role.leading(self.leader_hint).map(drop) else { return };
         for Append { outcome, .. } in std::mem::take(&mut self.parked.waiting) {
             after.produced(outcome, Err(refusal.clone()));

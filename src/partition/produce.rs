@@ -22,10 +22,7 @@ impl Partition {
     /// What comes back waits for the high watermark without a deadline: how long a client waits is for the API handler
     /// to decide.
     pub fn produce(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<Produced, PartitionError> {
-        self.within(|state, after| {
-            state.append_held(self, after);
-            state.produce(self, &mut batches, acks, after)
-        })
+        self.within(|state, after| state.produce(self, &mut batches, acks, after))
     }
 
     /// Like `produce`, for batches of several requests that came together: each has an outcome of its own, in their
@@ -35,10 +32,7 @@ impl Partition {
         mut batches: Vec<Batch>,
         acks: Acks,
     ) -> Vec<Result<Produced, PartitionError>> {
-        self.within(|state, after| {
-            state.append_held(self, after);
-            state.produce_each(self, &mut batches, acks, after)
-        })
+        self.within(|state, after| state.produce_each(self, &mut batches, acks, after))
     }
 }
 
@@ -152,7 +146,6 @@ impl State {
             append_time: stamped.map(|batch| batch.header().max_timestamp),
             log_start: self.log.log_start(),
             committed: (acks == Acks::All).then(|| self.wait_for_commit(last)).flatten(),
-            by: None,
         }
     }
 

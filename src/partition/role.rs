@@ -150,18 +150,18 @@ impl State {
                 }
                 // A commit of offsets that is refused comes again, after later ones that the next leader has too.
                 let awaits_outcome = *partition.name == *CONSUMER_OFFSETS.name && context.lease.is_held(now);
-                if !awaits_outcome && !context.hand_over.passes_on(|| now) {
+                if !awaits_outcome {
                     self.refuse_writers(after);
                 }
                 let follower = self.follower();
                 follower.core.follow(*leadership, &mut follower.effects);
-                self.refuse_parked(partition, after);
+                self.refuse_parked(after);
             }
             TargetRole::Wait => {
                 self.leader_hint = None;
                 self.resign(after);
                 self.follower().core.detach();
-                self.refuse_parked(partition, after);
+                self.refuse_parked(after);
             }
         }
         self.flush_if_promised(partition, after);

@@ -35,7 +35,6 @@ impl Partition {
     ) -> Result<(LeaderEpoch, Offset), PartitionError> {
         let moment = self.context.moment();
         self.within(|state, after| {
-            state.append_held(self, after);
             let leader = state.writable(self, moment.now)?;
             leader.may_append(Acks::All)?;
             let epoch = leader.leader_epoch();

@@ -6,8 +6,7 @@
 //!                            └── acks, credit ────┘
 //! ```
 //!
-//! Reading order: what the frames say, the leader's side, the follower's side, appends that a stopping leader passes
-//! on.
+//! Reading order: what the frames say, the leader's side, the follower's side.
 
 pub mod frames;
 mod view;
@@ -15,8 +14,6 @@ mod view;
 mod leading;
 
 mod following;
-
-mod taking_over;
 
 pub use following::Following;
 pub use leading::Leading;

@@ -10,7 +10,7 @@ use crate::base::limits::{PEER_MESSAGE_BYTES_MAX, REPLICATION_MESSAGE_BYTES_MAX}
 use crate::quorum::SetOnce;
 use crate::replication::Leading;
 use crate::rpc::replication::replication_server::{Replication, ReplicationServer};
-use crate::rpc::replication::{FollowerFrame, LeaderFrame, PassOnReply, PassOnRequest};
+use crate::rpc::replication::{FollowerFrame, LeaderFrame};
 
 struct ReplicationService {
     leading: SetOnce<Arc<Leading>>,
@@ -32,9 +32,5 @@ impl Replication for ReplicationService {
         request: Request<Streaming<FollowerFrame>>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
         Ok(Response::new(Box::pin(self.leading.get()?.serve(request.into_inner()).await?)))
-    }
-
-    async fn pass_on(&self, request: Request<PassOnRequest>) -> Result<Response<PassOnReply>, Status> {
-        Ok(Response::new(self.leading.get()?.take_over(request.into_inner()).await?))
     }
 }

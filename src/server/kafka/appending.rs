@@ -116,7 +116,7 @@ pub enum Appended {
 pub enum Wait {
     /// For the records to be committed.
     Commit(Produced, oneshot::Receiver<Result<(), PartitionError>>),
-    /// For a leader, here or on another broker, to append the records; then for them to be committed.
+    /// For this replica to become the leader and append the records; then for them to be committed.
     Lead(Parked),
 }
 
@@ -149,7 +149,7 @@ pub fn append_all(
     let mut appends = appends.into_iter().peekable();
     while let Some((place, Append { partition, header, batch, acks })) = appends.next() {
         // With acks=0 there is no answer that could be held back.
-        let parks = acks != Acks::None && (partition.awaits_leader() || partition.is_passed_on());
+        let parks = acks != Acks::None && partition.awaits_leader();
         // What is parked is checked when its time has come.
         let mut in_turn = |batch: &Batch| if parks { Ok(()) } else { gaps.check(&partition, batch) };
         let batch = match batch.and_then(|batch| Ok(in_turn(&batch).map(|()| batch)?)) {

@@ -35,7 +35,7 @@ impl<'a> Hints<'a> {
     }
 
     /// Adds a known leader to the response, if clients can reach it.
-    pub fn named(&mut self, (leader, epoch): (NodeId, LeaderEpoch)) -> Option<(NodeId, LeaderEpoch)> {
+    fn named(&mut self, (leader, epoch): (NodeId, LeaderEpoch)) -> Option<(NodeId, LeaderEpoch)> {
         let endpoint = self.context.endpoint(self.view.nodes().get(leader)?)?;
         if self.endpoints.iter().all(|known| known.node != leader) {
             self.endpoints.push(endpoint);

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use dohle::base::World;
@@ -33,14 +32,12 @@ use dohle::replica::follower::Leadership;
 use dohle::replica::isr::{Outcome, Policy, Replica, Standing};
 use dohle::replica::leader::{Acks, Assignment};
 use dohle::replication::{BrokerView, Following, Leading};
-use dohle::rpc::replication as proto;
 use dohle::server::grpc;
 use dohle::server::peer::{PeerPort, PeerServices};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot::Receiver;
 use tokio::time::{interval, timeout};
-use tonic::Status;
 use tonic::transport::Server;
 
 pub const TOPIC: TopicId = TopicId(Uuid([7; 16]));
@@ -53,6 +50,7 @@ pub struct Cluster {
     folders: BTreeMap<NodeId, TempDir>,
     pub brokers: BTreeMap<NodeId, Broker>,
     pub settings: TopicSettings,
+    pub topic_name: &'static str,
 }
 
 /// A broker that runs. Dropping it kills it.
@@ -70,8 +68,6 @@ pub struct Parts {
     /// Streams that were given up since the broker runs: each makes its partition wish to open again, after a rest.
     pub reopened: AtomicUsize,
     pub truncated: AtomicUsize,
-    /// How often a partition wanted to pass on what was held.
-    pub passed_on: AtomicUsize,
     /// While this is so, no flush comes to its end.
     pub disk_hangs: AtomicBool,
     waiting_flushes: Mutex<Vec<Arc<Partition>>>,
@@ -102,6 +98,7 @@ impl Cluster {
             folders: BTreeMap::new(),
             brokers: BTreeMap::new(),
             settings: settings(),
+            topic_name: "topic",
         };
         cluster.apply(&Fact::ClusterFounded { cluster: ClusterId(Uuid([9; 16])) });
         cluster.apply(&Fact::FeatureLevelSet { level: FeatureLevel(1) });
@@ -161,19 +158,6 @@ impl Cluster {
         }
     }
 
-    /// Two batches of one record, as a leader that stops passes them on.
-    pub fn pass_on(&self, index: i32, bytes: usize) -> proto::PassOnRequest {
-        let records = batch(index, 1, bytes).parts().map(|part| &**part).concat();
-        let append = proto::PassedAppend { records: records.into(), is_committed: true };
-        proto::PassOnRequest {
-            cluster_id: self.image.cluster().id.unwrap().0.0.to_vec().into(),
-            topic_id: TOPIC.0.0.to_vec().into(),
-            partition: index,
-            patience_ms: u32::try_from(TIMEOUT.as_millis()).unwrap(),
-            appends: vec![append.clone(), append],
-        }
-    }
-
     pub fn broker(&self, id: i32) -> &Broker {
         &self.brokers[&NodeId(id)]
     }
@@ -195,7 +179,7 @@ impl Cluster {
         } else {
             Log::create(disk, &path, TOPIC, options, WallMillis(0)).unwrap()
         };
-        let named = (TOPIC, Arc::from("topic"), PartitionIndex(index));
+        let named = (TOPIC, Arc::from(self.topic_name), PartitionIndex(index));
         let around = Arc::clone(&broker.parts.around);
         let partition = Partition::new(around, named, log, producers.producers, Offset(0), self.settings);
         broker.parts.home.partitions.lock().unwrap().insert(PartitionIndex(index), partition);
@@ -300,12 +284,6 @@ impl Broker {
         self.partition(index).park(vec![batch(index, 1, bytes)], Acks::Leader)
     }
 
-    /// Has the broker take over what another one passes on.
-    pub fn take_over(&self, request: proto::PassOnRequest) -> JoinHandle<Result<proto::PassOnReply, Status>> {
-        let (runtime, leading) = (self.runtime.as_ref().unwrap().handle().clone(), Arc::clone(&self.parts.leading));
-        std::thread::spawn(move || runtime.block_on(leading.take_over(request)))
-    }
-
     /// Appends one record with a key.
     pub fn produce_key(&self, index: i32, key: &str, value: &[u8]) {
         let batch = BatchBuilder::new().record(WallMillis(1), Some(key.as_bytes()), Some(value), &[]).build();
@@ -386,9 +364,8 @@ impl Parts {
         };
         let port = PeerPort::open(&world, listener, services);
         std::mem::forget(port); // it lives as long as the runtime
-        let (reopened, truncated, disk_hangs, waiting_flushes, passed_on) = Default::default();
-        let parts =
-            Self { around, home, leading, following, reopened, truncated, disk_hangs, waiting_flushes, passed_on };
+        let (reopened, truncated, disk_hangs, waiting_flushes) = Default::default();
+        let parts = Self { around, home, leading, following, reopened, truncated, disk_hangs, waiting_flushes };
         (Arc::new(parts), address)
     }
 
@@ -422,7 +399,6 @@ impl Parts {
                     partition.tick();
                 });
             }
-            PartitionEffect::PassOn(_) => drop(self.passed_on.fetch_add(1, Ordering::Relaxed)),
             PartitionEffect::Upkeep(_) => {} // the tests do it themselves
             PartitionEffect::DiskFull(_) => panic!("the disk of this machine is full"),
             PartitionEffect::DiskFailed(_, cause) => panic!("the disk of this machine failed: {cause}"),

@@ -24,7 +24,6 @@ use dohle::partition::{FetchFrom, FlushAfter, Isolation, News, NotLeaderReason, 
 use dohle::record::BatchBuilder;
 use dohle::replica::Durability;
 use dohle::replica::leader::Acks;
-use dohle::rpc::replication as proto;
 
 use cluster::{Cluster, flush, outcome, until};
 
@@ -232,26 +231,17 @@ fn led_by_broker_2(reason: NotLeaderReason) -> PartitionError {
     PartitionError::NotLeader { leader: Some((NodeId(2), LeaderEpoch(1))), reason }
 }
 
-#[test]
-fn a_leader_that_stops_appends_nothing_more_but_passes_it_on() {
-    let cluster = Cluster::of(2);
-    cluster.create(0);
-    cluster.elect(0, 1, 0);
-    cluster.broker(1).produce_committed(0, 1, 100);
-    let leader = cluster.broker(1);
-    leader.parts().around.hand_over.begin();
-    assert!(leader.partition(0).is_passed_on());
-    let held = leader.park(0, 100).unwrap();
-    assert_eq!(leader.end(0), Offset(1), "it is held");
-    cluster.elect(0, 2, 1);
-    until("it is passed on", || leader.parts().passed_on.load(Ordering::Relaxed) == 1);
-    assert!(leader.partition(0).is_passed_on(), "so is what comes late");
-    assert_eq!(held.give_up().map(|_| ()), Err(led_by_broker_2(NotLeaderReason::NotInTime)));
+/// A cluster whose partitions hold committed offsets, and in which broker 1 is in contact with the controller.
+fn offsets_cluster(brokers: i32) -> Cluster {
+    let mut cluster = Cluster::of(brokers);
+    cluster.topic_name = "__consumer_offsets";
+    cluster.broker(1).parts().around.lease.renew(Millis(0), u32::MAX);
+    cluster
 }
 
 #[test]
-fn what_a_leader_that_stops_had_appended_is_answered_once_the_next_one_commits_it() {
-    let mut cluster = Cluster::of(3);
+fn offset_commit_on_a_former_leader_succeeds_once_the_next_leader_commits_it() {
+    let mut cluster = offsets_cluster(3);
     cluster.create(0);
     cluster.elect(0, 1, 0);
     cluster.broker(1).produce_committed(0, 1, 100);
@@ -259,7 +249,6 @@ fn what_a_leader_that_stops_had_appended_is_answered_once_the_next_one_commits_i
     cluster.kill(NodeId(3));
     let appended = cluster.broker(1).produce(0, 1, 100, Acks::All).committed.expect("broker 3 is in sync and lacks it");
     until("broker 2 has it", || cluster.broker(2).end(0) == Offset(2));
-    cluster.broker(1).parts().around.hand_over.begin();
     cluster.elect(0, 2, 1);
     cluster.start(NodeId(3));
     cluster.open(NodeId(3), 0);
@@ -268,8 +257,8 @@ fn what_a_leader_that_stops_had_appended_is_answered_once_the_next_one_commits_i
 }
 
 #[test]
-fn what_a_leader_that_stops_had_appended_is_refused_if_the_next_one_lacks_it() {
-    let cluster = Cluster::of(2);
+fn offset_commit_on_a_former_leader_fails_if_the_next_leader_lacks_it() {
+    let cluster = offsets_cluster(2);
     cluster.create(0);
     cluster.elect(0, 1, 0);
     cluster.broker(1).produce_committed(0, 1, 100);
@@ -277,84 +266,25 @@ fn what_a_leader_that_stops_had_appended_is_refused_if_the_next_one_lacks_it() {
     cluster.tell(NodeId(2), 0, 2, 1);
     let leader = cluster.broker(1);
     let appended = leader.produce(0, 1, 100, Acks::All).committed.expect("broker 2 follows no more");
-    leader.parts().around.hand_over.begin();
     cluster.elect(0, 2, 1);
     assert_eq!(leader.told(appended), Err(led_by_broker_2(NotLeaderReason::Truncated)));
     assert_eq!(leader.end(0), Offset(1), "the log was cut");
 }
 
 #[test]
-fn a_leader_that_nobody_replaces_appends_what_it_held() {
-    let cluster = Cluster::of(2);
-    cluster.create(0);
-    cluster.elect(0, 1, 0);
-    let hand_over = &cluster.broker(1).parts().around.hand_over;
-    hand_over.begin();
-    let held = cluster.broker(1).park(0, 100).unwrap();
-    hand_over.end(Millis(0));
-    cluster.broker(1).partition(0).release();
-    assert_eq!(outcome(held), Ok(Offset(0)));
-}
-
-#[test]
-fn nothing_overtakes_what_a_leader_has_held_in_vain() {
-    let cluster = Cluster::of(2);
-    cluster.create(0);
-    cluster.elect(0, 1, 0);
-    let leader = cluster.broker(1);
-    for first in [0, 4] {
-        leader.parts().around.hand_over.begin();
-        let held = [0; 2].map(|_| leader.park(0, 100).unwrap());
-        leader.parts().around.hand_over.end(Millis(0));
-        // Nobody has released them yet.
-        let late = match first {
-            0 => leader.produce(0, 1, 100, Acks::Leader).base,
-            _ => outcome(leader.park(0, 100).unwrap()).unwrap(),
-        };
-        assert_eq!(late, Offset(first + 2));
-        assert_eq!(held.map(outcome), [Ok(Offset(first)), Ok(Offset(first + 1))]);
-        leader.produce(0, 1, 100, Acks::Leader);
-    }
-}
-
-#[test]
-fn what_is_passed_on_is_appended_by_the_next_leader_once_it_leads() {
-    let cluster = Cluster::of(2);
-    cluster.create(0);
-    cluster.elect(0, 1, 0);
-    cluster.broker(1).produce_committed(0, 1, 100);
-    cluster.converge(0, 1);
-    let request = cluster.pass_on(0, 100);
-    let taken_over = cluster.broker(2).take_over(request.clone());
-    cluster.elect(0, 2, 1);
-    let reply = taken_over.join().unwrap().unwrap();
-    let outcomes: Vec<_> = reply.outcomes.iter().map(|outcome| (outcome.error_code, outcome.base_offset)).collect();
-    assert_eq!(outcomes, [(0, 1), (0, 2)], "{reply:?}");
-    cluster.converge(0, 2);
-
-    let unknown = cluster.broker(2).take_over(proto::PassOnRequest { partition: 7, ..request.clone() });
-    assert_eq!(unknown.join().unwrap().unwrap().outcomes[0].error_code, 6, "NOT_LEADER_OR_FOLLOWER");
-    let mut torn = request.clone();
-    torn.appends[1].records.truncate(80);
-    assert!(cluster.broker(2).take_over(torn).join().unwrap().is_err());
-    let stray = proto::PassOnRequest { cluster_id: vec![1; 16].into(), ..request };
-    assert!(cluster.broker(2).take_over(stray).join().unwrap().is_err());
-}
-
-#[test]
-fn what_is_passed_on_does_not_overtake_what_the_leader_before_had_appended() {
+fn parked_batch_does_not_overtake_earlier_sequences() {
     let cluster = Cluster::of(1);
     cluster.create(0);
     cluster.elect(0, 1, 0);
     let partition = cluster.broker(1).partition(0);
-    let take_over = |sequence| {
+    let park = |sequence| {
         let builder = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), sequence);
         let batch = builder.record(WallMillis(1), None, Some(b"value"), &[]).build();
         outcome(partition.park(vec![batch], Acks::Leader).unwrap())
     };
-    let refused = take_over(2);
+    let refused = park(2);
     assert!(matches!(refused, Err(PartitionError::NotLeader { .. })), "0 and 1 may still come: {refused:?}");
-    assert_eq!([0, 1, 2].map(take_over), [0, 1, 2].map(|offset| Ok(Offset(offset))));
+    assert_eq!([0, 1, 2].map(park), [0, 1, 2].map(|offset| Ok(Offset(offset))));
 }
 
 #[test]

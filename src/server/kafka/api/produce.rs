@@ -10,12 +10,11 @@
 //!
 //! Answers: INVALID_REQUIRED_ACKS; UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; INVALID_TOPIC_EXCEPTION to internal
 //! topics; NOT_LEADER_OR_FOLLOWER for a `NotLeaderReason`, from 10 on with the leader, and held for a moment where that
-//! one may just have died (`partition/park.rs`) or comes after this one (`broker/passing.rs`; then a success names it);
-//! what `record/check.rs` finds wrong with a batch, from 8 on with the records to blame; what the partition says
-//! (sequences, NOT_ENOUGH_REPLICAS); what the coordinator says of a transaction, as this version of clients knows it;
-//! TRANSACTIONAL_ID_AUTHORIZATION_FAILED to transactional batches in a request without a transactional id. Absent on
-//! purpose: versions 0-2, which are advertised for the sake of old clients that look for them, but close the connection
-//! when used, as in Kafka.
+//! one may just have died (`partition/park.rs`); what `record/check.rs` finds wrong with a batch, from 8 on with the
+//! records to blame; what the partition says (sequences, NOT_ENOUGH_REPLICAS); what the coordinator says of a
+//! transaction, as this version of clients knows it; TRANSACTIONAL_ID_AUTHORIZATION_FAILED to transactional batches in
+//! a request without a transactional id. Absent on purpose: versions 0-2, which are advertised for the sake of old
+//! clients that look for them, but close the connection when used, as in Kafka.
 
 use std::sync::Arc;
 
@@ -365,10 +364,7 @@ fn tell(
         let partition = &mut response.responses[topic_at].partition_responses[partition_at];
         let index = PartitionIndex(partition.index);
         *partition = match outcome {
-            Ok(produced) => {
-                let current_leader = named(produced.by.and_then(|leader| hints.named(leader)));
-                PartitionProduceResponse { current_leader, ..succeeded(index, &produced) }
-            }
+            Ok(produced) => succeeded(index, &produced),
             Err(failure) => {
                 let found = view.topic_of(topic);
                 let name = found.map_or("", |topic| &topic.name);
