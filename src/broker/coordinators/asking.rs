@@ -9,11 +9,10 @@ use tokio::time::timeout;
 
 use super::cores::Core;
 use super::shard::{Phase, Shard, State};
-use crate::base::ids::{LeaderEpoch, NodeId, Offset};
+use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{COORDINATOR_COMMIT_MS_MAX, COORDINATOR_LOAD_MS_MAX};
 use crate::base::time::Millis;
 use crate::coordinator::{Reply, RequestId};
-use crate::metadata::Image;
 use crate::partition::PartitionError;
 use crate::wire::ErrorCode;
 
@@ -23,14 +22,16 @@ type Act<C> = Box<dyn FnOnce(&Shard<C>, &mut State<C>, LeaderEpoch) + Send>;
 /// A request that waits for the shard to be loaded. It ends without an answer if it is not, in time.
 pub(super) struct Waiting<C: Core> {
     act: Act<C>,
+    /// The leader epoch in which the request arrived.
+    epoch: LeaderEpoch,
     is_late_at: Millis,
 }
 
 impl<C: Core> Waiting<C> {
-    /// Judges the request, unless its client has been told already that it takes too long, or another broker may
-    /// coordinate by now.
+    /// Runs the request, unless it has timed out or the leadership has changed since it arrived. In that case the
+    /// client may have repeated it at another coordinator and moved on.
     pub(super) fn run(self, shard: &Shard<C>, state: &mut State<C>, epoch: LeaderEpoch) {
-        if shard.context.now() < self.is_late_at && shard.partition.leads_in(epoch) {
+        if epoch == self.epoch && shard.context.now() < self.is_late_at && shard.partition.leads_in(epoch) {
             (self.act)(shard, state, epoch);
         }
     }
@@ -83,23 +84,20 @@ impl<C: Core> Shard<C> {
         &self,
         act: impl FnOnce(&Self, &mut State<C>, LeaderEpoch) -> T + Send + 'static,
     ) -> Asked<T> {
-        if self.has_moved() {
-            return Asked::Refused(ErrorCode::NotCoordinator); // without the lock, which is held long in replaying
-        }
+        // Checked before taking the lock, which a standby holds for long while it replays.
+        let Some(epoch) = self.current_epoch() else { return Asked::Refused(ErrorCode::NotCoordinator) };
         let mut state = self.lock();
-        match state.phase {
-            Phase::Active(epoch) if self.partition.leads_in(epoch) => Asked::Told(act(self, &mut state, epoch)),
-            _ => {
-                let (teller, told) = oneshot::channel();
-                let now = self.context.now();
-                let act = Box::new(move |shard: &Self, state: &mut State<C>, epoch| {
-                    drop(teller.send(act(shard, state, epoch))); // a client that has gone needs no answer
-                });
-                state.queued.retain(|waiting| now < waiting.is_late_at);
-                state.queued.push(Waiting { act, is_late_at: now.plus(COORDINATOR_LOAD_MS_MAX) });
-                Asked::Queued(told)
-            }
+        if state.phase == Phase::Active(epoch) {
+            return Asked::Told(act(self, &mut state, epoch));
         }
+        let (teller, told) = oneshot::channel();
+        let now = self.context.now();
+        let act = Box::new(move |shard: &Self, state: &mut State<C>, epoch| {
+            drop(teller.send(act(shard, state, epoch))); // a client that has gone needs no answer
+        });
+        state.queued.retain(|waiting| now < waiting.is_late_at);
+        state.queued.push(Waiting { act, epoch, is_late_at: now.plus(COORDINATOR_LOAD_MS_MAX) });
+        Asked::Queued(told)
     }
 
     /// Waits for the shard to be loaded, if need be. When that takes too long, clients are told that it is loading only
@@ -121,21 +119,13 @@ impl<C: Core> Shard<C> {
 
     /// For requests that must not wait: says why they cannot be judged at once, if so.
     pub fn check_active(&self) -> Result<(), ErrorCode> {
-        let led = self.partition.led_epoch().filter(|epoch| self.partition.leads_in(*epoch));
-        let active = Phase::Active(led.ok_or(ErrorCode::NotCoordinator)?);
+        let active = Phase::Active(self.current_epoch().ok_or(ErrorCode::NotCoordinator)?);
         if self.lock().phase == active { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
     }
 
-    /// Whether another broker coordinates.
-    pub(super) fn has_moved(&self) -> bool {
-        !self.is_led_here() && self.other_leader(&self.image.borrow()).is_some()
-    }
-
-    /// Another broker that leads the partition, and is alive as far as is known.
-    fn other_leader(&self, image: &Image) -> Option<NodeId> {
-        let leader = image.topics().get(self.partition.topic)?.partition(self.partition.index)?.state.leader?;
-        let is_well = image.nodes().is_active(leader) && !self.context.suspects.contains(leader, self.context.now());
-        (leader != self.context.me && is_well).then_some(leader)
+    /// Returns the leader epoch if this broker leads the partition and is not cut off from the cluster.
+    fn current_epoch(&self) -> Option<LeaderEpoch> {
+        self.partition.led_epoch().filter(|epoch| self.partition.leads_in(*epoch))
     }
 
     /// An answer that waits for the log to be committed up to and with `after`, which was written in this epoch.

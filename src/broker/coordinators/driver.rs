@@ -49,7 +49,7 @@ impl<C: Core> Driver<'_, C> {
     async fn on_metadata(&self) {
         let topics = Arc::new(std::mem::take(&mut *locked(&self.coordinators.topics)));
         // Not here: a shard may be held for a while, and this thread is also that of the node's session.
-        for shard in self.coordinators.all().iter().filter(|shard| shard.has_moved()) {
+        for shard in self.coordinators.all().iter().filter(|shard| !shard.is_led_here()) {
             self.tick(shard, Shard::send_on).await;
         }
         self.advance_those_behind().await;

@@ -26,7 +26,7 @@ pub struct Shard<C: Core> {
     pub(in crate::broker) partition: Arc<Partition>,
     pub(super) context: Arc<BrokerContext>,
     of_core: Arc<C::Context>,
-    pub(super) image: watch::Receiver<Arc<Image>>,
+    image: watch::Receiver<Arc<Image>>,
     /// Fires when a standby has something to replay.
     pub(super) watch: Arc<Watch>,
     pub(super) alarm: Arc<Alarm>,
@@ -143,9 +143,9 @@ impl<C: Core> Shard<C> {
         }
     }
 
-    /// Sends those who wait to the next coordinator, if there is one: they must not wait until everything is replayed.
+    /// Fails all waiting requests with NOT_COORDINATOR if this broker no longer leads the partition.
     pub(super) fn send_on(&self) {
-        if self.has_moved() {
+        if !self.is_led_here() {
             let mut state = self.lock();
             state.queued.clear();
             state.parked.clear();
