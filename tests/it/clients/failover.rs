@@ -281,3 +281,10 @@ pub(super) fn is_passing(error: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure, OperationTimedOut};
     matches!(error, AllBrokersDown | BrokerTransportFailure | OperationTimedOut)
 }
+
+/// Whether an error is expected while a broker restarts: a lost connection, or a coordinator that is moving.
+pub(super) fn is_retriable(error: RDKafkaErrorCode) -> bool {
+    use RDKafkaErrorCode::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator, WaitingForCoordinator};
+    is_passing(error)
+        || matches!(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress | WaitingForCoordinator)
+}

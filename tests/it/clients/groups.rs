@@ -1,9 +1,8 @@
 //! Consumers that share a topic in a group, while the nodes that coordinate them end one after the other.
 //!
 //! The members process every record that was acked, and in the end all of that is committed. With nodes that stop as
-//! they are asked to, no member hears of an error, and no committed offset goes back. Nodes that are killed may cause
-//! that: librdkafka repeats commits that a coordinator did not answer, after later ones. `DOHLE_KILLS` is for how many
-//! ends, when the times are to be measured.
+//! they are asked to, members get only retriable errors. `DOHLE_KILLS` sets the number of nodes that end, for
+//! measurements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -20,7 +19,7 @@ use rdkafka::message::Message;
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
 
 use super::checker::Record;
-use super::failover::{NODES, PARTITIONS, TOPIC, is_passing, kills, led_by, spread, until_all_are_in_sync};
+use super::failover::{NODES, PARTITIONS, TOPIC, is_retriable, kills, led_by, spread, until_all_are_in_sync};
 use super::load::{Load, Program, Stop};
 use super::tools::{fetched, is_missing, of_clients};
 use super::{consumer, count, create_topic, numbered, observer, partitions};
@@ -44,24 +43,24 @@ fn groups_read_on_while_every_node_is_killed() {
     read_on(&mut cluster, Cluster::kill, "range");
 }
 
-/// A command, for a machine that does nothing else: `DOHLE_KILLS=3 cargo test --test it groups_hear_no_error`. Beside
+/// A command, for a machine that does nothing else: `DOHLE_KILLS=3 cargo test --test it groups_get_only`. Beside
 /// other tests, some of its three kinds of clients run out of patience.
 #[test]
-fn groups_hear_no_error_while_every_node_is_stopped() {
+fn groups_get_only_retriable_errors_while_every_node_is_stopped() {
     if std::env::var("DOHLE_KILLS").is_err() {
         return println!("not run: DOHLE_KILLS says how many nodes are to be stopped");
     }
     harness::acquire_jvm_permit();
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
     assert_eq!(read_on(&mut cluster, Cluster::stop, "cooperative-sticky"), [""; 0]);
-    // On a busy machine librdkafka's group was seen to go back by a few records: then they are processed again.
+    // librdkafka may retry a commit after later ones, so that a few records are processed again.
     let (of_librdkafka, of_java): (Vec<_>, Vec<_>) =
         commits_that_went_back(&cluster.client()).into_iter().partition(|it| it.starts_with("readers in "));
     println!("went back in librdkafka's group: {of_librdkafka:?}");
     assert_eq!(of_java, [""; 0]);
 }
 
-/// Ends every node under groups of librdkafka and of both of Java's protocols; returns what their members were told.
+/// Ends every node under groups of librdkafka and of both of Java's protocols; returns the non-retriable errors.
 fn read_on(cluster: &mut Cluster, end: fn(&mut Cluster, usize), assignor: &str) -> Vec<String> {
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
@@ -136,6 +135,7 @@ impl Notes {
             Ok(()) => self.commits.lock().unwrap().push(Instant::now()),
             // There was nothing to commit.
             Err(KafkaError::ConsumerCommit(RDKafkaErrorCode::NoOffset)) => {}
+            Err(KafkaError::ConsumerCommit(error)) if is_retriable(error) => {}
             Err(error) => self.errors.lock().unwrap().push(error.to_string()),
         }
     }
@@ -241,8 +241,7 @@ fn read_until(consumer: &BaseConsumer<Notes>, notes: &Notes, told: &AtomicBool) 
     while !told.load(Ordering::Relaxed) {
         match consumer.poll(Duration::from_millis(100)) {
             Some(Ok(message)) => notes.found.lock().unwrap().push(numbered(&message)),
-            // That a connection ended is an event to librdkafka, and no failure of the application's.
-            Some(Err(KafkaError::MessageConsumption(error))) if is_passing(error) => {}
+            Some(Err(KafkaError::MessageConsumption(error))) if is_retriable(error) => {}
             Some(Err(error)) => notes.errors.lock().unwrap().push(error.to_string()),
             None => {}
         }

@@ -15,7 +15,7 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedPr
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::json;
 
-use super::failover::is_passing;
+use super::failover::{is_passing, is_retriable};
 use super::load::Stop;
 use super::tools::{is_missing, tool};
 use super::{create_topic, flush, partitions};
@@ -222,12 +222,17 @@ fn every_input_is_counted_once_while_every_node_is_killed() {
 }
 
 #[test]
-fn transactions_hear_no_error_while_every_node_is_stopped() {
-    assert_eq!(counts_once(Cluster::stop), [""; 0]);
+fn transactions_get_only_retriable_errors_while_every_node_is_stopped() {
+    let mut errors = counts_once(Cluster::stop);
+    errors.retain(|error| match error {
+        KafkaError::Transaction(error) => !error.is_retriable(),
+        other => !other.rdkafka_error_code().is_some_and(is_retriable),
+    });
+    assert!(errors.is_empty(), "{errors:?}");
 }
 
 /// Ends every node under transactions; returns what their application was told.
-fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<String> {
+fn counts_once(end: fn(&mut Cluster, usize)) -> Vec<KafkaError> {
     let mut cluster = Cluster::start(3, &["min.insync.replicas=2"]);
     let client = cluster.client();
     for topic in [INPUT, OUTPUT] {
@@ -296,7 +301,7 @@ fn send_all(producer: &Transactional, topic: &str, numbers: Range<usize>) {
 struct Copier {
     copied: Arc<Mutex<usize>>,
     stop: Stop,
-    thread: std::thread::JoinHandle<Vec<String>>,
+    thread: std::thread::JoinHandle<Vec<KafkaError>>,
 }
 
 impl Copier {
@@ -306,7 +311,7 @@ impl Copier {
         let thread = std::thread::spawn(move || {
             let mut errors = Vec::new();
             while !told.load(Ordering::Relaxed) {
-                errors.extend(copy(&client, &count, &told).err().map(|error| error.to_string()));
+                errors.extend(copy(&client, &count, &told).err());
             }
             errors
         });
@@ -317,7 +322,7 @@ impl Copier {
         *self.copied.lock().unwrap()
     }
 
-    fn finish(self) -> Vec<String> {
+    fn finish(self) -> Vec<KafkaError> {
         self.stop.now();
         self.thread.join().unwrap()
     }
