@@ -52,8 +52,6 @@ pub(super) struct Inner {
     pub(super) link: ControllerLink,
     /// What this node has applied and acts on.
     pub(super) image: watch::Sender<Arc<Image>>,
-    /// Whether this node has read the metadata log up to its own start.
-    pub(super) is_caught_up: watch::Sender<bool>,
     pub(super) recently_fenced: RecentlyFenced,
     pub(super) peers: Peers,
     pub(super) groups: Arc<Coordinators<Groups>>,
@@ -124,11 +122,16 @@ impl Broker {
         self.image()
     }
 
-    /// Waits until this node knows a broker that serves clients. What it reads of the metadata log when it starts is
-    /// about the past, and so is what it reads of its own former run.
+    /// Waits until the image contains this run's registration, and therefore everything that was committed before the
+    /// broker started. Until then, topics that exist may be missing from it.
+    pub async fn caught_up(&self) {
+        let is_registered = |image: &Arc<Image>| image.nodes().get(self.node()).is_some_and(|me| self.is_this_run(me));
+        // The sender lives as long as the broker.
+        drop(self.images().wait_for(is_registered).await);
+    }
+
+    /// Waits until this node knows a broker that serves clients.
     async fn served(&self) {
-        // Both senders live in this very broker.
-        drop(self.0.is_caught_up.subscribe().wait_for(|is_caught_up| *is_caught_up).await);
         let serves = |node: &Node| match node.id == self.node() {
             true => !node.is_fenced() && self.is_this_run(node),
             false => self.tells_of(node),
@@ -255,7 +258,6 @@ impl Broker {
         let is_ours = |image: &Image| image.nodes().get(self.node()).is_some_and(|me| self.is_this_run(me));
         let topics = changed_topics(&old, &new, &delta);
         if is_ours(&new) {
-            self.0.is_caught_up.send_replace(true);
             // What came before this run was registered has not been acted on yet: now all of it is.
             let (before, delta) = match is_ours(&old) {
                 true => (Arc::clone(&old), delta),

@@ -78,7 +78,6 @@ impl Running {
             following: Following::new(Arc::clone(&context), home, incarnation),
             link: ControllerLink::new(world.clone(), identity.cluster, identity.controllers),
             image,
-            is_caught_up: watch::Sender::new(false),
             recently_fenced: RecentlyFenced::default(),
             peers: Peers::default(),
             groups: Arc::new(Coordinators::new(Arc::clone(&context), group_settings(node))),

@@ -120,7 +120,6 @@ impl MetadataSubscriber {
                     self.broker.0.link.note_active(progress.active.map(|active| active.address));
                     self.broker.note_controllers(progress.controllers);
                 }
-                self.broker.0.is_caught_up.send_replace(true);
                 self.broker.open_what_wants_room().await;
                 Ok(())
             }

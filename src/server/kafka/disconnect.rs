@@ -17,6 +17,8 @@ pub enum DisconnectReason {
     ByPeer,
     #[error("the client has closed it in the middle of a request, after {received} bytes")]
     CutShort { received: usize },
+    #[error("this broker has not caught up with the cluster metadata yet")]
+    NoMetadata,
     #[error("this broker stops")]
     Stopping,
     #[error("its producer may wait for a coordinator that is gone, and looks for the next one when a connection ends")]
@@ -51,6 +53,7 @@ impl DisconnectReason {
         match self {
             Self::ByPeer
             | Self::CutShort { .. }
+            | Self::NoMetadata
             | Self::Stopping
             | Self::StalledProducer
             | Self::Idle(_)

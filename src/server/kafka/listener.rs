@@ -26,7 +26,7 @@ use super::request_errors::RequestErrors;
 use super::request_times::{ReactorTimes, RequestTimes};
 use super::values::Values;
 use crate::base::executor::{LocalFuture, Reactor, Task};
-use crate::base::limits::{ACCEPT_RETRY_MS, KAFKA_REQUEST_BYTES_MAX, LAST_ANSWERS_MS_MAX};
+use crate::base::limits::{ACCEPT_RETRY_MS, CLIENTS_HELD_MS_MAX, KAFKA_REQUEST_BYTES_MAX, LAST_ANSWERS_MS_MAX};
 use crate::base::network::{Connection, Detached, Listener};
 use crate::broker::Broker;
 use crate::config::Resolved;
@@ -188,9 +188,16 @@ async fn talk(
         Err(error) => return debug!(event = "kafka.connection_ended", %from, %error, "a connection ended at once"),
     };
     let (memory, cold_reads) = (listener_context.memory.share(), Arc::clone(&listener_context.cold_reads));
+    let broker = listener_context.unjudged_broker().clone();
     let client = Rc::new(Client::new(listener_context, from, dialled));
     let dispatch = Dispatch::new(client, times, closing.clone());
-    let conversation = serve(stream, dispatch, memory, terms, place.used(), cold_reads);
+    let conversation = async {
+        // A broker without current metadata would report that topics do not exist, and clients would drop records.
+        match timeout(Duration::from_millis(CLIENTS_HELD_MS_MAX), broker.caught_up()).await {
+            Ok(()) => serve(stream, dispatch, memory, terms, place.used(), cold_reads).await,
+            Err(_) => DisconnectReason::NoMetadata,
+        }
+    };
     tokio::select! {
         biased;
         disconnect = conversation => disconnect.report(from),

@@ -5,7 +5,7 @@
 //! `sessions.rs` tell what no recording holds, `metrics.rs` reads what a node counts, `first.rs` is about the first
 //! requests after a start, `coordinators.rs` about the last ones before a stop, `bursts.rs` about those that come
 //! together, `limits.rs` about clients that mean no good, `access.rs` about one that may do nothing, `damage.rs` about
-//! a disk that went bad.
+//! a disk that went bad, `stale_metadata.rs` about brokers whose metadata is missing or outdated.
 
 mod access;
 mod admin;
@@ -21,6 +21,7 @@ mod metrics;
 mod places;
 mod sentences;
 mod sessions;
+mod stale_metadata;
 mod wire;
 
 pub use admin::{create, topic, topic_on};
