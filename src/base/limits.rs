@@ -278,6 +278,13 @@ pub const METADATA_SIGN_MS_MAX: u64 = 10;
 /// for one of them.
 pub const METADATA_UNSERVED_MS_MAX: u64 = 5_000;
 
+/// How long ListOffsets relies on one check that the broker's metadata is current. It bounds the load that clients can
+/// put on the controller, and is shorter than it takes to replace a frozen leader.
+pub const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
+
+/// How long ListOffsets waits for that check. It is the added latency while no controller is active.
+pub const METADATA_REFRESH_MS_MAX: u64 = 1_000;
+
 /// How often high watermarks and recovery points are written down; what comes after is found again in the logs.
 pub const CHECKPOINT_MS: u64 = 5_000;
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -52,6 +53,8 @@ pub(super) struct Inner {
     pub(super) link: ControllerLink,
     /// What this node has applied and acts on.
     pub(super) image: watch::Sender<Arc<Image>>,
+    /// When the last completed [`Broker::refresh_metadata`] started, by [`BrokerContext::now`].
+    pub(super) metadata_refreshed_at: AtomicU64,
     pub(super) recently_fenced: RecentlyFenced,
     pub(super) peers: Peers,
     pub(super) groups: Arc<Coordinators<Groups>>,

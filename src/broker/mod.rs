@@ -32,6 +32,7 @@ mod emptied;
 mod handle;
 mod internal_topics;
 mod joining;
+mod metadata_sync;
 mod peers;
 mod producer_ids;
 mod proposals;

@@ -23,6 +23,7 @@ use crate::partition::BrokerContext;
 use crate::replication::{BrokerView, Following, Leading};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -78,6 +79,7 @@ impl Running {
             following: Following::new(Arc::clone(&context), home, incarnation),
             link: ControllerLink::new(world.clone(), identity.cluster, identity.controllers),
             image,
+            metadata_refreshed_at: AtomicU64::default(),
             recently_fenced: RecentlyFenced::default(),
             peers: Peers::default(),
             groups: Arc::new(Coordinators::new(Arc::clone(&context), group_settings(node))),

@@ -69,8 +69,8 @@ pub enum PartitionError {
 /// Why a broker did not do what only a partition's leader does. Clients get NOT_LEADER_OR_FOLLOWER for each; those who
 /// ask a coordinator, whose state the partition holds, get NOT_COORDINATOR. `ByCoordinator` may have this code, too.
 ///
-/// A Fetch gets one of the first three: `Role::leading` (`role.rs`) gives two of them to all that only a leader does,
-/// `Broker::partition` the third. The others befall requests that write; `NotLeaderReason::` shows where.
+/// A Fetch gets `Unconfirmed` or one of the first three: `Role::leading` (`role.rs`) gives two of them to all that only
+/// a leader does, `Broker::partition` the third. `NotLeaderReason::` shows where the others come from.
 ///
 /// Clients are not told which it was. The event `partition.refused` says it, at `--log-level debug`; on a node that
 /// runs, `server/kafka/loggers.rs` has the command for that.
@@ -86,6 +86,8 @@ pub enum NotLeaderReason {
     OtherEpoch,
     #[error("this replica leads, but reaches neither a controller nor an in-sync replica: another may lead by now")]
     CutOff,
+    #[error("this replica leads, but no controller has confirmed that: another may lead by now")]
+    Unconfirmed,
     #[error("this replica stopped leading before the in-sync replicas had confirmed it")]
     Resigned,
     #[error("the next leader does not have these records, so they were truncated here")]
@@ -121,6 +123,9 @@ impl From<Fenced> for PartitionError {
 }
 
 impl PartitionError {
+    /// Replaces a result that only the current leader may return, if the leadership could not be confirmed.
+    pub const UNCONFIRMED_LEADER: Self = Self::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed };
+
     /// The error code that a client gets for a partition. Several causes may have the same: the log says which it was.
     pub fn logged_code(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
         let (code, error) = (self.code(), self);

@@ -176,10 +176,10 @@ impl Partition {
         Ok((start, state.log.epoch_at(start).unwrap_or_else(|| leader.leader_epoch())))
     }
 
-    /// ListOffsets(LATEST).
+    /// ListOffsets(LATEST). Fails on a leader that is cut off, because the log may have grown elsewhere.
     pub fn latest(&self, isolation: Isolation) -> Result<(Offset, LeaderEpoch), PartitionError> {
         let state = self.lock();
-        let leader = state.role.leading(state.leader_hint)?;
+        let leader = state.writable(self, self.context.now())?;
         let latest = leader.latest_offset()?;
         let latest = latest.min(state.bound(isolation).max(state.log.log_start()));
         Ok((latest, leader.leader_epoch()))
@@ -193,7 +193,7 @@ impl Partition {
         isolation: Isolation,
     ) -> Result<(TimestampSearch, Offset), PartitionError> {
         let mut state = self.lock();
-        state.role.leading(state.leader_hint)?;
+        state.writable(self, self.context.now())?;
         Ok((state.log.search_timestamp(target)?, state.bound(isolation)))
     }
 
@@ -201,7 +201,7 @@ impl Partition {
     pub fn max_timestamp(&self) -> Result<Option<WallMillis>, PartitionError> {
         let mut state = self.lock();
         let state = &mut *state;
-        state.role.leading(state.leader_hint)?;
+        state.writable(self, self.context.now())?;
         Ok(state.log.max_timestamp())
     }
 

@@ -64,7 +64,7 @@ apis! {
     DeleteTopics => later delete_topics;
     DeleteRecords => later delete_records;
     InitProducerId => later init_producer_id;
-    OffsetForLeaderEpoch => at_once offset_for_leader_epoch;
+    OffsetForLeaderEpoch => later offset_for_leader_epoch;
     AddPartitionsToTxn => later add_partitions_to_txn;
     AddOffsetsToTxn => later add_offsets_to_txn;
     EndTxn => later end_txn;

@@ -26,7 +26,9 @@ impl<'a> Hints<'a> {
     ) -> Option<(NodeId, LeaderEpoch)> {
         let known = match error {
             // By metadata it is this very broker, which another one may have replaced by now.
-            PartitionError::NotLeader { reason: NotLeaderReason::CutOff, .. } => return None,
+            PartitionError::NotLeader { reason: NotLeaderReason::CutOff | NotLeaderReason::Unconfirmed, .. } => {
+                return None;
+            }
             PartitionError::NotLeader { leader, .. } => *leader,
             PartitionError::FencedLeaderEpoch { .. } => None,
             _ => return None,

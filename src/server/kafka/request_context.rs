@@ -87,6 +87,16 @@ impl RequestContext {
         View::new(image, Rc::clone(&self.client.access), self.needs)
     }
 
+    /// See [`Broker::sync_metadata`].
+    pub async fn sync_metadata(&self) -> bool {
+        self.listener_context().unjudged_broker().sync_metadata().await
+    }
+
+    /// See [`Broker::refresh_metadata`].
+    pub fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
+        self.listener_context().unjudged_broker().refresh_metadata()
+    }
+
     /// Keeps those of the things that a request wants which the client may do by the `NEEDS` of the API, and declines
     /// the rest.
     pub fn authorize<T>(

@@ -1,12 +1,21 @@
 //! A broker whose metadata is missing or outdated must not return results that make clients drop or reread records.
 
 use std::net::TcpStream;
+use std::process::Command;
 
+use dohle::wire::ErrorCode;
+use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use dohle::wire::messages::metadata::MetadataRequest;
+use dohle::wire::messages::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 
 use super::admin::{create, topic};
-use super::wire::Wire;
+use super::wire::{Wire, batch};
 use crate::cluster::Cluster;
+use crate::harness;
+use crate::process::look_until;
 
 const TOPIC: &str = "orders";
 
@@ -26,4 +35,85 @@ fn broker_without_metadata_closes_connections() {
     cluster.restart(1);
     cluster.until_ready(2);
     Wire::to(&address).topic_id(TOPIC);
+}
+
+#[test]
+fn leader_without_a_controller_does_not_deny_offsets_or_epochs() {
+    let mut cluster = Cluster::planned(2, &[]);
+    cluster.know_only(1);
+    cluster.configure(1, &["process.roles=controller"]);
+    cluster.configure(2, &["process.roles=broker"]);
+    (1..=2).for_each(|id| cluster.launch(id));
+    cluster.until_ready(2);
+    let mut wire = Wire::to(cluster.kafka(2));
+    create(&mut wire, vec![topic(TOPIC, 1, 1)], false);
+    let errors = |wire: &mut Wire| {
+        let fetched = wire.ask(4, &fetch(5)).responses[0].partitions[0].error_code;
+        [fetched, wire.ask(2, &epoch_end(5)).topics[0].partitions[0].error_code]
+    };
+    look_until(
+        "the leader is confirmed",
+        || errors(&mut wire),
+        |it| *it == [ErrorCode::OffsetOutOfRange, ErrorCode::None],
+    );
+
+    cluster.kill(1);
+    assert_eq!(errors(&mut wire), [ErrorCode::NotLeaderOrFollower; 2]);
+    assert_eq!(wire.ask(4, &fetch(0)).responses[0].partitions[0].error_code, ErrorCode::None);
+    let latest = &wire.ask(1, &latest_offset()).topics[0].partitions[0];
+    assert_eq!((latest.error_code, latest.offset), (ErrorCode::None, 0), "no other replica can have been elected");
+}
+
+#[test]
+fn replaced_leader_returns_retriable_errors_when_it_resumes_from_a_freeze() {
+    let cluster = Cluster::start(3, &[]);
+    let mut wire = Wire::to(cluster.kafka(1));
+    create(&mut wire, vec![topic(TOPIC, 1, 3)], false);
+    let old = usize::try_from(wire.partition(TOPIC).leader_id).unwrap();
+    let [mut fetcher, mut validator] = [(); 2].map(|()| Wire::to(cluster.kafka(old)));
+    for wire in [&mut fetcher, &mut validator] {
+        look_until(
+            "the leader serves",
+            || wire.ask(4, &fetch(0)).responses[0].partitions[0].error_code,
+            |it| !it.is_error(),
+        );
+    }
+
+    signal(&cluster, old, "-STOP");
+    let mut other = Wire::to(cluster.kafka(old % 3 + 1));
+    let is_new = |leader: i32| usize::try_from(leader).is_ok_and(|leader| leader != old);
+    let partition = look_until("a new leader is elected", || other.partition(TOPIC), |it| is_new(it.leader_id));
+    let mut new = Wire::to(cluster.kafka(usize::try_from(partition.leader_id).unwrap()));
+    look_until("a record is written", || new.try_produce(TOPIC, batch(b"new")), |code| !code.is_error());
+    fetcher.send(4, &fetch(1));
+    validator.send(2, &epoch_end(partition.leader_epoch));
+    signal(&cluster, old, "-CONT");
+
+    let fetched = fetcher.answer::<FetchRequest>(4);
+    assert_eq!(fetched.responses[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower);
+    let validated = validator.answer::<OffsetForLeaderEpochRequest>(2);
+    assert_eq!(validated.topics[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower);
+}
+
+fn signal(cluster: &Cluster, id: usize, signal: &str) {
+    harness::record_fault();
+    assert!(Command::new("kill").args([signal, &cluster.process(id).to_string()]).status().unwrap().success());
+}
+
+fn fetch(fetch_offset: i64) -> FetchRequest {
+    let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1_000, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
+    FetchRequest { max_bytes: 1_000, topics, ..Default::default() }
+}
+
+fn epoch_end(leader_epoch: i32) -> OffsetForLeaderEpochRequest {
+    let partitions = vec![OffsetForLeaderPartition { leader_epoch, ..Default::default() }];
+    let topics = vec![OffsetForLeaderTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
+    OffsetForLeaderEpochRequest { topics, ..Default::default() }
+}
+
+fn latest_offset() -> ListOffsetsRequest {
+    let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
+    let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+    ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
 use dohle::base::time::Millis;
-use dohle::partition::{News, Partition, PartitionError, ReplayRange, Watch};
+use dohle::partition::{Isolation, News, Partition, PartitionError, ReplayRange, Watch};
 use dohle::record::{BatchBuilder, RecordError};
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -69,6 +69,8 @@ fn a_coordinators_append_waits_for_in_sync_replicas_unless_its_leader_is_cut_off
     });
     let refused = leader.append_in(LeaderEpoch(0), batch(0, 1, 10)).err();
     assert!(matches!(refused, Some(PartitionError::NotLeader { .. })), "{refused:?}");
+    let latest = leader.latest(Isolation::ReadUncommitted);
+    assert!(matches!(latest, Err(PartitionError::NotLeader { .. })), "the log may have grown elsewhere: {latest:?}");
 }
 
 #[test]

@@ -14,6 +14,9 @@
 //! from 12 on and its address from 16 on, and held back for a moment if that leader may just have died;
 //! UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; CLUSTER_AUTHORIZATION_FAILED to a request with a replica id: our
 //! brokers do not replicate by Fetch.
+//!
+//! OFFSET_OUT_OF_RANGE is returned only after the controller has confirmed the leadership (`broker/metadata_sync.rs`).
+//! Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
 
 use std::time::Duration;
 
@@ -23,7 +26,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::PARKED_MS_MAX;
 use crate::log::{Located, Slice};
-use crate::partition::{Fetched, Isolation, TrafficKind};
+use crate::partition::{Fetched, Isolation, PartitionError, TrafficKind};
 use crate::server::kafka::access::{Needs, Operation, View};
 use crate::server::kafka::answers::Answer;
 use crate::server::kafka::disconnect::DisconnectReason;
@@ -54,11 +57,15 @@ pub fn answer(context: RequestContext, request: FetchRequest) -> Result<Answer, 
         }
     };
     let look = fetch.look(&context);
-    if fetch.has_enough(&look) && !look.is_incomplete {
+    if fetch.has_enough(&look) && !look.is_incomplete && !look.has_out_of_range {
         return Ok(Answer::Ready(context.encode(&fetch.response(&context, look))?));
     }
     Ok(Answer::Later(Box::pin(async move {
         let mut look = fetch.wait(&context, look).await;
+        if look.has_out_of_range {
+            drop(look);
+            look = fetch.confirm_out_of_range(&context).await;
+        }
         complete(&mut look, &context).await;
         context.encode(&fetch.response(&context, look))
     })))
@@ -141,6 +148,19 @@ impl Fetch {
                 () = sleep_until(until) => {} // time is up for what was held back, or for all
             }
         }
+    }
+
+    /// Reads again with current metadata. OFFSET_OUT_OF_RANGE makes a consumer reset its position, so it must not come
+    /// from a leader that has been replaced without knowing it.
+    async fn confirm_out_of_range(&mut self, context: &RequestContext) -> Look {
+        let is_current = context.sync_metadata().await;
+        let mut look = self.look(context);
+        for (_, outcome) in &mut look.outcomes {
+            if !is_current && matches!(outcome, Err(PartitionError::OffsetOutOfRange)) {
+                *outcome = Err(PartitionError::UNCONFIRMED_LEADER);
+            }
+        }
+        look
     }
 
     fn response(self, context: &RequestContext, look: Look) -> FetchResponse {

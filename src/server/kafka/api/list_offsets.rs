@@ -5,6 +5,9 @@
 //! there is nothing. A timestamp finds the first record at or after it, on a worker, because it reads the log. What is
 //! not found is answered with offset -1 and no error.
 //!
+//! Some clients reset a position that lies beyond the reported end. So the broker first tries to find out whether it
+//! has been replaced as leader (`broker/metadata_sync.rs`), and a leader that is cut off reports only the start.
+//!
 //! Answers: UNSUPPORTED_VERSION to a position that the version does not know; FENCED_LEADER_EPOCH,
 //! UNKNOWN_LEADER_EPOCH; OFFSET_NOT_AVAILABLE from a leader that does not know the end yet (KIP-207);
 //! NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
@@ -35,14 +38,22 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 pub const NEEDS: Needs = Needs::topic(Operation::Describe);
 
-pub async fn answer(context: Rc<RequestContext>, request: ListOffsetsRequest) -> ListOffsetsResponse {
+pub fn answer(context: Rc<RequestContext>, request: ListOffsetsRequest) -> impl Future<Output = ListOffsetsResponse> {
+    let refreshed = context.refresh_metadata();
+    async move {
+        refreshed.await;
+        list(&context, request).await
+    }
+}
+
+async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let isolation = numbers::isolation(request.isolation_level);
     let mut topics = Vec::with_capacity(request.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let mut responses = Vec::with_capacity(partitions.len());
         for wanted in partitions {
-            let partition = partitions::find(&context, Named::Name(&name), wanted.partition_index);
-            responses.push(response(&context, &name, partition, &wanted, isolation).await);
+            let partition = partitions::find(context, Named::Name(&name), wanted.partition_index);
+            responses.push(response(context, &name, partition, &wanted, isolation).await);
         }
         topics.push(ListOffsetsTopicResponse { name, partitions: responses, ..Default::default() });
     }

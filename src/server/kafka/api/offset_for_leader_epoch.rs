@@ -3,11 +3,16 @@
 //!
 //! Returns the largest epoch of this log that is not above the one asked for, and its end offset. For an epoch older
 //! than all in the log it returns the start of the first known one: -1 would make Java's consumers believe that what
-//! they have read was truncated. -1 and -1 mean only that there has been no leader in such an epoch yet.
+//! they have read was truncated. -1 and -1 mean only that there has been no leader in such an epoch yet. Consumers
+//! treat that as a truncation, so the controller must confirm the leadership first (`broker/metadata_sync.rs`).
 //!
 //! Answers: FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
 
+use std::rc::Rc;
+
 use crate::base::ids::LeaderEpoch;
+use crate::log::EpochEnd;
+use crate::partition::PartitionError;
 use crate::server::kafka::access::{Named, Needs, Operation};
 use crate::server::kafka::numbers;
 use crate::server::kafka::partitions;
@@ -20,20 +25,41 @@ use crate::wire::messages::offset_for_leader_epoch::{
 
 pub const NEEDS: Needs = Needs::topic(Operation::Describe);
 
-pub fn answer(context: &RequestContext, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
+pub async fn answer(context: Rc<RequestContext>, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
+    let has_unknown_epoch = request
+        .topics
+        .iter()
+        .any(|topic| topic.partitions.iter().any(|wanted| matches!(look_up(&context, &topic.topic, wanted), Ok(None))));
+    let is_confirmed = has_unknown_epoch && context.sync_metadata().await;
     let topics = request.topics.into_iter().map(|topic| OffsetForLeaderTopicResult {
-        partitions: topic.partitions.iter().map(|wanted| end(context, &topic.topic, wanted)).collect(),
+        partitions: topic.partitions.iter().map(|wanted| end(&context, &topic.topic, wanted, is_confirmed)).collect(),
         topic: topic.topic,
         ..Default::default()
     });
     OffsetForLeaderEpochResponse { topics: topics.collect(), ..Default::default() }
 }
 
-fn end(context: &RequestContext, topic: &Text, wanted: &OffsetForLeaderPartition) -> EpochEndOffset {
-    let partition = partitions::find(context, Named::Name(topic), wanted.partition);
-    let current = numbers::epoch(wanted.current_leader_epoch);
+/// Returns where the requested epoch ends, or `None` if this leader does not know the epoch.
+fn look_up(
+    context: &RequestContext,
+    topic: &Text,
+    wanted: &OffsetForLeaderPartition,
+) -> Result<Option<EpochEnd>, PartitionError> {
+    let partition = partitions::find(context, Named::Name(topic), wanted.partition)?;
+    partition.epoch_end(numbers::epoch(wanted.current_leader_epoch), LeaderEpoch(wanted.leader_epoch))
+}
+
+fn end(
+    context: &RequestContext,
+    topic: &Text,
+    wanted: &OffsetForLeaderPartition,
+    is_confirmed: bool,
+) -> EpochEndOffset {
     let unknown = EpochEndOffset { partition: wanted.partition, ..Default::default() };
-    let end = partition.and_then(|partition| partition.epoch_end(current, LeaderEpoch(wanted.leader_epoch)));
+    let end = match look_up(context, topic, wanted) {
+        Ok(None) if !is_confirmed => Err(PartitionError::UNCONFIRMED_LEADER),
+        end => end,
+    };
     match end.map(|end| end.filter(|end| end.epoch.0 >= 0)) {
         Ok(Some(end)) => EpochEndOffset { leader_epoch: end.epoch.0, end_offset: end.end.0, ..unknown },
         Ok(None) => unknown,

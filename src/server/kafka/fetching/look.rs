@@ -27,6 +27,8 @@ pub struct Look {
     pub bytes: usize,
     /// There is an error or a diverging epoch, which is answered without waiting for more.
     pub is_urgent: bool,
+    /// Some outcome is OFFSET_OUT_OF_RANGE.
+    pub has_out_of_range: bool,
     /// Some records have to be looked up on disk first: it is not known yet how many there are.
     pub has_cold: bool,
     /// Some outcomes have to be completed by a worker.
@@ -97,7 +99,10 @@ impl Place {
 impl Look {
     fn note(&mut self, outcome: &Result<Fetched, PartitionError>, max_bytes: usize) {
         match outcome {
-            Err(_) => self.is_urgent = true,
+            Err(error) => {
+                self.is_urgent = true;
+                self.has_out_of_range |= *error == PartitionError::OffsetOutOfRange;
+            }
             Ok(fetched) => {
                 self.is_urgent |= fetched.diverging.is_some();
                 self.is_incomplete |= fetched.is_incomplete();
