@@ -170,7 +170,7 @@ fn load_groups(log: &mut Log, now: u64) -> Groups {
 
 fn with_group_env(log: &mut Log, now: u64, step: impl FnOnce(&mut group::Env<'_>)) {
     let settings = GroupSettings {
-        initial_rebalance_delay_ms: None,
+        initial_rebalance_delay_ms: 200,
         min_session_timeout_ms: 6_000,
         max_session_timeout_ms: 1_800_000,
         max_size: 4,

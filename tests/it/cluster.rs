@@ -235,6 +235,10 @@ impl Cluster {
         if self.nodes.len() > 1 {
             command.args(["--seeds", &seeds.join(",")]);
         }
+        // With the default, every test of a classic group would wait three seconds for its first rebalance.
+        if !self.settings.iter().chain(&node.settings).any(|it| it.starts_with("group.initial.rebalance.delay.ms=")) {
+            command.args(["--set", "group.initial.rebalance.delay.ms=200"]);
+        }
         for setting in self.settings.iter().chain(&node.settings) {
             command.args(["--set", &setting.replace("{data}", directory.to_str().unwrap())]);
         }

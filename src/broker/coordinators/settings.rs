@@ -10,7 +10,7 @@ pub(in crate::broker) fn group_settings(node: &Resolved) -> GroupSettings {
     let count = |name| usize::try_from(node.number(name)).unwrap_or(usize::MAX);
     let short = |name| i32::try_from(node.number(name)).unwrap_or(i32::MAX);
     GroupSettings {
-        initial_rebalance_delay_ms: if_set(node, "group.initial.rebalance.delay.ms"),
+        initial_rebalance_delay_ms: number("group.initial.rebalance.delay.ms").unsigned_abs(),
         min_session_timeout_ms: short("group.min.session.timeout.ms"),
         max_session_timeout_ms: short("group.max.session.timeout.ms"),
         max_size: count("group.max.size"),
@@ -40,5 +40,17 @@ fn migration(policy: &str) -> Migration {
         "downgrade" => Migration::Downgrade,
         "disabled" => Migration::Disabled,
         _ => Migration::Bidirectional,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_initial_rebalance_delay_is_the_reported_one() {
+        let node = Resolved::default();
+        assert_eq!(node.number("group.initial.rebalance.delay.ms"), 3_000);
+        assert_eq!(group_settings(&node).initial_rebalance_delay_ms, 3_000);
     }
 }

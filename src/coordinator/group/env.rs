@@ -43,8 +43,7 @@ pub struct Client<'a> {
 /// The broker's settings that concern groups; Kafka's keys with the same names say what they mean.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupSettings {
-    /// Nothing if no operator has set it: the first rebalance then begins when joins pause, after 3 s at most.
-    pub initial_rebalance_delay_ms: Option<u64>,
+    pub initial_rebalance_delay_ms: u64,
     pub min_session_timeout_ms: i32,
     pub max_session_timeout_ms: i32,
     pub max_size: usize,

@@ -213,6 +213,7 @@ fn config(name: &str, plan: &Plan) -> NodeConfig {
         "offsets.topic.num.partitions=1",
         "transaction.state.log.num.partitions=2",
         "log.roll.ms=3000",
+        "group.initial.rebalance.delay.ms=200",
         "group.min.session.timeout.ms=1000",
         "group.consumer.min.session.timeout.ms=1000",
         "group.consumer.session.timeout.ms=2000",

@@ -8,11 +8,6 @@ use crate::coordinator::AppendError;
 use crate::coordinator::group::env::{Answer, Env, Response};
 use crate::wire::{ErrorCode, Text};
 
-/// Unless an operator says otherwise, the first rebalance begins when nobody has joined for this long. A single client
-/// hardly notices, and those that are started together get their partitions in one go.
-const JOIN_PAUSE_MS: u64 = 200;
-const INITIAL_DELAY_MAX_MS: u64 = 3_000;
-
 impl ClassicGroup {
     /// Somebody has come, gone or changed: all members have to join again. Those who have done so already are answered
     /// when the last one has, or when `tick` finds that time is over.
@@ -40,12 +35,9 @@ impl ClassicGroup {
     }
 
     fn initial_delay(&self, env: &Env<'_>) -> Option<InitialDelay> {
-        let (pause_ms, max_ms) = match env.settings.initial_rebalance_delay_ms {
-            Some(0) => return None,
-            Some(delay_ms) => (delay_ms, self.rebalance_timeout_ms().max(delay_ms)),
-            None => (JOIN_PAUSE_MS, INITIAL_DELAY_MAX_MS),
-        };
-        Some(InitialDelay { pause_ms, latest: env.now.plus(max_ms), has_grown: false })
+        let pause_ms = env.settings.initial_rebalance_delay_ms;
+        let latest = env.now.plus(self.rebalance_timeout_ms().max(pause_ms));
+        (pause_ms > 0).then_some(InitialDelay { pause_ms, latest, has_grown: false })
     }
 
     /// Somebody new has joined, which may delay the first rebalance.

@@ -29,9 +29,9 @@ fn consumers_that_start_together_are_in_the_first_generation() {
 }
 
 #[test]
-fn initial_delay_of_an_operator_is_extended_as_kafka_does() {
+fn initial_delay_is_extended_as_kafka_does() {
     let mut shard = Shard::new();
-    shard.settings.initial_rebalance_delay_ms = Some(3_000);
+    shard.settings.initial_rebalance_delay_ms = 3_000;
     let (_, one) = shard.join_with_id(&consumer());
     shard.pass(2_900);
     let (_, other) = shard.join_with_id(&consumer());
@@ -41,7 +41,7 @@ fn initial_delay_of_an_operator_is_extended_as_kafka_does() {
     assert!(shard.joined(one).is_some() && shard.joined(other).is_some());
 
     let mut shard = Shard::new();
-    shard.settings.initial_rebalance_delay_ms = Some(0);
+    shard.settings.initial_rebalance_delay_ms = 0;
     let (_, alone) = shard.join_with_id(&consumer());
     assert!(shard.joined(alone).is_some(), "it need not wait");
 }

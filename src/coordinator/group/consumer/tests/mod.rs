@@ -127,7 +127,7 @@ impl World {
 
 fn settings() -> GroupSettings {
     GroupSettings {
-        initial_rebalance_delay_ms: None,
+        initial_rebalance_delay_ms: 200,
         min_session_timeout_ms: 6_000,
         max_session_timeout_ms: 1_800_000,
         max_size: 100,
