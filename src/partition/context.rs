@@ -16,6 +16,7 @@ use crate::base::time::Millis;
 use crate::replica::StreamId;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// What `BrokerContext::now` returns when the process starts.
@@ -82,6 +83,12 @@ impl BrokerContext {
     /// The `Instant` at which `now` returns this.
     pub fn instant_of(&self, at: Millis) -> Instant {
         self.started + at.since(STARTED)
+    }
+
+    /// Returns the first tick after `time` of a timer that has fired every `interval` since the broker started.
+    pub(super) fn next_tick(time: Millis, interval: Duration) -> Millis {
+        let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
+        time.plus(interval_ms - time.ms_since(STARTED) % interval_ms)
     }
 
     /// An id that no stream of this process has had, on either side of any connection.

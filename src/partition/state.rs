@@ -81,6 +81,8 @@ pub(super) struct Maintenance {
     pub(super) in_upkeep: bool,
     /// The log was used since upkeep last looked at it.
     pub(super) used: bool,
+    /// When retention is enforced next, if there may be something to delete.
+    pub(super) retention_check_at: Option<Millis>,
     /// Where the active segment began when compaction last failed.
     pub(super) not_compacted_at: Option<Offset>,
 }

@@ -1,6 +1,9 @@
 //! Upkeep: what a partition does for its log now and then, on a worker, and how records are deleted by request.
 //!
 //! Only the leader decides where the log starts; its followers are told with the marks and delete the same.
+//!
+//! Upkeep runs for many reasons, but enforces retention only at multiples of `log.retention.check.interval.ms` after
+//! the broker's start, like Kafka's periodic task. A partition skips the checks at which it has nothing to delete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +14,11 @@ use super::effects::PartitionEffect;
 use super::post_unlock::PostUnlock;
 use super::state::Deleter;
 use super::state::{Partition, Role, State};
-use super::{Moment, PartitionError};
+use super::{BrokerContext, Moment, PartitionError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::limits::{UPKEEP_IDLE_MS, UPKEEP_MS_MAX};
+use crate::base::time::Millis;
 use crate::log::Retired;
 
 /// Records before this offset are deleted here.
@@ -45,12 +49,14 @@ impl Partition {
         Ok(state.role.leading(state.leader_hint)?.low_watermark())
     }
 
-    /// First step of upkeep: the log starts after what the topic need not keep. Says whether files can go.
+    /// First step of upkeep: enforces retention if a check is due. Returns whether there are segments to delete.
     pub fn expire(self: &Arc<Self>) -> Result<bool, PartitionError> {
-        let wall = self.context.wall();
+        let Moment { now, wall } = self.context.moment();
         self.within(|state, after| {
             state.maintenance.upkeep_is_due = false;
-            if let (Role::Leading(leader), Some(retention)) = (&state.role, state.settings.keep.delete) {
+            let is_check_due = state.maintenance.retention_check_at.take_if(|at| *at <= now).is_some();
+            if is_check_due && let (Role::Leading(leader), Some(retention)) = (&state.role, state.settings.keep.delete)
+            {
                 let mut start = state.log.kept_from(&retention, leader.core.high_watermark(), wall)?;
                 if start == state.log.log_end() && start > state.log.log_start() {
                     match state.roll(self, wall, after) {
@@ -93,12 +99,11 @@ impl Partition {
     /// Last step: forgets producers, and gives back what an idle partition need not hold. Says after how long to look
     /// again, if ever.
     pub fn rest(self: &Arc<Self>, check: Duration, backoff: Duration) -> Option<Duration> {
-        let Moment { now, wall } = self.context.moment();
+        let moment @ Moment { now, .. } = self.context.moment();
         self.within(|state, _| {
             let producer_idle_ms = state.settings.producer_idle_ms;
             state.producers.expire(now, producer_idle_ms, state.role.high_watermark());
-            let expires = state.settings.keep.delete.and_then(|retention| state.log.expires_at(&retention));
-            let until = |at: WallMillis| Duration::from_millis(u64::try_from(at.0.saturating_sub(wall.0)).unwrap_or(0));
+            let retention_check_at = state.schedule_retention_check(moment, check);
             // What is closed may not be durable or old enough yet to be compacted.
             let is_dirty = state.settings.keep.compact.is_some() && state.log.cleaned_to() < state.log.active_base();
             let was_used = std::mem::take(&mut state.maintenance.used);
@@ -107,7 +112,7 @@ impl Partition {
             }
             let keeps_files = was_used || !state.log.is_flushed();
             let reasons = [
-                expires.map(|at| until(at).max(check)),
+                retention_check_at.map(|at| at.since(now)),
                 is_dirty.then_some(backoff),
                 (!state.producers.is_empty()).then(|| Duration::from_millis(producer_idle_ms)),
                 keeps_files.then_some(Duration::from_millis(UPKEEP_IDLE_MS)),
@@ -121,6 +126,22 @@ impl Partition {
 }
 
 impl State {
+    /// Schedules the first retention check at which there may be something to delete, and returns its time.
+    fn schedule_retention_check(&mut self, Moment { now, wall }: Moment, interval: Duration) -> Option<Millis> {
+        let deletable_at = self.settings.keep.delete.and_then(|retention| {
+            // A log in use may get old records, or outgrow its limit, before upkeep runs again.
+            if self.maintenance.used || retention.bytes.is_some_and(|limit| self.log.size() > limit) {
+                return Some(now);
+            }
+            let expires_at = self.log.expires_at(&retention)?;
+            Some(now.plus(u64::try_from(expires_at.0.saturating_sub(wall.0)).unwrap_or(0)))
+        });
+        let next = deletable_at.map(|at| BrokerContext::next_tick(at, interval));
+        let scheduled = &mut self.maintenance.retention_check_at;
+        *scheduled = next.map(|next| scheduled.map_or(next, |earlier| earlier.min(next)));
+        *scheduled
+    }
+
     /// The log may start here now: a leader that is told so tells its followers.
     fn move_start(
         &mut self,

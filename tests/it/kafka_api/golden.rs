@@ -49,7 +49,7 @@ fn recorded_requests_are_answered_as_kafka_answered_them() {
     let mut differences = Vec::new();
     for (chapter, name) in STORY.iter().flat_map(|(chapter, names)| names.iter().map(move |name| (chapter, name))) {
         if *chapter == "records" {
-            // They are as old as the recording, and would be deleted between two requests.
+            // They are as old as the recording, and could be deleted between two requests.
             set_for_all_brokers(&mut wire, "log.retention.ms", "-1");
         }
         let [request, theirs] = ["request", "response"].map(|direction| recorded_frame(name, direction));

@@ -11,7 +11,7 @@ use dohle::base::ids::{
 };
 use dohle::broker::{LogDirs, Partitions};
 use dohle::config::Resolved;
-use dohle::log::{CompactionRules, DirMeta, LastShutdown, Log, LogError};
+use dohle::log::{CompactionRules, DirMeta, LastShutdown, Log, LogError, Retention};
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::{Fact, Image};
 use dohle::partition::{BrokerContext, Partition, PartitionEffect, PartitionError, TargetRole};
@@ -287,6 +287,34 @@ fn upkeep_comes_back_before_producers_expire() {
     partition.apply_role(&TargetRole::Lead(alone())).unwrap();
     let rarely = Duration::from_secs(300);
     assert!(partition.rest(rarely, rarely).is_some_and(|after| after < Duration::from_secs(5)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retention_is_enforced_only_at_the_check_interval() {
+    const INTERVAL: Duration = Duration::from_secs(300);
+    for retention in [Retention { ms: Some(1_000), bytes: None }, Retention { ms: None, bytes: Some(0) }] {
+        let disks = Disks::new();
+        let mut settings = settings();
+        settings.log.segment_bytes = 100; // every append rolls
+        settings.keep.delete = Some(retention);
+        let key = (TOPIC, NAME.into(), PartitionIndex(0));
+        let partition = disks.start().unwrap().open_partition(&disks.around, key, settings).unwrap();
+        let log_start_after_upkeep = || {
+            partition.expire().unwrap();
+            assert!(partition.rest(INTERVAL, INTERVAL).is_some());
+            partition.log_ends().log_start
+        };
+        for round in 0..2 {
+            for step in 0..3 {
+                let leader_epoch = LeaderEpoch(3 * round + step);
+                partition.apply_role(&TargetRole::Lead(Assignment { leader_epoch, ..alone() })).unwrap();
+                partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap(); // with a timestamp of 1970
+                assert_eq!(log_start_after_upkeep(), Offset((3 * round).into()), "{retention:?}");
+                tokio::time::advance(INTERVAL / 3).await;
+            }
+            assert_eq!(log_start_after_upkeep(), partition.log_ends().end, "{retention:?}");
+        }
+    }
 }
 
 #[test]
