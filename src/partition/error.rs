@@ -39,8 +39,6 @@ pub enum PartitionError {
     RequestTimedOut,
     #[error("the sequence number does not follow the last one, {expected} was expected")]
     OutOfOrderSequence { expected: i32 },
-    #[error("the batch was committed before, at an offset that is no longer known")]
-    DuplicateSequence,
     #[error("a later incarnation of the producer has written here")]
     InvalidProducerEpoch,
     /// Its coordinator must confirm it first (`transactions.rs`).
@@ -155,7 +153,6 @@ impl PartitionError {
             Self::NotEnoughReplicas(_) => ErrorCode::NotEnoughReplicas,
             Self::RequestTimedOut => ErrorCode::RequestTimedOut,
             Self::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
-            Self::DuplicateSequence => ErrorCode::DuplicateSequenceNumber,
             Self::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
             Self::UnknownTransaction | Self::OutsideTransaction => ErrorCode::InvalidTxnState,
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,

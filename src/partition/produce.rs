@@ -52,7 +52,6 @@ impl State {
             Verdict::OutOfOrderSequence { expected } => {
                 return Err(PartitionError::OutOfOrderSequence { expected: expected.0 });
             }
-            Verdict::DuplicateSequence => return Err(PartitionError::DuplicateSequence),
             Verdict::InvalidProducerEpoch { .. } => return Err(PartitionError::InvalidProducerEpoch),
             Verdict::TooManyProducers => return Err(PartitionError::TooManyProducers),
         };

@@ -10,9 +10,8 @@
 //! high watermark has passed the original (R14). Five, because a producer has at most five requests in flight. Leader
 //! and followers record every batch they append, so that the next leader knows what the last one knew.
 //!
-//! That limit is per broker: while an answer of the last leader is late, Java's producer goes on with the next one, and
-//! may then repeat an older batch. Kafka calls it out of order until the producer gives up; here it is acked if it is
-//! known to be committed, without its offset.
+//! Any other batch with a used sequence is rejected as out of order, as in Kafka. It may be a late retry, but it may
+//! also carry new records, and acknowledging those would lose them.
 //!
 //! The marker that ends a transaction has no sequence, and neither have offsets that are committed in one: both are
 //! recorded, but not by sequence. A marker is judged by its epochs alone (`check_marker`).
@@ -74,8 +73,6 @@ pub enum Verdict {
         last_offset: Offset,
         timestamp: i64,
     },
-    /// DUPLICATE_SEQUENCE_NUMBER, which clients take for an ack: it is committed, but its offset is forgotten.
-    DuplicateSequence,
     /// OUT_OF_ORDER_SEQUENCE_NUMBER.
     OutOfOrderSequence {
         expected: Sequence,
@@ -180,9 +177,6 @@ impl Producers {
                     return Verdict::OutOfOrderSequence { expected: stamp.first_sequence.unwrap_or(Sequence(0)) };
                 }
                 (Verdict::Duplicate { .. }, Some(_)) | (Verdict::Append, None) => {}
-                (Verdict::OutOfOrderSequence { .. }, _) if self.is_old_duplicate(batches, high_watermark) => {
-                    return Verdict::DuplicateSequence;
-                }
                 (refusal, _) => return refusal,
             }
             last = verdict;
@@ -361,20 +355,6 @@ impl Producers {
             true => Verdict::Append,
             false => Verdict::OutOfOrderSequence { expected },
         }
-    }
-
-    /// Whether this is one batch, which was committed before those that are remembered. A wrong yes loses records, and
-    /// Sarama gives old numbers to new ones: 0 to those that waited during a retry, any once it has raised its epoch.
-    /// With `LogAppendTime` every batch looks new, and an old one is refused as Kafka refuses it.
-    fn is_old_duplicate(&self, batches: &[BatchInfo], high_watermark: Offset) -> bool {
-        let [batch @ BatchInfo { stamp: Some(stamp), .. }] = batches else { return false };
-        let (Some(producer), Some(first)) = (self.known.get(&stamp.id), stamp.first_sequence) else { return false };
-        let has_raised_epoch = stamp.epoch.0 > 0 && !batch.is_transactional;
-        let is_younger = producer.window.is_later_than_passed(batch.max_timestamp);
-        if first == Sequence(0) || has_raised_epoch || is_younger {
-            return false;
-        }
-        producer.epoch == stamp.epoch && producer.window.has_passed(first, batch.last_offset_delta, high_watermark)
     }
 
     /// A producer of which nothing is known may begin with any sequence, as in Kafka: its state may have expired, or

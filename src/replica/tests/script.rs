@@ -647,7 +647,6 @@ fn verdict_text(verdict: &Verdict) -> String {
         Verdict::Duplicate { base_offset, last_offset, timestamp } => {
             format!("duplicate of {base_offset}..{last_offset} timestamp {timestamp}")
         }
-        Verdict::DuplicateSequence => "committed before".to_owned(),
         Verdict::OutOfOrderSequence { expected } => format!("out of order, expected {}", expected.0),
         Verdict::InvalidProducerEpoch { current } => format!("invalid producer epoch, current {current}"),
         Verdict::TooManyProducers => "too many producers".to_owned(),

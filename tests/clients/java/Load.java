@@ -36,7 +36,7 @@ public class Load {
         say("sent " + number);
         producer.send(record, (place, error) -> {
             if (error == null) {
-                say("acked " + number + " " + place.partition() + " " + (place.hasOffset() ? place.offset() : "untold"));
+                say("acked " + number + " " + place.partition() + " " + place.offset());
             } else {
                 say("failed " + number + " " + error);
             }

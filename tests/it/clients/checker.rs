@@ -13,16 +13,16 @@ pub struct Record {
 }
 
 impl Record {
-    /// The offset of an ack that names none. librdkafka may learn from what is said of the records behind it that a
-    /// record was appended, after the answer that said where was lost; Java, from DUPLICATE_SEQUENCE_NUMBER.
+    /// librdkafka's `RD_KAFKA_OFFSET_INVALID`. When the response for a batch is lost and a later batch of the same
+    /// idempotent producer is acknowledged, librdkafka reports the earlier one as delivered, without an offset. Such a
+    /// record must still be found exactly once, in order and in its partition.
     pub const UNTOLD: i64 = -1001;
 
     /// As programs write it: number, partition, offset.
     pub fn said(words: &str) -> Self {
         let words: Vec<_> = words.split(' ').collect();
         let [number, partition, offset] = words[..] else { panic!("no record: {words:?}") };
-        let offset = if offset == "untold" { Self::UNTOLD } else { offset.parse().unwrap() };
-        Self { number: number.parse().unwrap(), partition: partition.parse().unwrap(), offset }
+        Self { number: number.parse().unwrap(), partition: partition.parse().unwrap(), offset: offset.parse().unwrap() }
     }
 
     fn may_be(&self, found: &Self) -> bool {

@@ -1,7 +1,6 @@
 //! Requests that come in one piece: what they append is written together, and nobody can tell but by the clock.
 
 use bytes::Bytes;
-use dohle::base::clock::WallMillis;
 use dohle::base::ids::{ProducerEpoch, ProducerId, Uuid};
 use dohle::record::compression::Compression;
 use dohle::record::{BatchBuilder, Codec};
@@ -86,12 +85,8 @@ fn large(producer: i64, sequence: i32) -> Bytes {
 }
 
 fn numbered(producer: i64, sequence: i32, value: &[u8]) -> Bytes {
-    numbered_at(now(), producer, sequence, value)
-}
-
-fn numbered_at(timestamp: WallMillis, producer: i64, sequence: i32, value: &[u8]) -> Bytes {
     let batch = BatchBuilder::idempotent(ProducerId(producer), ProducerEpoch(0), sequence);
-    let batch = batch.record(timestamp, None, Some(value), &[]).build();
+    let batch = batch.record(now(), None, Some(value), &[]).build();
     let packed = batch.repacked(Compression::of(Codec::Zstd), usize::MAX).unwrap();
     packed.parts().map(|part| &part[..]).concat().into()
 }
@@ -151,11 +146,7 @@ fn what_comes_before_something_senseless_happens_all_the_same() {
 
 /// Has producer 7 send a batch to the topic, by its name.
 fn send(wire: &mut Wire, sequence: i32) -> ErrorCode {
-    send_made_at(now(), wire, sequence)
-}
-
-fn send_made_at(timestamp: WallMillis, wire: &mut Wire, sequence: i32) -> ErrorCode {
-    let mut request = produce_request(Uuid::ZERO, 0, numbered_at(timestamp, 7, sequence, b"small"));
+    let mut request = produce_request(Uuid::ZERO, 0, numbered(7, sequence, b"small"));
     request.topic_data[0].name = TOPIC.into();
     wire.ask(12, &request).responses[0].partition_responses[0].error_code
 }
@@ -172,17 +163,13 @@ fn second_batch_of_a_producer_does_not_overtake_a_first_that_was_refused() {
 }
 
 #[test]
-fn batch_that_is_repeated_after_many_others_is_called_a_duplicate_if_it_is_one() {
+fn sequence_older_than_the_last_five_batches_is_out_of_order() {
     let cluster = Cluster::start(1, &[]);
     let mut wire = Wire::to(&cluster.bootstrap());
     create(&mut wire, TOPIC, 1);
-    // A batch that is repeated has the timestamp that it had the first time.
-    let began = now();
-    let mut send = |sequence, millis_later| send_made_at(WallMillis(began.0 + millis_later), &mut wire, sequence);
-    (2..20).for_each(|sequence| assert_eq!(send(sequence, sequence.into()), ErrorCode::None));
-    assert_eq!(send(2, 2), ErrorCode::DuplicateSequenceNumber);
-    assert_eq!(send(2, 20), ErrorCode::OutOfOrderSequenceNumber, "these are new records under an old number");
-    assert_eq!(send(1, 1), ErrorCode::OutOfOrderSequenceNumber, "it was never written");
+    (0..10).for_each(|sequence| assert_eq!(send(&mut wire, sequence), ErrorCode::None));
+    assert_eq!(send(&mut wire, 5), ErrorCode::None, "a retry of one of the last five batches");
+    assert_eq!(send(&mut wire, 4), ErrorCode::OutOfOrderSequenceNumber);
 }
 
 #[test]

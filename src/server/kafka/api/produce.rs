@@ -281,7 +281,7 @@ fn failed(
 }
 
 fn count_failure(context: &RequestContext, topic: &Topic, response: &PartitionProduceResponse) {
-    if !matches!(response.error_code, ErrorCode::NotLeaderOrFollower | ErrorCode::DuplicateSequenceNumber)
+    if response.error_code != ErrorCode::NotLeaderOrFollower
         && let Ok(partition) = partitions::partition(context, topic, response.index)
     {
         partition.traffic.add(TrafficKind::FailedProduceRequests, 1);
