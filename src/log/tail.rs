@@ -74,6 +74,13 @@ impl Tail {
         }
     }
 
+    /// Drops the batches that start before `offset`.
+    pub(super) fn evict_before(&mut self, offset: Offset) {
+        while self.batches.front().is_some_and(|batch| batch.base < offset) {
+            self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.bytes.len());
+        }
+    }
+
     pub(super) fn clear(&mut self) {
         self.batches = VecDeque::new();
         self.bytes = 0;

@@ -88,6 +88,8 @@ impl Log {
             let from = log.folder.with_suffix(SWAP);
             cleaned.rename(&from, &log.folder)?;
             log.staged.retain(|base| *base != cleaned.base());
+            // The cache may hold aborted records that the new transaction index no longer lists.
+            log.tail.evict_before(cleaned.next);
             log.segments.splice(place..place + cleaned.bases.len(), [cleaned.segment]);
             log.names += 1;
             Ok(Some(retired))

@@ -57,6 +57,27 @@ impl Shelf {
         self.append(self.record(BatchBuilder::new(), key, value).build())
     }
 
+    /// Appends a record to the open transaction of producer 1.
+    fn put_transactional(&mut self, key: &str, value: &str) {
+        let builder = BatchBuilder::transactional(ProducerId(1), ProducerEpoch(0), 0);
+        self.append(self.record(builder, key, Some(value)).build());
+    }
+
+    fn end_transaction(&mut self, outcome: TxnOutcome) {
+        let marker = EndTxnMarker { outcome, coordinator_epoch: 0 };
+        self.append(marker.batch(ProducerId(1), ProducerEpoch(0), self.now));
+    }
+
+    /// Runs enough passes to remove obsolete records, and then their transaction markers.
+    fn compact_past_delete_retention(&mut self) {
+        for _ in 0..3 {
+            self.put("filler", Some("value"));
+            self.close_segment();
+            self.compact().expect("the disk is healthy");
+            self.now = WallMillis(self.now.0 + RULES.delete_retention_ms);
+        }
+    }
+
     fn record(&self, builder: BatchBuilder, key: &str, value: Option<&str>) -> BatchBuilder {
         builder.record(self.now, Some(key.as_bytes()), value.map(str::as_bytes), &[])
     }
@@ -363,6 +384,17 @@ fn what_was_aborted_shadows_nothing_and_goes() {
     // Without its marker a transaction must not be told of: what its producer did next would be left out, too.
     let both = vec![(2, 4), (6, 7)];
     assert_eq!(told, [both.clone(), both.clone(), both, vec![]]);
+}
+
+#[test]
+fn the_tail_cache_does_not_serve_records_that_compaction_removed() {
+    let mut shelf = Shelf::new();
+    shelf.log.set_options(LogOptions { tail_bytes: 1 << 20, ..OPTIONS });
+    shelf.put_transactional("key", "aborted");
+    shelf.end_transaction(TxnOutcome::Abort);
+    shelf.compact_past_delete_retention();
+    assert_eq!(shelf.aborted(), []);
+    assert_eq!(shelf.view().get("key"), None);
 }
 
 #[test]
