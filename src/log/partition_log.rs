@@ -28,10 +28,10 @@ pub struct Appended {
     pub base: Offset,
     pub last: Offset,
     pub bytes: u64,
-    /// The first of a new segment, at `base`: what came before should be flushed.
+    /// The append started a new segment at `base`. The owner should flush the earlier segments and write a producer
+    /// snapshot at `base`.
     pub rolled: bool,
-    /// A snapshot of producers should be written: at the beginning of a segment, and now and then in it, or a recovery
-    /// would have to walk over all of it for what it says of producers.
+    /// The owner should write a producer snapshot at the log end, to bound the replay after a crash.
     pub snapshot_due: bool,
 }
 
@@ -232,7 +232,7 @@ impl Log {
         }
         self.store_indexes_if_due();
         self.since_snapshot += incoming.bytes;
-        let snapshot_due = rolled || self.since_snapshot >= SNAPSHOT_INTERVAL_BYTES;
+        let snapshot_due = !rolled && self.since_snapshot >= SNAPSHOT_INTERVAL_BYTES;
         Ok(Appended { base, last: incoming.last_offset, bytes: incoming.bytes, rolled, snapshot_due })
     }
 

@@ -7,6 +7,10 @@
 //! ```
 //!
 //! A snapshot only saves work: one that is damaged is passed over for an older one.
+//!
+//! A snapshot is valid only while every batch after it is still in the log, so compaction removes the snapshots before
+//! the end of each segment that it rewrites. Each segment starts with a snapshot, which survives a truncation to any
+//! offset in that segment.
 
 use bytes::{Buf, BufMut};
 
@@ -38,13 +42,17 @@ pub struct ProducerEntry {
 impl Log {
     /// Writes what is known of producers up to the end of the log, so that a recovery need not read what is before.
     pub fn write_snapshot(&mut self, producers: &[ProducerEntry]) -> Result<(), LogError> {
+        self.write_snapshot_at(self.log_end, producers)
+    }
+
+    /// Writes the producer state as of offset `at`, which must not be before the latest snapshot.
+    pub fn write_snapshot_at(&mut self, at: Offset, producers: &[ProducerEntry]) -> Result<(), LogError> {
         self.check()?;
         // A recovery begins here, and would not come again to what is not in the transaction index yet.
         self.guard(|log| {
             let (active, folder) = log.active();
             active.store_aborted(folder)
         })?;
-        let at = self.log_end;
         self.since_snapshot = 0; // if this one fails, the next one is written when it would be due anyway
         let path = self.folder.file(at, Kind::Snapshot);
         self.guard(|log| log.folder.replace(&path, &encode(producers)).map(drop))?;

@@ -24,6 +24,9 @@ impl State {
         after: &mut PostUnlock,
     ) -> Result<Appended, PartitionError> {
         let appended = appended.inspect_err(|error| self.on_failed_append(error, partition, after))?;
+        if appended.rolled {
+            self.keep_snapshot_at(appended.base);
+        }
         self.record_producers(batches, marks.high_watermark, moment);
         let end = self.log.log_end();
         match &mut self.role {

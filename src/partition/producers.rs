@@ -94,10 +94,15 @@ impl State {
         }
     }
 
-    /// Keeps what is known of producers beside a segment that has just begun. A failure costs only a longer recovery.
+    /// Writes a producer snapshot at the log end. A failure only makes the next recovery longer.
     pub(super) fn keep_snapshot(&mut self) {
+        self.keep_snapshot_at(self.log.log_end());
+    }
+
+    /// Writes a producer snapshot at `offset`, the first offset that `record_producers` has not seen.
+    pub(super) fn keep_snapshot_at(&mut self, offset: Offset) {
         let entries: Vec<ProducerEntry> = self.producers.export().into_iter().map(entry_of).collect();
-        if let Err(error) = self.log.write_snapshot(&entries)
+        if let Err(error) = self.log.write_snapshot_at(offset, &entries)
             && !error.is_retriable()
         {
             tracing::warn!(event = "log.snapshot_failed", %error, "a producer snapshot could not be written");

@@ -63,6 +63,8 @@ impl Log {
             return Ok(false);
         }
         self.guard(|log| {
+            // A replay from an earlier snapshot could miss a removed marker and leave its transaction open.
+            log.remove_snapshots(|at| at < cleaned.next)?;
             let to = log.folder.with_suffix(SWAP);
             log.staged.push(cleaned.base());
             cleaned.rename(&from, &to)?;

@@ -398,6 +398,21 @@ fn the_tail_cache_does_not_serve_records_that_compaction_removed() {
 }
 
 #[test]
+fn a_truncation_does_not_reopen_a_transaction_whose_marker_was_compacted() {
+    let mut shelf = Shelf::new();
+    shelf.put_transactional("filler", "committed");
+    shelf.log.write_snapshot(&shelf.owner.entries()).expect("the disk is healthy");
+    shelf.end_transaction(TxnOutcome::Commit);
+    shelf.compact_past_delete_retention();
+    let unreplicated = shelf.put("key", Some("unreplicated"));
+    shelf.log.write_snapshot(&shelf.owner.entries()).expect("the disk is healthy");
+
+    shelf.log.truncate_to(unreplicated).expect("the offset is in the log");
+    shelf.log.visit_producers(&mut shelf.owner).expect("the disk is healthy");
+    assert_eq!(shelf.owner.first_open(), None);
+}
+
+#[test]
 fn with_little_memory_it_takes_several_passes() {
     let mut shelf = Shelf::new();
     for number in 0..200 {

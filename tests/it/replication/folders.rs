@@ -387,6 +387,19 @@ fn a_compacted_log_is_copied_anew_after_an_unclean_election_also_if_it_was_opene
     }
 }
 
+#[test]
+fn each_new_segment_has_a_producer_snapshot_at_its_base_offset() {
+    let disks = Disks::new();
+    let mut settings = settings();
+    settings.log.segment_bytes = 100; // one batch
+    let key = (TOPIC, NAME.into(), PartitionIndex(0));
+    let partition = disks.start().unwrap().open_partition(&disks.around, key, settings).unwrap();
+    partition.apply_role(&TargetRole::Lead(alone())).unwrap();
+    (0..3).for_each(|_| drop(partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap()));
+    let has_snapshot = |offset: i64| partition.folder.join(format!("{offset:020}.snapshot")).exists();
+    assert_eq!([1, 2, 3].map(has_snapshot), [true, true, false]);
+}
+
 /// Has a partition follow a leader that was elected uncleanly in epoch 1, and whose log is another from here on.
 fn part(partition: &Arc<Partition>, end: Offset) {
     let (leader_epoch, unclean_epoch) = (LeaderEpoch(1), Some(LeaderEpoch(1)));
