@@ -114,7 +114,13 @@ impl State {
     }
 
     /// An earlier batch of the transaction may have been refused; it comes again, and first.
+    ///
+    /// A known producer is already held to its exact next sequence. The lowest sequence that was verified for it may
+    /// belong to a late copy of a batch from an earlier transaction, so it must not be used.
     fn check_first_sequence(&self, stamp: &Stamp) -> Result<(), PartitionError> {
+        if self.producers.knows(stamp.id) {
+            return Ok(());
+        }
         let lowest = self.verifications.lowest(stamp.id, stamp.epoch);
         match lowest.filter(|lowest| stamp.first_sequence.is_some_and(|first| lowest.is_before(first))) {
             Some(Sequence(expected)) => Err(PartitionError::OutOfOrderSequence { expected }),

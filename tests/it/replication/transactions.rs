@@ -161,6 +161,20 @@ fn the_first_batch_of_a_transaction_is_not_overtaken_when_its_coordinator_could_
 }
 
 #[test]
+fn a_late_copy_of_a_committed_batch_does_not_block_the_next_transaction() {
+    let cluster = Cluster::of(1);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    let leader = cluster.broker(1).partition(0);
+    append(&leader, ONE, 0).unwrap();
+    end(&cluster, 1, &marker(ONE, true));
+    // The late copy starts a verification, which the coordinator rejects.
+    leader.verification_needed(ONE, EPOCH, Some(Sequence(0))).expect("no transaction is open");
+    assert_eq!(append(&leader, ONE, 4), Err(PartitionError::OutOfOrderSequence { expected: 2 }));
+    assert_eq!(append(&leader, ONE, 2), Ok(Offset(3)));
+}
+
+#[test]
 fn a_marker_is_refused_from_a_coordinator_that_was_replaced_and_repeated_by_its_successor() {
     let cluster = Cluster::of(2);
     cluster.create(0);
