@@ -222,7 +222,8 @@ pub const REASSIGNED_AT_ONCE: usize = 50;
 /// Pause between the steps in which leadership goes back.
 pub const REBALANCE_PAUSE_MS: u64 = 1_000;
 
-/// Producers that one partition remembers; idle ones are forgotten first, and none whose retry may be under way.
+/// Producers that one partition remembers, because clients choose their producer ids freely. Beyond this, those that
+/// have been idle the longest are evicted, but never one with an open transaction or an uncommitted batch.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 10_000;
 
 /// How long after a batch its producer may still repeat it: `delivery.timeout.ms` of Kafka's clients.

@@ -49,8 +49,8 @@ pub enum PartitionError {
     #[error("a later transaction coordinator of this producer, of epoch {current}, has written here")]
     CoordinatorFenced { current: i32 },
     #[error(
-        "{PRODUCERS_PER_PARTITION_MAX} producers have written to this partition within two minutes, and it remembers \
-         no more; try again later, and let producers live longer"
+        "this partition already has {PRODUCERS_PER_PARTITION_MAX} producers with an open transaction or an \
+         uncommitted batch; try again later"
     )]
     TooManyProducers,
     #[error(transparent)]

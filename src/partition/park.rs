@@ -38,7 +38,7 @@ impl Partition {
 
     /// Refuses a batch, for now, unless all that its producer has sent before it is known to be in the log.
     pub fn check_in_turn(&self, batch: &Batch) -> Result<(), PartitionError> {
-        self.lock().check_in_turn(self, batch)
+        self.lock().check_in_turn(batch)
     }
 
     /// Appends the batches once this replica leads, or at once if it already does.
@@ -116,7 +116,7 @@ impl State {
         acks: Acks,
         after: &mut PostUnlock,
     ) -> Result<Produced, PartitionError> {
-        batches.first().map_or(Ok(()), |batch| self.check_in_turn(partition, batch))?;
+        batches.first().map_or(Ok(()), |batch| self.check_in_turn(batch))?;
         self.produce(partition, batches, acks, after)
     }
 
@@ -124,9 +124,9 @@ impl State {
     /// have been appended by the leader that has stopped, and not have come here: their producer will send them again.
     /// If nothing is known of a producer, any sequence would be taken for its first, and those before it refused for
     /// good. A producer that has only been forgotten sends its batch again, too, and finds the leader.
-    pub(super) fn check_in_turn(&self, partition: &Partition, batch: &Batch) -> Result<(), PartitionError> {
+    pub(super) fn check_in_turn(&self, batch: &Batch) -> Result<(), PartitionError> {
         let (header, committed) = (batch.header(), self.role.leading(self.leader_hint)?.high_watermark());
-        let verdict = self.producers.check(&[info_of(batch)], committed, partition.context.now());
+        let verdict = self.producers.check(&[info_of(batch)], committed);
         let is_unknown = header.has_producer() && header.base_sequence > 0 && !self.producers.knows(header.producer_id);
         if is_unknown || matches!(verdict, Verdict::OutOfOrderSequence { .. }) {
             return Err(PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Overtaking });

@@ -78,7 +78,7 @@ impl State {
             // Why one was refused may be over a moment later, and the next of its producer must not overtake it.
             let producer = batch.header().has_producer().then(|| batch.header().producer_id);
             if let Some((_, refusal)) = coming_again.iter().find(|(of, _)| Some(*of) == producer) {
-                self.check_in_turn(partition, batch).map_err(|_| PartitionError::clone(refusal))?;
+                self.check_in_turn(batch).map_err(|_| PartitionError::clone(refusal))?;
             }
             let produced = self.produce(partition, slice::from_mut(batch), acks, after);
             let refusal = produced.as_ref().err().filter(|error| error.code().is_retriable());
@@ -122,7 +122,7 @@ impl State {
         let leader = self.writable(partition, now)?;
         leader.may_append(acks)?;
         let infos: Vec<BatchInfo> = batches.iter().map(info_of).collect();
-        let verdict = self.producers.check(&infos, leader.high_watermark(), now);
+        let verdict = self.producers.check(&infos, leader.high_watermark());
         if verdict == Verdict::Append {
             self.check_transactions(&infos)?;
         }

@@ -16,9 +16,10 @@
 //! The marker that ends a transaction has no sequence, and neither have offsets that are committed in one: both are
 //! recorded, but not by sequence. A marker is judged by its epochs alone (`check_marker`).
 //!
-//! Invariants: what is recorded is what the log holds; a producer with a batch above the high watermark is never
-//! forgotten; nor is one that may still repeat its last batch forgotten to make room for others; the epoch of a
-//! producer never falls, nor does that of its coordinator.
+//! Invariants: what is recorded is what the log holds; a producer with an open transaction or an uncommitted batch is
+//! never forgotten; the epoch of a producer never falls, nor does that of its coordinator.
+//!
+//! The number of producers is bounded. At the limit, a new producer evicts those that have been idle the longest.
 //!
 //! Rebuilt at start in this order: `import_from` and `import` for the snapshot and its rows, then `record` for every
 //! batch of the log after it.
@@ -32,7 +33,6 @@ pub use super::sequences::Sequence;
 use super::sequences::{Mark, Window};
 use super::transactions::Transactions;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
-use crate::base::limits::PRODUCER_RETRIES_MS;
 use crate::base::time::Millis;
 use crate::record::{AbortedTransaction, EndTxnMarker, TransactionMarker, TxnOutcome};
 
@@ -81,7 +81,7 @@ pub enum Verdict {
     InvalidProducerEpoch {
         current: ProducerEpoch,
     },
-    /// The partition knows as many producers as it may and has to remember every one of them; to be retried.
+    /// The partition is at its producer limit, and none of them can be evicted yet. The client should retry.
     TooManyProducers,
 }
 
@@ -163,13 +163,12 @@ impl Producers {
     }
 
     /// Judges batches together, of one request or of several: nothing is recorded before all of them may be appended.
-    pub fn check(&self, batches: &[BatchInfo], high_watermark: Offset, now: Millis) -> Verdict {
-        let may_repeat = |producer: &Producer| producer.may_repeat(high_watermark, now);
+    pub fn check(&self, batches: &[BatchInfo], high_watermark: Offset) -> Verdict {
         let mut first_duplicate = None;
         let mut last = Verdict::Append;
         for (place, batch) in batches.iter().enumerate() {
             let Some(stamp) = batch.stamp else { continue };
-            let verdict = self.judge(&batches[..place], &stamp, batch.last_offset_delta, may_repeat);
+            let verdict = self.judge(&batches[..place], &stamp, batch.last_offset_delta, high_watermark);
             match (verdict, first_duplicate) {
                 (Verdict::Duplicate { base_offset, .. }, None) if place == 0 => first_duplicate = Some(base_offset),
                 // Some are in the log and some are not, and no single answer fits: each is to be judged by itself.
@@ -220,8 +219,7 @@ impl Producers {
         let stamp = batch.stamp?;
         let room = self.count_max.saturating_add(self.count_max / SURPLUS_PART);
         if self.known.len() >= room && !self.known.contains_key(&stamp.id) {
-            // What lies before this batch may go, committed or not: the leader has seen to it (`evict`).
-            self.evict(high_watermark.max(batch.base_offset));
+            self.evict(batch, high_watermark);
         }
         let fresh = || Producer::new(stamp.epoch, batch.base_offset, at);
         let producer = self.known.entry(stamp.id).or_insert_with(fresh);
@@ -323,13 +321,7 @@ impl Producers {
         }
     }
 
-    fn judge(
-        &self,
-        earlier: &[BatchInfo],
-        stamp: &Stamp,
-        last_offset_delta: i32,
-        may_repeat: impl Fn(&Producer) -> bool,
-    ) -> Verdict {
+    fn judge(&self, earlier: &[BatchInfo], stamp: &Stamp, last_offset_delta: i32, high_watermark: Offset) -> Verdict {
         let Some(first_sequence) = stamp.first_sequence else { return Verdict::Append };
         let before = earlier.iter().rev().find_map(|batch| {
             let same = batch.stamp.filter(|other| other.id == stamp.id)?;
@@ -338,7 +330,7 @@ impl Producers {
         let known = self.known.get(&stamp.id);
         let state = before.or_else(|| known.map(|producer| (producer.epoch, producer.window.last_sequence())));
         let Some((epoch, last_sequence)) = state else {
-            return self.admit(earlier.len(), may_repeat);
+            return self.admit(earlier.len(), high_watermark);
         };
         if stamp.epoch < epoch {
             return Verdict::InvalidProducerEpoch { current: epoch };
@@ -360,22 +352,27 @@ impl Producers {
     /// A producer of which nothing is known may begin with any sequence, as in Kafka: its state may have expired, or
     /// its records been deleted, while it was alive.
     /// The `earlier` batches judged with it count as if each had a new producer.
-    fn admit(&self, earlier: usize, may_repeat: impl Fn(&Producer) -> bool) -> Verdict {
-        let fits = |producers: usize| producers + earlier < self.count_max;
-        let kept = || self.known.values().filter(|producer| may_repeat(producer)).count();
-        match fits(self.known.len()) || fits(kept()) {
+    fn admit(&self, earlier: usize, high_watermark: Offset) -> Verdict {
+        let surplus = (self.known.len() + earlier + 1).saturating_sub(self.count_max);
+        let evictable = self.known.values().filter(|producer| !producer.must_be_kept(high_watermark));
+        match evictable.take(surplus).count() == surplus {
             true => Verdict::Append,
             false => Verdict::TooManyProducers,
         }
     }
 
-    /// Makes room by forgetting the producers whose last batches are the oldest.
+    /// Makes room for the producer of `batch` by evicting the producers whose last batches are the oldest.
     ///
-    /// Their age is their place in the log, not a time: a leader takes no new producer unless there is room for all
-    /// that may repeat a batch, and those are the last in its log. So a follower forgets none of them either, however
-    /// fast it copies. If all must be kept, there are more than the limit.
-    fn evict(&mut self, high_watermark: Offset) {
-        let idle = self.known.iter().filter(|(_, producer)| !producer.must_be_kept(high_watermark));
+    /// Followers and recovery do not know the high watermark that the leader had when it appended the batch, so age is
+    /// measured by log position. The leader admitted the producer only because enough of the oldest were committed.
+    /// Markers and transactional offsets are not subject to admission, so they evict only what is known to be safe.
+    fn evict(&mut self, batch: &BatchInfo, high_watermark: Offset) {
+        let was_admitted = batch.stamp.is_some_and(|stamp| stamp.first_sequence.is_some());
+        let is_evictable = |producer: &Producer| match was_admitted || producer.window.is_empty() {
+            true => !producer.must_be_kept(high_watermark.max(batch.base_offset)),
+            false => !producer.must_be_kept(high_watermark),
+        };
+        let idle = self.known.iter().filter(|(_, producer)| is_evictable(producer));
         // First those that have no batch to repeat: markers bring producers that no leader has admitted.
         let mut idle: Vec<_> = idle.map(|(id, it)| (!it.window.is_empty(), it.last_offset(), *id)).collect();
         idle.sort_unstable();
@@ -438,18 +435,13 @@ impl Producer {
         })
     }
 
-    /// Whether it may still repeat its last batch: that may not have been answered yet, or the answer may be lost.
-    fn may_repeat(&self, high_watermark: Offset, now: Millis) -> bool {
-        self.must_be_kept(high_watermark) || now.ms_since(self.appended_at) < PRODUCER_RETRIES_MS
-    }
-
     fn last_offset(&self) -> Offset {
         self.window.last().map(|mark| mark.last_offset).max(self.last_unnumbered).unwrap_or(self.since)
     }
 
     /// Whether it must not be forgotten: its last batch is not committed, so not answered, or its transaction is open.
     fn must_be_kept(&self, high_watermark: Offset) -> bool {
-        let in_flight = self.window.last().is_some_and(|mark| mark.last_offset >= high_watermark);
+        let in_flight = !self.window.is_empty() && self.last_offset() >= high_watermark;
         in_flight || self.current_txn_first_offset.is_some()
     }
 

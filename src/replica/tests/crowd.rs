@@ -1,8 +1,7 @@
 //! More producers than a partition may remember: whoever copies a leader's log or reads it again after a crash forgets
-//! as many as the leader does, and none that may still repeat a batch.
+//! as many as the leader does, and none that has an uncommitted batch.
 
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
-use crate::base::limits::PRODUCER_RETRIES_MS;
 use crate::base::time::Millis;
 use crate::record::{EndTxnMarker, TxnOutcome};
 use crate::replica::producers::{BatchInfo, Producers, Sequence, Stamp, Verdict};
@@ -26,32 +25,29 @@ fn batch(at: i64) -> BatchInfo {
 #[test]
 fn every_replica_forgets_producers_as_their_leader_does() {
     let [mut leader, mut follower, mut recovered] = [0; 3].map(|_| Producers::new(PRODUCERS_MAX));
-    let (mut end, mut committed, mut appended_at) = (0, 0, Vec::new());
-    for step in 0..20_000_u64 {
-        let now = Millis(PRODUCER_RETRIES_MS + step * PRODUCER_RETRIES_MS / 50);
+    let (mut end, mut committed, now) = (0, 0, Millis(0));
+    for step in 0..2_000 {
         // Commits come late, and now and then not at all for a while.
-        if step % 100 < 80 {
+        if step % 500 < 400 {
             committed = end.max(3) - 3;
         }
         let new = batch(end);
-        if leader.check(&[new], Offset(committed), now) == Verdict::Append {
+        if leader.check(&[new], Offset(committed)) == Verdict::Append {
             leader.record(&new, Offset(committed), now);
             follower.record(&new, Offset(0), now); // it has copied all of this before it heard of any commit
             recovered.record(&new, Offset(0), now); // nor does a log say how much of it is committed
-            appended_at.push(now);
             end += 1;
         }
         for (who, producers) in [("the leader", &leader), ("a follower", &follower), ("a recovery", &recovered)] {
             assert!(producers.len() <= PRODUCERS_MAX + PRODUCERS_MAX / 16, "{who} remembers {}", producers.len());
-            let may_repeat =
-                |at: &i64| *at >= committed || now.ms_since(appended_at[*at as usize]) < PRODUCER_RETRIES_MS;
-            for at in (0..end).rev().take_while(may_repeat) {
-                let verdict = producers.check(&[batch(at)], Offset(committed), now);
+            // The most recent producers are kept, and they include all with an uncommitted batch.
+            for at in committed.min(end - PRODUCERS_MAX as i64).max(0)..end {
+                let verdict = producers.check(&[batch(at)], Offset(committed));
                 assert!(matches!(verdict, Verdict::Duplicate { .. }), "{who} takes batch {at} twice: {verdict:?}");
             }
         }
     }
-    assert!(end > 10_000, "only {end} producers came");
+    assert!(end > 1_800, "only {end} producers came");
 }
 
 #[test]
@@ -67,5 +63,5 @@ fn markers_of_unknown_producers_push_out_nobody_who_may_repeat_a_batch() {
             now,
         );
     }
-    assert!(matches!(producers.check(&[batch(0)], Offset(1_000), now), Verdict::Duplicate { .. }));
+    assert!(matches!(producers.check(&[batch(0)], Offset(1_000)), Verdict::Duplicate { .. }));
 }

@@ -418,7 +418,7 @@ impl Stage {
             }
             "produce" => {
                 let batches = batches(words, self.log_end);
-                let verdict = self.producers.check(&batches, self.high_watermark, self.now);
+                let verdict = self.producers.check(&batches, self.high_watermark);
                 if verdict == Verdict::Append {
                     self.record(&batches);
                 } else {

@@ -48,7 +48,7 @@ impl World {
         let mut effects = Vec::new();
         let base_offset = broker.log.end();
         let batch = entry.batch(base_offset);
-        match broker.producers.check(&[batch], leader.high_watermark(), self.now) {
+        match broker.producers.check(&[batch], leader.high_watermark()) {
             Verdict::Append => {
                 let leader_epoch = leader.leader_epoch();
                 broker.log.append(Entry { leader_epoch, ..entry });
