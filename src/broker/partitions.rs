@@ -353,6 +353,7 @@ fn target_role(image: &Image, topic: &Topic, index: PartitionIndex, me: NodeId) 
             leader,
             leader_epoch: state.leader_epoch,
             unclean_epoch: state.unclean_epoch,
+            is_being_added: assigned.only(me).is_subset_of(state.adding.without(state.isr)),
         }),
         None => TargetRole::Wait,
     })

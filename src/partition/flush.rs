@@ -83,8 +83,7 @@ impl State {
         after: &mut PostUnlock,
     ) {
         let waiting = self.log.log_end().0 - self.log.recovery_point().0;
-        let is_fsync = self.settings.policy.durability == Durability::Fsync;
-        if rolled || is_fsync || waiting >= self.settings.flush.records {
+        if rolled || self.must_flush() || waiting >= self.settings.flush.records {
             return self.flush_when_due(partition, after);
         }
         if let (Some(ms), None) = (self.settings.flush.ms, self.maintenance.flush_at) {
@@ -94,11 +93,17 @@ impl State {
         }
     }
 
-    /// With `durability=fsync`, has everything flushed that is not durable yet; also what an earlier process has left
-    /// in the page cache: nothing else would, and until then a replica that came back could not rejoin the ISR.
+    /// Whether every append is flushed at once: with `durability=fsync`, or while a reassignment adds this replica.
+    fn must_flush(&self) -> bool {
+        self.settings.policy.durability == Durability::Fsync
+            || matches!(&self.role, Role::Following(follower) if follower.core.must_flush())
+    }
+
+    /// If `must_flush` holds, flushes everything that is not durable yet, including what an earlier process left in the
+    /// page cache. Nothing else would, and until then the replica could not join the ISR.
     pub(super) fn flush_if_promised(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         let is_flushed = self.log.recovery_point() >= self.log.log_end();
-        if self.settings.policy.durability == Durability::Fsync && !is_flushed {
+        if self.must_flush() && !is_flushed {
             self.flush_when_due(partition, after);
         }
     }

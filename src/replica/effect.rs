@@ -63,6 +63,8 @@ pub struct Open {
     pub log_end: Offset,
     /// The epoch of the follower's last record.
     pub last_epoch: Option<LeaderEpoch>,
+    /// The follower flushes its log while a reassignment is adding it. False only for older releases.
+    pub flushes_while_adding: bool,
 }
 
 /// Who sends an [`Open`]: what the connection's handshake told.

@@ -38,6 +38,8 @@ pub struct Leadership {
     pub leader_epoch: LeaderEpoch,
     /// The latest epoch whose leader was elected uncleanly: committed records that it lacked have been given up.
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// A reassignment is adding this replica, and it is not in the ISR yet.
+    pub is_being_added: bool,
 }
 
 /// What a leader sent, as far as it is judged: one or more whole batches.
@@ -149,6 +151,7 @@ impl Follower {
             log_start: self.log.log_start,
             log_end: self.log.end,
             last_epoch: epochs.last_epoch(),
+            flushes_while_adding: true,
         })
     }
 
@@ -287,6 +290,11 @@ impl Follower {
     /// Whether the leader sends records on this stream.
     pub fn copies_on(&self, stream: StreamId) -> bool {
         self.phase == Phase::Streaming(stream)
+    }
+
+    /// Whether the leader waits for this replica to flush its log before it may join the ISR (R8).
+    pub fn must_flush(&self) -> bool {
+        self.leadership.is_some_and(|leadership| leadership.is_being_added)
     }
 
     pub fn is_faulted(&self) -> bool {

@@ -86,6 +86,10 @@ pub(super) struct RemoteReplica {
     /// How far it reaches; `None` until it opened in this leader epoch.
     ends: Option<LogEnds>,
     lag: LagClock,
+    /// Copied from the `Open` of its stream.
+    pub(super) flushes_while_adding: bool,
+    /// The offset up to which it must flush before it joins the ISR. Set while it is being added and is caught up.
+    flush_target: Option<Offset>,
 }
 
 impl RemoteReplica {
@@ -101,6 +105,8 @@ impl RemoteReplica {
             stream: None,
             ends: None,
             lag: LagClock { caught_up_at: replica.in_isr.then_some(now), mark_end: log_end, mark_at: now },
+            flushes_while_adding: false,
+            flush_target: None,
         }
     }
 
@@ -141,6 +147,7 @@ impl RemoteReplica {
         self.stream = Some(stream);
         self.ends = Some(ends);
         self.lag.advance(ends.end, log_end, now);
+        self.flush_target = None;
     }
 
     /// The stream ended; what was acknowledged on it stays true until its broker registers anew.
@@ -188,6 +195,20 @@ impl RemoteReplica {
     /// below what an earlier leader committed, but its log never is.
     pub(super) fn may_join(&self, must_have: Offset, log_end: Offset, now: Millis, policy: &Policy) -> bool {
         self.is_live() && self.counted(policy).is_some_and(|end| end >= must_have) && self.in_sync(log_end, now, policy)
+    }
+
+    /// R8: fixes the offset that a replica being added must flush, at the moment it catches up.
+    ///
+    /// Its joining the ISR completes the reassignment and deletes the old replica, so the copy must be durable first.
+    /// The target does not follow the high watermark, or a flush could never reach it under load.
+    pub(super) fn update_flush_target(&mut self, committed: Offset, log_end: Offset, now: Millis, policy: &Policy) {
+        let must_flush = self.adding && !self.member && self.flushes_while_adding;
+        let is_due = must_flush && self.may_join(committed, log_end, now, policy);
+        self.flush_target = is_due.then(|| self.flush_target.unwrap_or(committed));
+    }
+
+    pub(super) fn has_reached_flush_target(&self) -> bool {
+        self.flush_target.is_none_or(|target| self.has_flushed(target))
     }
 
     /// It has the whole log, or was caught up within `replica.lag.time.max.ms` (R9 of the rules in `replica/mod.rs`).

@@ -207,6 +207,7 @@ impl Leader {
         // The first acknowledgement will say how much is flushed.
         let ends = LogEnds { log_start: open.log_start, end: open.log_end, flushed_end: open.log_start };
         follower.open(open.stream, ends, self.log.end, now);
+        follower.flushes_while_adding = open.flushes_while_adding;
         self.review(now, effects);
         Opened::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start }
     }
@@ -439,6 +440,10 @@ impl Leader {
     /// R8, R9, R10: proposes to shrink or expand the ISR (Kafka's `maybeShrinkIsr` and `maybeExpandIsr`), unless it is
     /// as it should be or another proposal stands in the way.
     fn review_isr(&mut self, now: Millis, effects: &mut LeaderEffects) {
+        let committed = self.committed_at_most();
+        for follower in &mut self.followers {
+            follower.update_flush_target(committed, self.log.end, now, &self.policy);
+        }
         match self.proposing {
             Proposing::InFlight | Proposing::Stopped => return,
             Proposing::Resting { until } if now < until => return,
@@ -461,7 +466,7 @@ impl Leader {
             true => self.high_watermark,
             false => self.committed_at_most(),
         };
-        follower.may_join(must_have, self.log.end, now, &self.policy)
+        follower.may_join(must_have, self.log.end, now, &self.policy) && follower.has_reached_flush_target()
     }
 
     /// Nothing that this leader does not know to be committed is so past here: an earlier one may have committed all

@@ -34,7 +34,7 @@
 //! | R5 | a follower's high watermark is the leader's, as far as its own log reaches | `follower.rs` |
 //! | R6 | acknowledgements count only on the stream opened in this epoch | `leader.rs` |
 //! | R7 | high watermark: least end of all that may be in the ISR; strict min ISR | `leader.rs`, `isr.rs` |
-//! | R8 | who may join the ISR | `isr.rs` |
+//! | R8 | who may join the ISR; a replica that a reassignment adds must flush first | `isr.rs` |
 //! | R9 | who is too late to stay in it | `isr.rs` |
 //! | R10 | one proposal in flight, built anew from state for every attempt | `leader.rs` |
 //! | R11 | a change of the ISR alone ends no stream | `leader.rs` |

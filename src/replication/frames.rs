@@ -55,6 +55,7 @@ pub(super) fn open_out(handle: Handle, topic: TopicId, partition: PartitionIndex
         log_start: open.log_start.0,
         log_end: open.log_end.0,
         last_epoch: open.last_epoch.map(|epoch| epoch.0),
+        flushes_while_adding: open.flushes_while_adding,
     })
 }
 
@@ -69,6 +70,7 @@ pub(super) fn open_in(open: &proto::Open, stream: StreamId) -> Result<(TopicId, 
         log_start: Offset(open.log_start),
         log_end: Offset(open.log_end),
         last_epoch: open.last_epoch.map(LeaderEpoch),
+        flushes_while_adding: open.flushes_while_adding,
     };
     Ok((TopicId(uuid(&open.topic_id)?), PartitionIndex(open.partition), opened))
 }

@@ -355,7 +355,7 @@ impl Stage {
                 let leader_epoch = LeaderEpoch(words.or("epoch", 1) as i32);
                 let leader = NodeId(words.place(1) as i32);
                 let unclean_epoch = words.value("unclean").map(|epoch| LeaderEpoch(epoch as i32));
-                let leadership = Leadership { leader, leader_epoch, unclean_epoch };
+                let leadership = Leadership { leader, leader_epoch, unclean_epoch, is_being_added: false };
                 follower.follow(leadership, &mut effects);
             }
             "detach" => follower.detach(),
@@ -534,7 +534,7 @@ fn ack(words: &Words<'_>) -> Ack {
     Ack { stream: StreamId(words.place(1) as u64), ends: LogEnds { log_start, end: Offset(end), flushed_end } }
 }
 
-/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0]`
+/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0] [old_release]`
 fn opening(words: &Words<'_>, leader_epoch: LeaderEpoch) -> (Opener, Open) {
     let id = words.place(1);
     let opener = Opener { id: NodeId(id as i32), broker_epoch: BrokerEpoch(words.or("broker", 100 + id)) };
@@ -544,6 +544,7 @@ fn opening(words: &Words<'_>, leader_epoch: LeaderEpoch) -> (Opener, Open) {
         log_start: Offset(words.or("start", 0)),
         log_end: Offset(words.or("end", 0)),
         last_epoch: words.value("last").map(|epoch| LeaderEpoch(epoch as i32)),
+        flushes_while_adding: !words.has("old_release"),
     };
     (opener, open)
 }

@@ -222,7 +222,7 @@ impl Cluster {
                 awaits_flush: false,
             })
         } else {
-            TargetRole::Follow(Leadership { leader, leader_epoch, unclean_epoch: None })
+            TargetRole::Follow(Leadership { leader, leader_epoch, unclean_epoch: None, is_being_added: false })
         };
         self.brokers[&id].partition(index).apply_role(&target_role).unwrap();
     }

@@ -19,7 +19,7 @@ use dohle::record::BatchBuilder;
 use dohle::replica::StreamId;
 use dohle::replica::effect::Opened;
 use dohle::replica::epochs::EpochEnd;
-use dohle::replica::follower::Leadership;
+use dohle::replica::follower::{Data, Leadership, Marks};
 use dohle::replica::isr::{Replica, Standing};
 use dohle::replica::leader::{Acks, Assignment};
 use futures_util::FutureExt;
@@ -67,9 +67,10 @@ impl Disks {
     fn effects_of(&self, partition: &Arc<Partition>) -> Vec<PartitionEffect> {
         let effects = self.around.effects.next().now_or_never().expect("some are waiting");
         let is_ours = |effect: &PartitionEffect| match effect {
-            PartitionEffect::StartOver(of, ..) | PartitionEffect::Truncate(of, ..) | PartitionEffect::Upkeep(of) => {
-                Arc::ptr_eq(of, partition)
-            }
+            PartitionEffect::StartOver(of, ..)
+            | PartitionEffect::Truncate(of, ..)
+            | PartitionEffect::Upkeep(of)
+            | PartitionEffect::Flush(of) => Arc::ptr_eq(of, partition),
             _ => false,
         };
         effects.into_iter().filter(is_ours).collect()
@@ -320,7 +321,8 @@ async fn retention_is_enforced_only_at_the_check_interval() {
 #[test]
 fn a_follower_that_knows_producers_is_looked_at_even_if_nothing_comes() {
     let disks = Disks::new();
-    let leadership = Leadership { leader: NodeId(2), leader_epoch: LeaderEpoch(1), unclean_epoch: None };
+    let leadership =
+        Leadership { leader: NodeId(2), leader_epoch: LeaderEpoch(1), unclean_epoch: None, is_being_added: false };
     let partition = disks.open(&disks.start().unwrap(), 0).unwrap();
     partition.apply_role(&TargetRole::Lead(alone())).unwrap();
     let batch = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), 0).record(WallMillis(1), None, None, &[]);
@@ -400,10 +402,30 @@ fn each_new_segment_has_a_producer_snapshot_at_its_base_offset() {
     assert_eq!([1, 2, 3].map(has_snapshot), [true, true, false]);
 }
 
+#[test]
+fn a_follower_flushes_while_a_reassignment_adds_it() {
+    for is_being_added in [false, true] {
+        let disks = Disks::new();
+        let partition = disks.open(&disks.start().unwrap(), 0).unwrap();
+        let (stream, leader_epoch, zero) = (StreamId(1), LeaderEpoch(1), Offset(0));
+        let leadership = Leadership { leader: NodeId(2), leader_epoch, unclean_epoch: None, is_being_added };
+        partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
+        partition.open(stream).expect("it follows");
+        partition.on_opened(stream, Opened::Ok { high_watermark: zero, log_start: zero }, Vec::new());
+
+        let mut copied = batch(0, 1, 10);
+        copied.assign(zero, leader_epoch);
+        let marks = Marks { high_watermark: Offset(1), log_start: zero };
+        partition.on_data(&Data { stream, leader_epoch, base_offset: zero }, marks, &[copied]).unwrap();
+        let flushes = disks.effects_of(&partition).iter().any(|effect| matches!(effect, PartitionEffect::Flush(_)));
+        assert_eq!(flushes, is_being_added);
+    }
+}
+
 /// Has a partition follow a leader that was elected uncleanly in epoch 1, and whose log is another from here on.
 fn part(partition: &Arc<Partition>, end: Offset) {
     let (leader_epoch, unclean_epoch) = (LeaderEpoch(1), Some(LeaderEpoch(1)));
-    let leadership = Leadership { leader: NodeId(2), leader_epoch, unclean_epoch };
+    let leadership = Leadership { leader: NodeId(2), leader_epoch, unclean_epoch, is_being_added: false };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     partition.open(StreamId(1)).expect("it follows");
     partition.on_opened(StreamId(1), Opened::Diverged(EpochEnd { epoch: LeaderEpoch(0), end }), Vec::new());
@@ -411,7 +433,7 @@ fn part(partition: &Arc<Partition>, end: Offset) {
 
 /// Has a partition follow a leader in this epoch whose log begins only here, after all that the partition has.
 fn fall_behind(partition: &Arc<Partition>, log_start: Offset, leader_epoch: LeaderEpoch) {
-    let leadership = Leadership { leader: NodeId(2), leader_epoch, unclean_epoch: None };
+    let leadership = Leadership { leader: NodeId(2), leader_epoch, unclean_epoch: None, is_being_added: false };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     partition.open(StreamId(1)).expect("it follows");
     partition.on_opened(StreamId(1), Opened::OutOfRange { log_start }, Vec::new());

@@ -79,7 +79,10 @@ impl World {
             match metadata.leader {
                 Some(leader) => {
                     let leader_epoch = metadata.leader_epoch;
-                    follower.follow(Leadership { leader, leader_epoch, unclean_epoch: None }, &mut effects);
+                    follower.follow(
+                        Leadership { leader, leader_epoch, unclean_epoch: None, is_being_added: false },
+                        &mut effects,
+                    );
                 }
                 None => follower.detach(),
             }
