@@ -180,6 +180,12 @@ impl State {
                 let Some((_, epoch)) = self.leader_hint else { return };
                 after.effect(PartitionEffect::StartOver(Arc::clone(partition), log_start, epoch));
             }
+            FollowerEffect::WarnCommittedTruncated { from, diverged_at, high_watermark } => tracing::warn!(
+                event = "log.truncated_below_high_watermark",
+                topic = %partition.name, partition = %partition.index,
+                records = high_watermark.0 - from.0, %from, %diverged_at, %high_watermark,
+                "truncating committed records after an unclean leader election"
+            ),
             FollowerEffect::ForgetEmptyEpochs => self.forget_empty_epochs(),
             FollowerEffect::Ack(ack) => after.effect(PartitionEffect::Acknowledge(Arc::clone(partition), ack)),
             // Producers may still wait here for appends of when this replica led. Consumers read from the leader, but a

@@ -163,6 +163,14 @@ impl Partition {
         settings: TopicSettings,
     ) -> Arc<Self> {
         let ends = ends_of(&log);
+        if ends.end < high_watermark {
+            tracing::warn!(
+                event = "log.recovered_below_high_watermark",
+                topic = %name, partition = %index,
+                records = high_watermark.0 - ends.end.0, log_end = %ends.end, %high_watermark,
+                "recovered a log that ends below its high watermark; this replica lost committed records"
+            );
+        }
         let high_watermark = high_watermark.max(ends.log_start).min(ends.end);
         producers.on_high_watermark(high_watermark);
         let folder = log.folder().to_path_buf();

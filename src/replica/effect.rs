@@ -31,6 +31,9 @@ pub enum FollowerEffect {
     Truncate { to: Offset },
     /// Drop the whole log and start an empty one here, then call `on_restarted`.
     RestartAt { log_start: Offset },
+    /// Log a warning: the `Truncate` or `RestartAt` that follows removes committed records, from `from` up to the high
+    /// watermark. Those before `diverged_at` will be copied again; the others were lost in an unclean election.
+    WarnCommittedTruncated { from: Offset, diverged_at: Offset, high_watermark: Offset },
     /// Forget the leader epochs that begin at the log's end: this replica led them without taking a record, and the
     /// next record there may be of an earlier one. Kept, they would tell others that the earlier epoch ends too soon.
     ForgetEmptyEpochs,

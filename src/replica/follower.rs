@@ -317,13 +317,18 @@ impl Follower {
             let fault = Fault::TruncationBelowHighWatermark { leader, leader_epoch, to, high_watermark };
             return effects.push(FollowerEffect::Fault(fault));
         }
-        // What was given up is not committed any more: nobody is to write that down while the log is being cut.
-        self.high_watermark = self.high_watermark.min(to).max(self.log.log_start);
         // What compaction has removed for the sake of a record that would be cut now, the leader still has: a log that
         // was cut there would lack it for good. Compaction looks only at what is committed, which no clean election
         // cuts; and after one of those this replica may still be counted on to have everything.
         let lacks_records = was_given_up && to < epochs.compacted_to();
-        let (phase, effect) = match to < self.log.log_start || lacks_records {
+        let restarts = to < self.log.log_start || lacks_records;
+        let (from, high_watermark) = (if restarts { self.log.log_start } else { to }, self.high_watermark);
+        if from < high_watermark {
+            effects.push(FollowerEffect::WarnCommittedTruncated { from, diverged_at: to, high_watermark });
+        }
+        // What was given up is not committed any more: nobody is to write that down while the log is being cut.
+        self.high_watermark = high_watermark.min(to).max(self.log.log_start);
+        let (phase, effect) = match restarts {
             true => {
                 let log_start = to.min(self.log.log_start);
                 (Phase::Restarting(log_start), FollowerEffect::RestartAt { log_start })

@@ -592,6 +592,9 @@ fn follower_text(effect: &FollowerEffect) -> String {
     match effect {
         FollowerEffect::OpenAfter { ms } => format!("open after {ms} ms"),
         FollowerEffect::Truncate { to } => format!("truncate to {to}"),
+        FollowerEffect::WarnCommittedTruncated { from, high_watermark, .. } => {
+            format!("warn of {} committed records", high_watermark.0 - from.0)
+        }
         FollowerEffect::ForgetEmptyEpochs => "forget empty epochs".to_owned(),
         FollowerEffect::RestartAt { log_start } => format!("restart at {log_start}"),
         FollowerEffect::HighWatermark(offset) => format!("high watermark {offset}"),

@@ -229,6 +229,7 @@ impl World {
                     }
                 }
                 FollowerEffect::RestartAt { .. } | FollowerEffect::LogStart(_) => panic!("no log starts past 0 here"),
+                FollowerEffect::WarnCommittedTruncated { .. } => panic!("broker {id} truncates committed records"),
                 FollowerEffect::Fault(fault) => panic!("broker {id}: {fault}"),
             }
         }
