@@ -354,6 +354,7 @@ fn target_role(image: &Image, topic: &Topic, index: PartitionIndex, me: NodeId) 
             leader_epoch: state.leader_epoch,
             unclean_epoch: state.unclean_epoch,
             is_being_added: assigned.only(me).is_subset_of(state.adding.without(state.isr)),
+            is_fully_replicated: assigned.all().is_subset_of(state.isr),
         }),
         None => TargetRole::Wait,
     })

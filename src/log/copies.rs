@@ -33,7 +33,8 @@ fn compact(log: &mut Log) {
     flush.run().expect("sound");
     log.finish_flush(&flush);
     let dirt = log.dirt(&RULES, log.log_end(), NOW).expect("sound");
-    let brief = Brief { now: NOW, key_bytes_max: 1 << 12, rules: RULES, producers: BTreeMap::new() };
+    let brief =
+        Brief { now: NOW, key_bytes_max: 1 << 12, rules: RULES, producers: BTreeMap::new(), is_fully_replicated: true };
     let mut pass = log.begin_compaction(&dirt, brief).expect("sound");
     loop {
         match pass.step().expect("sound") {

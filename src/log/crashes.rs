@@ -165,7 +165,13 @@ impl Run {
         self.known.recovery_point = self.log.recovery_point();
         let stable_end = self.owner.first_open().unwrap_or(self.end);
         let dirt = self.log.dirt(&rules, stable_end, WallMillis(2_000))?;
-        let brief = Brief { now: WallMillis(2_000), key_bytes_max: 1 << 12, rules, producers: BTreeMap::new() };
+        let brief = Brief {
+            now: WallMillis(2_000),
+            key_bytes_max: 1 << 12,
+            rules,
+            producers: BTreeMap::new(),
+            is_fully_replicated: true,
+        };
         // What is compacted is committed, so nothing will be cut there.
         self.cleaned_to = self.cleaned_to.max(dirt.until);
         let mut pass = self.log.begin_compaction(&dirt, brief)?;

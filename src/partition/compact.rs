@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::PartitionError;
-use super::state::Partition;
+use super::state::{Partition, Role};
 use crate::base::ids::{Offset, ProducerId};
 use crate::log::{Brief, Cleaned, Compaction, Dirt, LastBatch, Retired};
 use crate::replica::producers::ProducerRow;
@@ -32,7 +32,12 @@ impl Partition {
         let mut state = self.lock();
         let Some(rules) = state.settings.keep.compact else { return Ok(None) };
         let producers = last_batches(&state.producers.export());
-        let brief = Brief { now, key_bytes_max, rules, producers };
+        let is_fully_replicated = match &state.role {
+            Role::Leading(leader) => leader.core.is_fully_replicated(),
+            Role::Following(follower) => follower.core.is_fully_replicated(),
+            Role::Changing => false,
+        };
+        let brief = Brief { now, key_bytes_max, rules, producers, is_fully_replicated };
         Ok(Some(state.log.begin_compaction(dirt, brief)?))
     }
 

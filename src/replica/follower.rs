@@ -40,6 +40,8 @@ pub struct Leadership {
     pub unclean_epoch: Option<LeaderEpoch>,
     /// A reassignment is adding this replica, and it is not in the ISR yet.
     pub is_being_added: bool,
+    /// Every replica of the partition is in the ISR.
+    pub is_fully_replicated: bool,
 }
 
 /// What a leader sent, as far as it is judged: one or more whole batches.
@@ -295,6 +297,11 @@ impl Follower {
     /// Whether the leader waits for this replica to flush its log before it may join the ISR (R8).
     pub fn must_flush(&self) -> bool {
         self.leadership.is_some_and(|leadership| leadership.is_being_added)
+    }
+
+    /// Whether every replica is in the ISR, according to the latest metadata.
+    pub fn is_fully_replicated(&self) -> bool {
+        self.leadership.is_some_and(|leadership| leadership.is_fully_replicated)
     }
 
     pub fn is_faulted(&self) -> bool {

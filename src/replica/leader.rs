@@ -375,6 +375,11 @@ impl Leader {
         isr
     }
 
+    /// Whether every replica is in the ISR, and so has everything below the high watermark.
+    pub fn is_fully_replicated(&self) -> bool {
+        self.followers.iter().all(|follower| follower.member)
+    }
+
     /// Whether the high watermark stands still for want of in-sync replicas.
     pub fn is_under_min_isr(&self) -> bool {
         !self.has_enough_replicas()

@@ -21,7 +21,7 @@
 //! horizon has passed, which is written into the batch when the mark is first seen; the last batch of every producer,
 //! if need be without records; the end of a transaction as long as anything of it is there, and a horizon longer. What
 //! was aborted goes. Offsets never change. Besides, the last batch of a cleaned segment stays, so that the file itself
-//! tells how far it reaches.
+//! tells how far it reaches. Unlike in Kafka, transaction markers also stay while any replica is out of sync.
 //!
 //! Invariants: nothing is touched that is not committed, not durable, or in the active segment; the log's mutex is held
 //! only for renames; a log looks the same to its readers before and after, but for what was replaced.
@@ -97,6 +97,9 @@ pub struct Brief {
     pub key_bytes_max: usize,
     pub rules: CompactionRules,
     pub producers: BTreeMap<ProducerId, LastBatch>,
+    /// Every replica has copied the part of the log that is compacted. Until then transaction markers are kept: a
+    /// replica that has a transaction's records and never gets its marker would apply the producer's next outcome.
+    pub is_fully_replicated: bool,
 }
 
 impl Log {

@@ -157,7 +157,7 @@ impl Rewrite {
             return Ok((marker.header().count > 0).then(|| marker.clone()));
         }
         match marker.header().delete_horizon() {
-            Some(horizon) if horizon <= brief.now => Ok(None),
+            Some(horizon) if horizon <= brief.now && brief.is_fully_replicated => Ok(None),
             Some(_) => Ok(Some(marker.clone())),
             None => Unpacked::of(marker, STORED_EXPANDED_BYTES_MAX)?.keep(Some(horizon(brief)), |_| true).map(Some),
         }

@@ -32,6 +32,7 @@ struct Shelf {
     now: WallMillis,
     key_bytes_max: usize,
     producers: BTreeMap<ProducerId, LastBatch>,
+    is_fully_replicated: bool,
 }
 
 /// A record as it is read back: offset, key, value.
@@ -43,7 +44,7 @@ impl Shelf {
         let (arc, topic) = (Arc::new(disk.clone()), TopicId(Uuid([1; 16])));
         let log = Log::create(arc, Path::new(FOLDER), topic, OPTIONS, WallMillis(0)).expect("an empty disk");
         let (now, producers) = (WallMillis(1_000_000), BTreeMap::new());
-        Self { disk, log, owner: Owner::default(), now, key_bytes_max: 1 << 20, producers }
+        Self { disk, log, owner: Owner::default(), now, key_bytes_max: 1 << 20, producers, is_fully_replicated: true }
     }
 
     fn append(&mut self, batch: Batch) -> Offset {
@@ -92,7 +93,13 @@ impl Shelf {
 
     fn brief(&self) -> Brief {
         let (now, key_bytes_max) = (self.now, self.key_bytes_max);
-        Brief { now, key_bytes_max, rules: RULES, producers: self.producers.clone() }
+        Brief {
+            now,
+            key_bytes_max,
+            rules: RULES,
+            producers: self.producers.clone(),
+            is_fully_replicated: self.is_fully_replicated,
+        }
     }
 
     fn compact(&mut self) -> Result<(), LogError> {
@@ -410,6 +417,19 @@ fn a_truncation_does_not_reopen_a_transaction_whose_marker_was_compacted() {
     shelf.log.truncate_to(unreplicated).expect("the offset is in the log");
     shelf.log.visit_producers(&mut shelf.owner).expect("the disk is healthy");
     assert_eq!(shelf.owner.first_open(), None);
+}
+
+#[test]
+fn a_marker_stays_until_every_replica_has_copied_it() {
+    let mut shelf = Shelf::new();
+    shelf.put_transactional("key", "aborted");
+    shelf.end_transaction(TxnOutcome::Abort);
+    for (is_fully_replicated, expected) in [(false, 1), (true, 0)] {
+        shelf.is_fully_replicated = is_fully_replicated;
+        shelf.compact_past_delete_retention();
+        assert_eq!(shelf.batches().iter().filter_map(EndTxnMarker::of).count(), expected);
+        assert_eq!(shelf.view().get("key"), None, "the aborted record is removed either way");
+    }
 }
 
 #[test]

@@ -355,7 +355,13 @@ impl Stage {
                 let leader_epoch = LeaderEpoch(words.or("epoch", 1) as i32);
                 let leader = NodeId(words.place(1) as i32);
                 let unclean_epoch = words.value("unclean").map(|epoch| LeaderEpoch(epoch as i32));
-                let leadership = Leadership { leader, leader_epoch, unclean_epoch, is_being_added: false };
+                let leadership = Leadership {
+                    leader,
+                    leader_epoch,
+                    unclean_epoch,
+                    is_being_added: false,
+                    is_fully_replicated: false,
+                };
                 follower.follow(leadership, &mut effects);
             }
             "detach" => follower.detach(),

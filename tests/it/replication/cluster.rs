@@ -222,7 +222,13 @@ impl Cluster {
                 awaits_flush: false,
             })
         } else {
-            TargetRole::Follow(Leadership { leader, leader_epoch, unclean_epoch: None, is_being_added: false })
+            TargetRole::Follow(Leadership {
+                leader,
+                leader_epoch,
+                unclean_epoch: None,
+                is_being_added: false,
+                is_fully_replicated: true,
+            })
         };
         self.brokers[&id].partition(index).apply_role(&target_role).unwrap();
     }

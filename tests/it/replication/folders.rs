@@ -321,8 +321,13 @@ async fn retention_is_enforced_only_at_the_check_interval() {
 #[test]
 fn a_follower_that_knows_producers_is_looked_at_even_if_nothing_comes() {
     let disks = Disks::new();
-    let leadership =
-        Leadership { leader: NodeId(2), leader_epoch: LeaderEpoch(1), unclean_epoch: None, is_being_added: false };
+    let leadership = Leadership {
+        leader: NodeId(2),
+        leader_epoch: LeaderEpoch(1),
+        unclean_epoch: None,
+        is_being_added: false,
+        is_fully_replicated: false,
+    };
     let partition = disks.open(&disks.start().unwrap(), 0).unwrap();
     partition.apply_role(&TargetRole::Lead(alone())).unwrap();
     let batch = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), 0).record(WallMillis(1), None, None, &[]);
@@ -408,7 +413,13 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
         let disks = Disks::new();
         let partition = disks.open(&disks.start().unwrap(), 0).unwrap();
         let (stream, leader_epoch, zero) = (StreamId(1), LeaderEpoch(1), Offset(0));
-        let leadership = Leadership { leader: NodeId(2), leader_epoch, unclean_epoch: None, is_being_added };
+        let leadership = Leadership {
+            leader: NodeId(2),
+            leader_epoch,
+            unclean_epoch: None,
+            is_being_added,
+            is_fully_replicated: false,
+        };
         partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
         partition.open(stream).expect("it follows");
         partition.on_opened(stream, Opened::Ok { high_watermark: zero, log_start: zero }, Vec::new());
@@ -425,7 +436,13 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
 /// Has a partition follow a leader that was elected uncleanly in epoch 1, and whose log is another from here on.
 fn part(partition: &Arc<Partition>, end: Offset) {
     let (leader_epoch, unclean_epoch) = (LeaderEpoch(1), Some(LeaderEpoch(1)));
-    let leadership = Leadership { leader: NodeId(2), leader_epoch, unclean_epoch, is_being_added: false };
+    let leadership = Leadership {
+        leader: NodeId(2),
+        leader_epoch,
+        unclean_epoch,
+        is_being_added: false,
+        is_fully_replicated: false,
+    };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     partition.open(StreamId(1)).expect("it follows");
     partition.on_opened(StreamId(1), Opened::Diverged(EpochEnd { epoch: LeaderEpoch(0), end }), Vec::new());
@@ -433,7 +450,13 @@ fn part(partition: &Arc<Partition>, end: Offset) {
 
 /// Has a partition follow a leader in this epoch whose log begins only here, after all that the partition has.
 fn fall_behind(partition: &Arc<Partition>, log_start: Offset, leader_epoch: LeaderEpoch) {
-    let leadership = Leadership { leader: NodeId(2), leader_epoch, unclean_epoch: None, is_being_added: false };
+    let leadership = Leadership {
+        leader: NodeId(2),
+        leader_epoch,
+        unclean_epoch: None,
+        is_being_added: false,
+        is_fully_replicated: false,
+    };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     partition.open(StreamId(1)).expect("it follows");
     partition.on_opened(StreamId(1), Opened::OutOfRange { log_start }, Vec::new());

@@ -80,7 +80,13 @@ impl World {
                 Some(leader) => {
                     let leader_epoch = metadata.leader_epoch;
                     follower.follow(
-                        Leadership { leader, leader_epoch, unclean_epoch: None, is_being_added: false },
+                        Leadership {
+                            leader,
+                            leader_epoch,
+                            unclean_epoch: None,
+                            is_being_added: false,
+                            is_fully_replicated: false,
+                        },
                         &mut effects,
                     );
                 }
