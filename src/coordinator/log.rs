@@ -17,10 +17,23 @@ pub struct LogRecord {
     pub value: Option<Bytes>,
 }
 
+impl LogRecord {
+    /// Converts the result of encoding a record. Encoding fails only if the record or one of its strings is too long.
+    pub fn from_encoded(encoded: Result<(Bytes, Option<Bytes>), EncodeError>) -> Result<Self, AppendError> {
+        encoded.map(|(key, value)| Self { key, value }).map_err(|_| AppendError::TooLarge)
+    }
+}
+
 /// The partition that a coordinator's state lives in, while its node leads it.
 pub trait CoordinatorLog {
     /// Appends all of these records or none of them, and says where the last one is.
     fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
+
+    /// Appends a record even if it exceeds the topic's `max.message.bytes`.
+    ///
+    /// This is for records that end a transaction or a group generation. Rejecting one would keep that state for ever,
+    /// because every retry has the same size. The caller must bound the size by other means.
+    fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError>;
 
     /// Like `append`, as a part of a producer's transaction: they count once a marker has committed it. A log that has
     /// no part in transactions refuses.
@@ -74,12 +87,12 @@ pub fn log_records(
 ) -> Result<Vec<LogRecord>, AppendError> {
     let (mut records, mut bytes) = (Vec::with_capacity(encoded.size_hint().0), 0);
     for record in encoded {
-        let (key, value) = record.map_err(|_| AppendError::TooLarge)?;
-        bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+        let record = LogRecord::from_encoded(record)?;
+        bytes += record.key.len() + record.value.as_ref().map_or(0, Bytes::len);
         if bytes > BATCH_BYTES_MAX {
             return Err(AppendError::TooLarge);
         }
-        records.push(LogRecord { key, value });
+        records.push(record);
     }
     Ok(records)
 }

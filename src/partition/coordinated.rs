@@ -53,11 +53,25 @@ impl Partition {
     ///
     /// It is not refused for want of in-sync replicas, but then it is not committed before there are enough: the caller
     /// decides how long to wait, and how much may pile up.
-    pub fn append_in(self: &Arc<Self>, epoch: LeaderEpoch, mut batch: Batch) -> Result<Offset, PartitionError> {
+    pub fn append_in(self: &Arc<Self>, epoch: LeaderEpoch, batch: Batch) -> Result<Offset, PartitionError> {
+        self.append_checked(epoch, batch, State::check_size)
+    }
+
+    /// Like [`Self::append_in`], but ignores the topic's `max.message.bytes`.
+    pub fn append_unlimited_in(self: &Arc<Self>, epoch: LeaderEpoch, batch: Batch) -> Result<Offset, PartitionError> {
+        self.append_checked(epoch, batch, |_, _| Ok(()))
+    }
+
+    fn append_checked(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        mut batch: Batch,
+        check: fn(&State, &Batch) -> Result<(), PartitionError>,
+    ) -> Result<Offset, PartitionError> {
         let moment = self.context.moment();
         self.within(|state, after| {
             state.check_leads_in(self, epoch, moment.now)?;
-            state.check_size(&batch)?;
+            check(state, &batch)?;
             state.producers.check_epoch(batch.header().producer_id, batch.header().producer_epoch)?;
             if batch.header().base_sequence != NO_SEQUENCE {
                 batch.number(NO_SEQUENCE); // followers and later leaders must not judge by it either

@@ -380,6 +380,14 @@ impl CoordinatorLog for PartitionLog<'_> {
         self.write(BatchBuilder::new(), &records)
     }
 
+    fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError> {
+        self.check_room()?;
+        let mut batch = BatchBuilder::new();
+        batch.push(self.wall, Some(&record.key), record.value.as_deref(), &[]);
+        let written = self.partition.append_unlimited_in(self.epoch, batch.build());
+        self.written(written)
+    }
+
     fn append_in_transaction(
         &mut self,
         producer: ProducerId,

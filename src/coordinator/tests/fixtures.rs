@@ -71,6 +71,13 @@ impl CoordinatorLog for Log {
         self.push(Origin::Plain, records)
     }
 
+    fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError> {
+        let limit = std::mem::replace(&mut self.batch_bytes_max, usize::MAX);
+        let appended = self.append(vec![record]);
+        self.batch_bytes_max = limit;
+        appended
+    }
+
     fn append_in_transaction(
         &mut self,
         producer: ProducerId,

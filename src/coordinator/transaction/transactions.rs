@@ -12,8 +12,8 @@ use super::waiting::Waiting;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
-use crate::coordinator::AppendError;
 use crate::coordinator::log::{log_records, write_in_parts};
+use crate::coordinator::{AppendError, LogRecord};
 use crate::record::{TransactionMarker, TxnOutcome};
 use crate::wire::{DecodeError, ErrorCode, Text, Writer};
 
@@ -142,7 +142,13 @@ impl Transactions {
     /// Writes what has become of an id, and begins what follows from that.
     pub(super) fn write(&mut self, env: &mut Env<'_>, id: &Text, transaction: Transaction) -> Result<(), AppendError> {
         let record = records::record(id, Some(&transaction));
-        let at = append(env, &[record])?;
+        let at = match transaction.state {
+            // A Prepare record is a few bytes larger than the Ongoing record before it, which may just have fitted.
+            State::Prepare(_) | State::Complete(_) => {
+                env.log.append_unlimited(LogRecord::from_encoded(record.encode(&mut Writer::new()))?)?
+            }
+            State::Empty | State::Ongoing => append(env, &[record])?,
+        };
         let was_ongoing = self.by_id.get(id).is_some_and(|entry| entry.transaction.state == State::Ongoing);
         let is_ongoing = transaction.state == State::Ongoing;
         self.apply(at, id, transaction);

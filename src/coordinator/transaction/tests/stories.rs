@@ -243,3 +243,23 @@ fn partitions_are_looked_up_in_open_transactions() {
     shard.write_markers();
     assert_eq!(shard.told(asked), Some(Err(ErrorCode::TransactionAbortable)));
 }
+
+#[test]
+fn transaction_that_fills_a_batch_can_be_ended() {
+    for times_out in [true, false] {
+        let mut shard = Shard::new();
+        let producer = shard.begin();
+        shard.add(producer, &[0, 1]).unwrap();
+        let ongoing = &shard.log.records.last().unwrap().record;
+        shard.log.batch_bytes_max = ongoing.key.len() + ongoing.value.as_ref().unwrap().len();
+        assert_eq!(shard.add(producer, &[2]), Err(ErrorCode::UnknownServerError), "the record is full");
+
+        if times_out {
+            shard.pass(TIMEOUT_MS as u64);
+        } else {
+            shard.end(producer, true).unwrap();
+        }
+        shard.write_markers();
+        assert_eq!(shard.state(), if times_out { "CompleteAbort" } else { "CompleteCommit" });
+    }
+}
