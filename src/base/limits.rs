@@ -325,6 +325,10 @@ pub const KAFKA_REQUESTS_IN_FLIGHT_MAX: usize = 64;
 /// answer alone may be larger.
 pub const KAFKA_BYTES_IN_FLIGHT_MAX: usize = 32 * 1024 * 1024;
 
+/// Length of a string in a request, as in Kafka. Older protocol versions and coordinator records store the length in 16
+/// bits, so a longer string could not be returned to other clients or written to a log.
+pub const KAFKA_STRING_BYTES_MAX: usize = i16::MAX as usize;
+
 /// Appends to one partition that are made together, under its lock: what clients have on their way at once, and more.
 pub const APPENDS_TOGETHER_MAX: usize = 64;
 

@@ -13,6 +13,8 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
     /// `ProduceRequest`.
     const NAME: &'static str;
     const API: ApiKey;
+    /// Requests are untrusted, and are decoded with the limits of [`Reader::for_request`].
+    const IS_REQUEST: bool;
 
     /// Reads the fields that `version` has; the others get their defaults. The generated half of [`Self::decode`].
     fn read(version: i16, r: &mut Reader) -> Result<Self, DecodeError>;
@@ -30,7 +32,8 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
         if !Self::API.entry().versions.contain(version) {
             return Err(DecodeError::version(Self::NAME, version));
         }
-        let mut r = Reader::new(body, Self::API.is_flexible(version));
+        let flexible = Self::API.is_flexible(version);
+        let mut r = if Self::IS_REQUEST { Reader::for_request(body, flexible) } else { Reader::new(body, flexible) };
         match Self::read(version, &mut r) {
             Ok(message) => Ok((message, r.rest())),
             Err(error) => Err(error.in_message(Self::NAME, version)),

@@ -13,6 +13,7 @@ use super::error::ErrorCode;
 use super::tagged::{TaggedField, TaggedFields};
 use super::text::Text;
 use super::{Records, Uuid};
+use crate::base::limits::KAFKA_STRING_BYTES_MAX;
 
 /// What an array reserves on its count alone. Beyond that it grows with the elements that are really there: a count
 /// that just fits would otherwise be paid for at every level of nesting.
@@ -25,6 +26,7 @@ pub struct Reader {
     /// Where reading stops: the end of the bytes, or of the tagged field being read.
     end: usize,
     flexible: bool,
+    string_bytes_max: usize,
 }
 
 /// Declares the methods for numbers of a fixed width.
@@ -62,7 +64,12 @@ macro_rules! sized {
 impl Reader {
     /// `flexible` versions have compact lengths and tagged fields.
     pub fn new(bytes: Bytes, flexible: bool) -> Self {
-        Self { at: 0, end: bytes.len(), bytes, flexible }
+        Self { at: 0, end: bytes.len(), bytes, flexible, string_bytes_max: usize::MAX }
+    }
+
+    /// Creates a reader that also enforces the limits on requests.
+    pub fn for_request(bytes: Bytes, flexible: bool) -> Self {
+        Self { string_bytes_max: KAFKA_STRING_BYTES_MAX, ..Self::new(bytes, flexible) }
     }
 
     /// What has not been read.
@@ -238,6 +245,9 @@ impl Reader {
         let length = if self.flexible { self.compact_length(field)? } else { self.short_length(field)? };
         match self.some_slice(field, length)?.map(Text::try_from) {
             None => Ok(None),
+            Some(Ok(text)) if text.as_bytes().len() > self.string_bytes_max => {
+                Err(self.fault(field, Fault::StringTooLong(text.as_bytes().len())))
+            }
             Some(Ok(text)) => Ok(Some(text)),
             Some(Err(_)) => Err(self.fault(field, Fault::NotUtf8)),
         }
@@ -352,6 +362,8 @@ enum Fault {
     Null,
     #[error("not UTF-8")]
     NotUtf8,
+    #[error("a string of {0} bytes exceeds the limit of {KAFKA_STRING_BYTES_MAX}")]
+    StringTooLong(usize),
     #[error("a number of variable length goes on beyond 32 bits")]
     Varint,
     #[error("the byte before a structure says {byte}: expected 1 (there) or {null} (null)")]
@@ -405,8 +417,9 @@ impl std::error::Error for DecodeError {}
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::messages::join_group::JoinGroupRequest;
     use crate::wire::messages::produce::ProduceRequest;
-    use crate::wire::{ApiKey, Frame, Message, RequestHeader, Writer};
+    use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
 
     #[test]
     fn an_error_names_message_version_path_and_place() {
@@ -476,5 +489,20 @@ mod tests {
         let decoded = ProduceRequest::decode(9, body).unwrap();
         let records = decoded.topic_data[0].partition_data[0].records.as_ref().unwrap();
         assert!(frame.as_ptr_range().contains(&records.bytes().as_ptr()), "the records were copied");
+    }
+
+    fn round_trip<R: Request>(version: i16, request: &R) -> Result<R, DecodeError> {
+        let tagged_fields = TaggedFields::default();
+        let header = RequestHeader { api: R::API, version, correlation_id: 1, client_id: None, tagged_fields };
+        let frame = Frame::request(&mut Writer::new(), &header, request).unwrap().body();
+        R::decode(version, RequestHeader::decode(frame).unwrap().1)
+    }
+
+    #[test]
+    fn strings_of_flexible_requests_must_fit_in_older_versions() {
+        let join = |bytes| JoinGroupRequest { protocol_type: "x".repeat(bytes).into(), ..Default::default() };
+        assert!(round_trip(6, &join(KAFKA_STRING_BYTES_MAX)).is_ok());
+        let error = round_trip(6, &join(KAFKA_STRING_BYTES_MAX + 1)).unwrap_err().to_string();
+        assert!(error.contains("protocol_type: a string of 32768 bytes exceeds the limit"), "{error}");
     }
 }

@@ -23,6 +23,7 @@ fn head(api: &Api, name: &str) -> String {
     let mut text = format!("impl Message for {name} {{\n");
     say(&mut text, 1, &format!("const NAME: &'static str = \"{name}\";"));
     say(&mut text, 1, &format!("const API: ApiKey = ApiKey::{};", api.name));
+    say(&mut text, 1, &format!("const IS_REQUEST: bool = {};", name.ends_with("Request")));
     text
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::member::{Member, Parked, join_refusal};
 use super::{ClassicGroup, State, choose_protocol};
-use crate::base::limits::GROUP_PENDING_MEMBERS_MAX;
+use crate::base::limits::{GROUP_PENDING_MEMBERS_MAX, KAFKA_STRING_BYTES_MAX};
 use crate::coordinator::group::env::{Answer, Client, Env, Response};
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
@@ -82,7 +82,9 @@ impl ClassicGroup {
     fn join_new(&mut self, env: &mut Env<'_>, join: &Join<'_>) -> Result<(), ErrorCode> {
         let instance = join.request.group_instance_id.as_ref();
         let name = instance.map_or(join.client.id, |instance| instance.as_str());
-        let id = Text::from(format!("{name}-{}", (env.new_id)()));
+        let suffix = format!("-{}", (env.new_id)());
+        let prefix = &name[..name.floor_char_boundary(KAFKA_STRING_BYTES_MAX - suffix.len())];
+        let id = Text::from(format!("{prefix}{suffix}"));
         if let Some(before) = instance.and_then(|instance| self.static_member(instance)).cloned() {
             return self.replace(env, join, &before, id);
         }

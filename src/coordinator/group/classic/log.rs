@@ -4,10 +4,10 @@ use super::member::Member;
 use super::{ClassicGroup, State};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
-use crate::coordinator::AppendError;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::records::{self, GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord};
-use crate::wire::Text;
+use crate::coordinator::{AppendError, LogRecord};
+use crate::wire::{Text, Writer};
 
 impl ClassicGroup {
     /// A group as its last record says.
@@ -42,11 +42,16 @@ impl ClassicGroup {
         }
     }
 
-    /// Writes that the next generation has no members.
+    /// Writes that the next generation has no members. The batch size limit does not apply, so that the last member can
+    /// always be removed; the record contains only the group id and the protocol type.
     pub(super) fn write_empty(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let generation = self.next_generation();
         let value = self.to_log(env.wall, Vec::new());
-        self.write(env, GroupMetadataValue { generation, protocol: None, leader: None, ..value })
+        let value = GroupMetadataValue { generation, protocol: None, leader: None, ..value };
+        let record = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: self.id.clone() }, Some(value));
+        let record = LogRecord::from_encoded(record.encode(&mut Writer::new()))?;
+        self.written_at = Some(env.log.append_unlimited(record)?);
+        Ok(())
     }
 
     pub(super) fn write(&mut self, env: &mut Env<'_>, value: GroupMetadataValue) -> Result<(), AppendError> {

@@ -1,7 +1,7 @@
 //! Classic groups: joining, rebalancing, leaving, and what becomes of who does not answer.
 
 use super::shard::*;
-use crate::base::limits::GROUP_PROTOCOLS_MAX;
+use crate::base::limits::{GROUP_PROTOCOLS_MAX, KAFKA_STRING_BYTES_MAX};
 use crate::coordinator::AppendError;
 use crate::wire::ErrorCode;
 use crate::wire::messages::join_group::JoinGroupResponse;
@@ -199,4 +199,23 @@ fn member_that_offers_too_much_is_refused() {
     let protocols = vec!["range"; GROUP_PROTOCOLS_MAX + 1];
     let asked = shard.join(&Hello { protocols, ..consumer() });
     assert_eq!(shard.joined(asked).map(|answer| answer.error_code), Some(ErrorCode::InvalidRequest));
+}
+
+#[test]
+fn member_id_derived_from_the_longest_instance_id_can_be_written() {
+    let mut shard = Shard::new();
+    let join = shard.join(&instance(&"x".repeat(KAFKA_STRING_BYTES_MAX)));
+    shard.pass(3_000);
+    let member = shard.joined(join).unwrap();
+    let sync = shard.sync(&member);
+    assert!(shard.synced(sync).unwrap().is_ok());
+}
+
+#[test]
+fn last_member_expires_even_if_the_group_record_exceeds_the_batch_size_limit() {
+    let mut shard = Shard::new();
+    shard.stable_group(1);
+    shard.log.batch_bytes_max = 1;
+    shard.pass(46_000);
+    assert_eq!(shard.state(), "Empty");
 }
