@@ -1,5 +1,7 @@
 //! OffsetFetch: how far a group has come.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::{Offsets, is_of_another_topic};
 use crate::base::ids::{TopicId, Uuid};
 use crate::base::mutants::Mutant;
@@ -40,7 +42,7 @@ impl Groups {
         let offsets = group.map(|group| &group.offsets);
         let fetch = Fetch { topics: env.image.topics(), is_by_id: version >= TOPIC_IDS_FIRST, require_stable };
         let topics = match (&request.topics, offsets) {
-            (Some(asked), _) => asked.iter().map(|topic| fetch.some(topic, offsets)).collect(),
+            (Some(asked), _) => fetch.requested(asked, offsets),
             (None, Some(offsets)) => fetch.all(offsets),
             (None, None) => Vec::new(),
         };
@@ -57,8 +59,27 @@ struct Fetch<'a> {
 }
 
 impl Fetch<'_> {
-    /// The offsets of the partitions of a topic that were asked for.
-    fn some(&self, asked: &OffsetFetchRequestTopics, offsets: Option<&Offsets>) -> OffsetFetchResponseTopics {
+    /// Returns the offsets of the requested partitions. A repeated partition is returned once, because four bytes in
+    /// the request can select kilobytes of commit metadata.
+    fn requested(
+        &self,
+        topics: &[OffsetFetchRequestTopics],
+        offsets: Option<&Offsets>,
+    ) -> Vec<OffsetFetchResponseTopics> {
+        let mut seen: BTreeMap<(&Text, Uuid), BTreeSet<i32>> = BTreeMap::new();
+        let topics = topics
+            .iter()
+            .map(|topic| self.some(topic, offsets, seen.entry((&topic.name, topic.topic_id)).or_default()));
+        topics.collect()
+    }
+
+    /// Returns the offsets of one topic's requested partitions that are not in `seen`, and adds them to it.
+    fn some(
+        &self,
+        asked: &OffsetFetchRequestTopics,
+        offsets: Option<&Offsets>,
+        seen: &mut BTreeSet<i32>,
+    ) -> OffsetFetchResponseTopics {
         let topic =
             if self.is_by_id { self.topics.get(TopicId(asked.topic_id)) } else { self.topics.named(&asked.name) };
         let name = topic.map_or(asked.name.as_str(), |topic| topic.name.as_ref());
@@ -74,7 +95,7 @@ impl Fetch<'_> {
         OffsetFetchResponseTopics {
             name: asked.name.clone(),
             topic_id: asked.topic_id,
-            partitions: asked.partition_indexes.iter().map(partition).collect(),
+            partitions: asked.partition_indexes.iter().filter(|index| seen.insert(**index)).map(partition).collect(),
             ..Default::default()
         }
     }

@@ -6,6 +6,7 @@ use crate::coordinator::AppendError;
 use crate::coordinator::group::records::{self, OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
 use crate::wire::messages::offset_commit::OffsetCommitRequest;
 use crate::wire::messages::offset_delete::*;
+use crate::wire::messages::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use crate::wire::{ErrorCode, Text};
 
 const HOUR: u64 = 60 * 60 * 1000;
@@ -171,4 +172,18 @@ fn group_with_a_long_name_and_many_offsets_is_deleted_in_parts() {
     let delete = |shard: &mut Shard| shard.with(|groups, env| groups.delete(env, &group)).response;
     assert_eq!(delete(&mut shard), ErrorCode::None);
     assert_eq!(delete(&mut shard), ErrorCode::GroupIdNotFound);
+}
+
+#[test]
+fn repeated_partitions_are_fetched_once() {
+    let mut shard = Shard::new();
+    shard.commit(None, 5);
+    let topic =
+        |partition_indexes| OffsetFetchRequestTopics { name: "orders".into(), partition_indexes, ..Default::default() };
+    let topics = Some(vec![topic(vec![0, 0, 1, 0]), topic(vec![0, 2])]);
+    let request = OffsetFetchRequestGroup { group_id: "g".into(), topics, ..Default::default() };
+    let response = shard.with(|groups, env| groups.fetch_offsets(env, 9, false, &request)).response;
+    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let fetched: Vec<_> = partitions.map(|partition| (partition.partition_index, partition.committed_offset)).collect();
+    assert_eq!(fetched, [(0, 5), (1, -1), (2, -1)]);
 }
