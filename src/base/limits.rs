@@ -380,6 +380,13 @@ pub const GROUP_PROTOCOLS_MAX: usize = 64;
 /// written to the log anyway.
 pub const GROUP_MEMBER_BYTES_MAX: usize = 1024 * 1024;
 
+/// Bytes that a request may add to a group and still use the part of `dohle.group.member.memory.bytes` that is reserved
+/// for ordinary consumers. This is enough to subscribe to several hundred topics.
+pub const GROUP_MEMBER_SMALL_BYTES_MAX: usize = 64 * 1024;
+
+/// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
+pub const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
+
 /// Members ids of one group that were given out and not joined with yet.
 pub const GROUP_PENDING_MEMBERS_MAX: usize = 10_000;
 

@@ -1,6 +1,6 @@
 //! How a broker starts and stops.
 
-use super::coordinators::{self, Coordinators, group_settings};
+use super::coordinators::{self, Coordinators, GroupContext};
 use super::handle::{Broker, Inner};
 use super::joining::Joining;
 use super::link::ControllerLink;
@@ -82,7 +82,7 @@ impl Running {
             metadata_refreshed_at: AtomicU64::default(),
             recently_fenced: RecentlyFenced::default(),
             peers: Peers::default(),
-            groups: Arc::new(Coordinators::new(Arc::clone(&context), group_settings(node))),
+            groups: Arc::new(Coordinators::new(Arc::clone(&context), GroupContext::new(node))),
             transactions: Arc::new(Coordinators::new(Arc::clone(&context), transactions)),
             epoch: watch::Sender::new(None),
             stopping: watch::Sender::new(false),

@@ -1,7 +1,7 @@
 //! A group's keys, and the server's keys that give them their defaults and bounds.
 
-use super::key::{Allowed, INT_MAX, Key, MINUTE, SECOND, Scope};
-use super::key::{boolean, int, list, same, scoped, text};
+use super::key::{Allowed, INT_MAX, Key, MIB, MINUTE, SECOND, Scope};
+use super::key::{boolean, int, list, long, same, scoped, text};
 
 /// Keys of one group; `kafka-configs --entity-type groups` sets them.
 pub(super) const KEYS: &[Key] = &scoped(
@@ -112,6 +112,10 @@ pub(super) const SERVER: &[Key] = &scoped(
             .doc("The shortest session timeout a member of a classic group may ask for."),
         int("group.max.session.timeout.ms", 30 * MINUTE)
             .doc("The longest session timeout a member of a classic group may ask for."),
+        long("dohle.group.member.memory.bytes", 64 * MIB).at_least(MIB).doc(
+            "How much memory the metadata and subscriptions of all group members may use on one broker. Beyond that, \
+            new members get COORDINATOR_NOT_AVAILABLE and retry.",
+        ),
         int("group.max.size", INT_MAX).at_least(1).doc("How many members a classic group may have."),
         // Consumer groups: the coordinator assigns (KIP-848).
         int("group.consumer.session.timeout.ms", 45 * SECOND)

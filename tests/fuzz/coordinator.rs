@@ -192,6 +192,7 @@ fn with_group_env(log: &mut Log, now: u64, step: impl FnOnce(&mut group::Env<'_>
         wall: WallMillis(START.0 + now as i64),
         image: &IMAGE,
         settings: &settings,
+        member_budget: &group::MemberBudget::new(usize::MAX),
         log,
         new_id: &mut || Uuid([1; 16]),
         answers: &mut Vec::new(),

@@ -1,14 +1,23 @@
 //! The cores that shards run, and what each of them is given.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tracing::warn;
+
 use super::alarm::ChangedTopics;
+use super::settings::group_settings;
 use super::{CONSUMER_OFFSETS, InternalTopic};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
+use crate::base::limits::GROUP_MEMORY_WARNING_INTERVAL_MS;
 use crate::base::time::Millis;
-use crate::coordinator::group::{Env, GroupSettings, Groups, Response};
+use crate::config::Resolved;
+use crate::coordinator::group::{Env, GroupSettings, Groups, MemberBudget, Response};
 use crate::coordinator::{Answer, CoordinatorLog};
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Moment};
 use crate::wire::DecodeError;
+
+const MEMBER_MEMORY: &str = "dohle.group.member.memory.bytes";
 
 /// A coordinator's core: a state that is what replaying a partition of its topic makes of it.
 pub trait Core: Default + Send + 'static {
@@ -65,9 +74,36 @@ pub struct Step<'a, C: Core> {
     pub answers: &'a mut Vec<Answer<C::Response>>,
 }
 
+/// What the group coordinators of a broker share.
+pub struct GroupContext {
+    settings: GroupSettings,
+    member_budget: MemberBudget,
+    /// The earliest time, in ms, at which an exhausted budget is logged again.
+    next_warning_ms: AtomicU64,
+}
+
+impl GroupContext {
+    pub(in crate::broker) fn new(node: &Resolved) -> Self {
+        let member_budget = MemberBudget::new(usize::try_from(node.number(MEMBER_MEMORY)).unwrap_or(usize::MAX));
+        Self { settings: group_settings(node), member_budget, next_warning_ms: AtomicU64::new(0) }
+    }
+
+    fn log_rejections(&self, now: Millis) {
+        if self.member_budget.take_rejection() && now.0 >= self.next_warning_ms.load(Ordering::Relaxed) {
+            self.next_warning_ms.store(now.plus(GROUP_MEMORY_WARNING_INTERVAL_MS).0, Ordering::Relaxed);
+            warn!(
+                event = "coordinator.member_memory_exhausted",
+                used_bytes = self.member_budget.used_bytes(),
+                setting = MEMBER_MEMORY,
+                "rejected a group member because the memory for members is exhausted"
+            );
+        }
+    }
+}
+
 impl Core for Groups {
     const TOPIC: &'static InternalTopic = &CONSUMER_OFFSETS;
-    type Context = GroupSettings;
+    type Context = GroupContext;
     type Env<'a> = Env<'a>;
     type Response = Response;
 
@@ -76,12 +112,15 @@ impl Core for Groups {
             now: step.moment.now,
             wall: step.moment.wall,
             image: step.image,
-            settings: step.context,
+            settings: &step.context.settings,
+            member_budget: &step.context.member_budget,
             log: step.log,
             new_id: &mut || step.broker.world.entropy.uuid(),
             answers: step.answers,
         };
-        act(self, &mut env)
+        let outcome = act(self, &mut env);
+        step.context.log_rejections(step.moment.now);
+        outcome
     }
 
     fn replay(&mut self, at: Offset, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {

@@ -38,10 +38,9 @@ use alarm::{Alarm, locked};
 
 pub use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 pub(super) use alarm::ChangedTopics;
-pub use cores::{Core, Step};
+pub use cores::{Core, GroupContext, Step};
 pub(super) use driver::run;
 pub use finding::Hosted;
-pub(super) use settings::group_settings;
 pub use shard::Shard;
 
 /// The shards of this node that run the same core.

@@ -1,5 +1,6 @@
 //! What the groups of a partition are given for one step, and what they give back besides their answer.
 
+use super::memory::MemberBudget;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
 use crate::base::time::Millis;
@@ -16,6 +17,7 @@ pub struct Env<'a> {
     pub wall: WallMillis,
     pub image: &'a Image,
     pub settings: &'a GroupSettings,
+    pub member_budget: &'a MemberBudget,
     pub log: &'a mut dyn CoordinatorLog,
     /// Makes random ids, for members.
     pub new_id: &'a mut dyn FnMut() -> Uuid,

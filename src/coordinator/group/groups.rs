@@ -49,7 +49,7 @@ impl Groups {
             if let Some(group) = self.by_id.get_mut(&id) {
                 group.take_over(env);
             }
-            self.settle(&id, env.now);
+            self.settle(env, &id, env.now);
         }
     }
 
@@ -66,7 +66,7 @@ impl Groups {
             let result = self.by_id.get_mut(&id).map_or(Ok(()), |group| group.tick(env));
             let pause_ms = if result.is_ok() { 1 } else { RETRY_MS };
             self.give_back(env, &id);
-            self.settle(&id, env.now.plus(pause_ms));
+            self.settle(env, &id, env.now.plus(pause_ms));
         }
         if self.next_cleanup.is_some_and(|at| at <= env.now) {
             self.next_cleanup = Some(env.now.plus(env.settings.offsets_retention_check_ms));
@@ -135,9 +135,11 @@ impl Groups {
         }
     }
 
-    /// After a group was changed: notes when it has something to do next, or forgets it.
-    pub(super) fn settle(&mut self, id: &Text, not_before: Millis) {
+    /// After a group was changed: charges its members, and notes when it has something to do next or forgets it.
+    pub(super) fn settle(&mut self, env: &Env<'_>, id: &Text, not_before: Millis) {
         let Some(group) = self.by_id.get_mut(id) else { return };
+        let bytes = group.member_bytes(id);
+        env.member_budget.update(&mut group.charge, bytes);
         let next = group.next_deadline().map(|at| at.max(not_before));
         let before = std::mem::replace(&mut group.wakes_at, next);
         if before != next {

@@ -3,6 +3,7 @@
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
 use super::env::Env;
+use super::memory::{Charge, GROUP_OVERHEAD_BYTES};
 use super::offsets::{Offsets, TopicsInUse};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use crate::base::clock::WallMillis;
@@ -17,6 +18,8 @@ pub struct Group {
     pub offsets: Offsets,
     /// When it is in the queue of those that have something to do.
     pub wakes_at: Option<Millis>,
+    /// The memory that its members use. Only the active coordinator charges it.
+    pub charge: Option<Charge>,
 }
 
 /// By which protocol a group's members agree on who reads what.
@@ -29,7 +32,12 @@ pub enum Kind {
 
 impl Group {
     pub fn new(id: Text) -> Box<Self> {
-        Box::new(Self { kind: Kind::Classic(ClassicGroup::new(id)), offsets: Offsets::default(), wakes_at: None })
+        Box::new(Self {
+            kind: Kind::Classic(ClassicGroup::new(id)),
+            offsets: Offsets::default(),
+            wakes_at: None,
+            charge: None,
+        })
     }
 
     /// Whether it has no members.
@@ -38,6 +46,15 @@ impl Group {
             Kind::Classic(group) => group.is_empty(),
             Kind::Consumer(group) => group.is_empty(),
         }
+    }
+
+    /// Estimates the memory that the group needs only because it has members.
+    pub fn member_bytes(&self, id: &Text) -> usize {
+        let members = match &self.kind {
+            Kind::Classic(group) => group.member_bytes(),
+            Kind::Consumer(group) => group.member_bytes(),
+        };
+        if members == 0 { 0 } else { GROUP_OVERHEAD_BYTES + id.as_bytes().len() + members }
     }
 
     /// Whether nothing would be lost if it were forgotten.

@@ -41,7 +41,7 @@ impl Groups {
             Err(error) => join.refuse(error, env.answers),
         }
         self.give_back(env, &request.group_id);
-        self.settle(&request.group_id, env.now);
+        self.settle(env, &request.group_id, env.now);
     }
 
     /// Who comes without an id may found the group.
@@ -68,7 +68,7 @@ impl Groups {
             let response = SyncGroupResponse { error_code, ..Default::default() };
             env.answers.push(Answer { to, response: Response::SyncGroup(response), after: None });
         }
-        self.settle(&request.group_id, env.now);
+        self.settle(env, &request.group_id, env.now);
     }
 
     fn group_of_member(&mut self, id: &Text) -> Result<&mut Group, ErrorCode> {
@@ -85,7 +85,7 @@ impl Groups {
             Ok(Group { kind: Kind::Classic(group), .. }) => group.heartbeat(env.now, request),
             Ok(Group { kind: Kind::Consumer(group), .. }) => {
                 let result = group.classic_heartbeat(env, request);
-                self.settle(&request.group_id, env.now); // it may have to join by a certain time
+                self.settle(env, &request.group_id, env.now); // it may have to join by a certain time
                 result.map_err(ErrorCode::from)
             }
             Err(error) => Err(error),
@@ -109,7 +109,7 @@ impl Groups {
             Err(error) => Err(error),
         };
         self.give_back(env, &request.group_id);
-        self.settle(&request.group_id, env.now);
+        self.settle(env, &request.group_id, env.now);
         let mut response = LeaveGroupResponse::default();
         match result {
             Ok(alone) if version < LEAVE_TOGETHER_FIRST => {

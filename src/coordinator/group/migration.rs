@@ -33,7 +33,7 @@ impl Groups {
             (_, None) => Reply::now(not_found(format!("Consumer group {id} not found."))),
         };
         self.give_back(env, id);
-        self.settle(id, env.now);
+        self.settle(env, id, env.now);
         reply
     }
 

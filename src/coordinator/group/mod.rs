@@ -8,6 +8,7 @@ mod groups;
 mod kind;
 mod listing;
 mod members;
+mod memory;
 mod migration;
 mod offsets;
 mod records;
@@ -17,5 +18,6 @@ mod tests;
 
 pub use env::{Answer, Client, ConsumerSettings, Env, GroupSettings, Migration, Response};
 pub use groups::Groups;
+pub use memory::MemberBudget;
 
 pub use super::{RequestId, partition_of};

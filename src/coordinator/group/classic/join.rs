@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::member::{Member, Parked, join_refusal};
+use super::member::{Member, Parked, identity_bytes, join_refusal, protocol_bytes};
 use super::{ClassicGroup, State, choose_protocol};
 use crate::base::limits::{GROUP_PENDING_MEMBERS_MAX, KAFKA_STRING_BYTES_MAX};
 use crate::coordinator::group::env::{Answer, Client, Env, Response};
@@ -55,6 +55,7 @@ impl ClassicGroup {
         if !self.agrees_on(&request.protocol_type, &request.protocols) {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
+        self.check_memory(env, join).map_err(AppendError::code)?;
         if request.member_id.is_empty() {
             self.join_new(env, join)
         } else if self.pending.contains_key(&request.member_id) {
@@ -63,6 +64,19 @@ impl ClassicGroup {
         } else {
             self.join_again(env, join)
         }
+    }
+
+    /// Checks that the memory budget covers what the join adds to the group.
+    fn check_memory(&self, env: &Env<'_>, join: &Join<'_>) -> Result<(), AppendError> {
+        let (request, instance) = (join.request, join.request.group_instance_id.as_ref());
+        let protocols = protocol_bytes(&request.protocols);
+        if let Some(member) = self.members.get(&request.member_id) {
+            return env.member_budget.admit(protocol_bytes(&member.protocols), protocols);
+        }
+        let replaced = instance.filter(|_| request.member_id.is_empty()).and_then(|it| self.static_member(it));
+        let replaced = replaced.map(|id| &self.members[id]);
+        let old_bytes = replaced.map_or(0, |member| member.bytes() - member.assignment.len());
+        env.member_budget.admit(old_bytes, identity_bytes(join.client.id.as_bytes(), instance) + protocols)
     }
 
     /// While members join, those who come first are kept: a group may have more members than are allowed now.

@@ -6,6 +6,7 @@ use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
 use crate::coordinator::group::env::{Answer, Client, Response};
+use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use crate::coordinator::group::records::MemberMetadata;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use crate::wire::messages::sync_group::SyncGroupResponse;
@@ -108,6 +109,13 @@ impl Member {
         self.protocols = request.protocols.iter().map(detached).collect();
     }
 
+    /// Estimates the memory of this member, without its id.
+    pub fn bytes(&self) -> usize {
+        identity_bytes(self.client_id.as_bytes(), self.instance_id.as_ref())
+            + protocol_bytes(&self.protocols)
+            + self.assignment.len()
+    }
+
     pub fn speaks(&self, protocol: &Text) -> bool {
         self.protocols.iter().any(|known| known.name == *protocol)
     }
@@ -164,6 +172,16 @@ impl Parked {
         };
         Answer { to, response, after: None }
     }
+}
+
+/// Estimates the memory of a member without its id, protocols and assignment.
+pub fn identity_bytes(client_id: &[u8], instance_id: Option<&Text>) -> usize {
+    MEMBER_OVERHEAD_BYTES + client_id.len() + instance_id.map_or(0, |id| id.as_bytes().len())
+}
+
+/// Estimates the memory of a member's protocols.
+pub fn protocol_bytes(protocols: &[JoinGroupRequestProtocol]) -> usize {
+    protocols.iter().map(|it| ENTRY_OVERHEAD_BYTES + it.name.as_bytes().len() + it.metadata.len()).sum()
 }
 
 /// An answer to a join that is not followed by a generation.

@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
+use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::wire::messages::join_group::JoinGroupRequestProtocol;
 use crate::wire::{ErrorCode, Text};
 
@@ -105,6 +106,13 @@ impl ClassicGroup {
     /// Whether nothing would be lost if it were forgotten: neither does the log know it nor does anybody wait.
     pub fn is_unused(&self) -> bool {
         self.members.is_empty() && self.pending.is_empty() && self.written_at.is_none()
+    }
+
+    /// Estimates the memory of the members and of the member ids that have not been used yet.
+    pub fn member_bytes(&self) -> usize {
+        let ids = self.members.keys().chain(self.pending.keys()).map(|id| ENTRY_OVERHEAD_BYTES + id.as_bytes().len());
+        let protocol_type = self.protocol_type.iter().filter(|_| !self.is_empty()).map(|name| name.as_bytes().len());
+        ids.chain(protocol_type).chain(self.members.values().map(|member| member.bytes())).sum()
     }
 
     pub fn written_at(&self) -> Option<Offset> {

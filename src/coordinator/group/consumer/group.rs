@@ -104,6 +104,11 @@ impl ConsumerGroup {
         self.state.members.is_empty()
     }
 
+    /// Estimates the memory of the data that the members have supplied.
+    pub fn member_bytes(&self) -> usize {
+        self.state.index.bytes()
+    }
+
     /// From when on the retention of an offset counts that was committed at some time. Those of an empty group are kept
     /// since it lost its last member: then it was last assigned, to nobody.
     pub fn retained_since(&self, committed: WallMillis) -> WallMillis {

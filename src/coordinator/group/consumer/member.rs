@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use crate::wire::Text;
 
 /// The epoch of a static member that has left and may return.
@@ -45,6 +46,15 @@ impl Profile {
     pub fn rebalance_timeout_ms(&self) -> u64 {
         self.rebalance_timeout_ms.max(0) as u64
     }
+
+    /// Estimates the memory of the member with this id, without its subscription, which members may share.
+    pub fn bytes(&self, id: &Text) -> usize {
+        let optional = [&self.instance_id, &self.rack_id, &self.assignor].into_iter().flatten();
+        let strings = optional.chain([id, &self.client_id, &self.client_host]).map(|text| text.as_bytes().len());
+        let protocols = self.classic.iter().flat_map(|classic| &classic.protocols);
+        let protocols = protocols.map(|(name, metadata)| ENTRY_OVERHEAD_BYTES + name.as_bytes().len() + metadata.len());
+        MEMBER_OVERHEAD_BYTES + strings.chain(protocols).sum::<usize>()
+    }
 }
 
 impl Subscription {
@@ -52,6 +62,11 @@ impl Subscription {
     pub fn new(names: &[Text], pattern: Option<&Text>) -> Self {
         let names = names.iter().map(Text::detached).collect();
         Self { names, pattern: pattern.filter(|pattern| !pattern.is_empty()).map(Text::detached) }
+    }
+
+    /// Estimates the memory of this subscription.
+    pub fn bytes(&self) -> usize {
+        self.names.iter().chain(&self.pattern).map(|text| ENTRY_OVERHEAD_BYTES + text.as_bytes().len()).sum()
     }
 }
 

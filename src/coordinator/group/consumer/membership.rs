@@ -70,6 +70,7 @@ impl ConsumerGroup {
         if replaced.is_none() && old == Some(&profile) {
             return Ok(false);
         }
+        self.check_memory(env, old.map(|old| (replaced.as_ref().unwrap_or(id), old)), (id, &profile))?;
         let mut changes = Vec::new();
         if let Some((replaced, member)) = replaced.as_ref().zip(known) {
             changes.extend(removal(replaced));
@@ -84,6 +85,22 @@ impl ConsumerGroup {
         self.write(env, changes)?;
         self.topics_changed |= resubscribes && self.has_unmatched_pattern();
         Ok(resubscribes)
+    }
+
+    /// Checks that the memory budget covers replacing the `old` member with the `new` one.
+    fn check_memory(
+        &self,
+        env: &Env<'_>,
+        old: Option<(&Text, &Profile)>,
+        new: (&Text, &Profile),
+    ) -> Result<(), AppendError> {
+        // A subscription is stored once, so it counts only for a member that does not share it with others.
+        let bytes = |(id, profile): (&Text, &Profile)| {
+            let subscribers = self.state.index.subscriptions().get(&profile.subscription).copied().unwrap_or(0);
+            let is_own = old.is_some_and(|(_, old)| old.subscription == profile.subscription);
+            profile.bytes(id) + if subscribers > usize::from(is_own) { 0 } else { profile.subscription.bytes() }
+        };
+        env.member_budget.admit(old.map_or(0, bytes), bytes(new))
     }
 
     /// Brings a member as far as possible. Returns whether its partitions are others now.

@@ -27,6 +27,8 @@ pub struct Index {
     instances: BTreeMap<Text, Text>,
     /// The subscriptions that differ, and how many members have them.
     subscriptions: BTreeMap<Arc<Subscription>, usize>,
+    /// Estimated memory of all profiles and distinct subscriptions.
+    bytes: usize,
 }
 
 impl State {
@@ -104,6 +106,10 @@ impl Index {
         &self.subscriptions
     }
 
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The same subscription of another member, if there is one, so that many members need not have many copies.
     pub fn shared(&self, subscription: Arc<Subscription>) -> Arc<Subscription> {
         self.subscriptions.get_key_value(&subscription).map_or(subscription, |(shared, _)| shared.clone())
@@ -122,7 +128,9 @@ impl Index {
     }
 
     fn add_profile(&mut self, id: &Text, profile: &Profile) {
-        *self.subscriptions.entry(profile.subscription.clone()).or_default() += 1;
+        let count = self.subscriptions.entry(profile.subscription.clone()).or_default();
+        *count += 1;
+        self.bytes += profile.bytes(id) + if *count == 1 { profile.subscription.bytes() } else { 0 };
         if let Some(instance) = &profile.instance_id {
             self.instances.insert(instance.clone(), id.clone());
         }
@@ -131,7 +139,9 @@ impl Index {
     fn remove_profile(&mut self, id: &Text, profile: &Profile) {
         if let Some(count) = self.subscriptions.get_mut(&profile.subscription) {
             *count -= 1;
+            self.bytes -= profile.bytes(id);
             if *count == 0 {
+                self.bytes -= profile.subscription.bytes();
                 self.subscriptions.remove(&profile.subscription);
             }
         }

@@ -16,7 +16,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::time::Millis;
 use crate::coordinator::group::assignor::TopicPartition;
-use crate::coordinator::group::{Client, ConsumerSettings, Env, GroupSettings, Migration};
+use crate::coordinator::group::{Client, ConsumerSettings, Env, GroupSettings, MemberBudget, Migration};
 use crate::coordinator::tests::fixtures::{Log, Logged};
 use crate::coordinator::{AppendError, Reply};
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
@@ -89,6 +89,7 @@ impl World {
             wall: WallMillis(1_700_000_000_000 + self.now.0 as i64),
             image: &self.image,
             settings: &self.settings,
+            member_budget: &MemberBudget::new(usize::MAX),
             log: &mut self.log,
             new_id: &mut new_id,
             answers: &mut Vec::new(),

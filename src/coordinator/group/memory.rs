@@ -1,0 +1,80 @@
+//! The memory budget for group members, shared by all group coordinators of a broker.
+//!
+//! A member outlives its connection by up to `group.max.session.timeout.ms`, and the client decides how large its
+//! metadata is. Each group is therefore charged for the data that its members have supplied, and a request that would
+//! exceed the budget fails with the retriable COORDINATOR_NOT_AVAILABLE. A request that needs no additional memory is
+//! always admitted, so existing members can rebalance and leave.
+//!
+//! Groups that are loaded from the log are charged but never rejected, so usage can exceed the limit after a failover.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use crate::base::limits::GROUP_MEMBER_SMALL_BYTES_MAX;
+use crate::coordinator::AppendError;
+
+/// Estimated size of the structures of one member, without its strings and metadata.
+pub const MEMBER_OVERHEAD_BYTES: usize = 512;
+
+/// Estimated size of the structures of a group that has members.
+pub const GROUP_OVERHEAD_BYTES: usize = 2_048;
+
+/// Estimated size of the structures of one list entry, such as a protocol or a subscribed topic.
+pub const ENTRY_OVERHEAD_BYTES: usize = 96;
+
+/// The limit on the memory of group members, and the amount in use.
+pub struct MemberBudget {
+    limit_bytes: usize,
+    used_bytes: Arc<AtomicUsize>,
+    has_rejected: AtomicBool,
+}
+
+/// The part of the budget that one group uses. Dropping it returns the bytes.
+pub struct Charge {
+    used_bytes: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl MemberBudget {
+    pub fn new(limit_bytes: usize) -> Self {
+        Self { limit_bytes, used_bytes: Arc::default(), has_rejected: AtomicBool::new(false) }
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a request was rejected since the last call.
+    pub fn take_rejection(&self) -> bool {
+        self.has_rejected.load(Ordering::Relaxed) && self.has_rejected.swap(false, Ordering::Relaxed)
+    }
+
+    /// Checks whether `old_bytes` may be replaced by `new_bytes`.
+    ///
+    /// The last quarter of the budget is reserved for small requests, so that clients with huge metadata do not lock
+    /// out ordinary consumers.
+    pub(super) fn admit(&self, old_bytes: usize, new_bytes: usize) -> Result<(), AppendError> {
+        let growth = new_bytes.saturating_sub(old_bytes);
+        let limit = if growth > GROUP_MEMBER_SMALL_BYTES_MAX { self.limit_bytes / 4 * 3 } else { self.limit_bytes };
+        if growth == 0 || self.used_bytes() + growth <= limit {
+            return Ok(());
+        }
+        self.has_rejected.store(true, Ordering::Relaxed);
+        Err(AppendError::NotAvailable)
+    }
+
+    /// Sets the charge of a group to `bytes`.
+    pub(super) fn update(&self, charge: &mut Option<Charge>, bytes: usize) {
+        if charge.as_ref().map_or(0, |charge| charge.bytes) != bytes {
+            *charge = None;
+            self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
+            *charge = Some(Charge { used_bytes: Arc::clone(&self.used_bytes), bytes });
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
