@@ -387,6 +387,11 @@ pub const GROUP_MEMBER_SMALL_BYTES_MAX: usize = 64 * 1024;
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
 pub const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
 
+/// Distinct subscription patterns in one consumer group, and their total length. All of them are compiled and matched
+/// under the coordinator's lock when topics change. Members normally share one pattern, or two during a rollout.
+pub const GROUP_PATTERNS_MAX: usize = 16;
+pub const GROUP_PATTERN_BYTES_MAX: usize = 64 * 1024;
+
 /// Members ids of one group that were given out and not joined with yet.
 pub const GROUP_PENDING_MEMBERS_MAX: usize = 10_000;
 

@@ -24,6 +24,8 @@ pub struct ListenerContext {
     pub is_guessed: bool,
     pub cold_reads: Arc<dyn Worker>,
     pub batch_openers: Arc<BatchOpeners>,
+    /// Runs requests that compile a client's regular expression, which can take tens of milliseconds.
+    pub regex_worker: Arc<dyn Worker>,
     /// A client may continue a session at another listener.
     pub sessions: Sessions,
     pub memory: Memory,
@@ -46,6 +48,7 @@ impl ListenerContext {
             is_guessed: false,
             cold_reads: executor.worker("cold-read"),
             batch_openers: Arc::new(BatchOpeners::new(&**executor)),
+            regex_worker: executor.worker("regex"),
             sessions: Sessions::new(slots, KAFKA_FETCH_SESSION_PARTITIONS_MAX),
             memory: Memory::new(KAFKA_REQUEST_BYTES_MAX),
             figures,

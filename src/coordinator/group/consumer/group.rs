@@ -22,9 +22,11 @@ pub struct ConsumerGroup {
     pub(super) sessions: Sessions,
     /// Where the group's last record is.
     pub(super) written_at: Option<Offset>,
-    /// Topics may have changed since the group looked at them, or a member has brought a new pattern ...
+    /// Topics may have changed since the group last resolved its subscriptions.
     pub(super) topics_changed: bool,
-    /// ... which was then. Nothing if it never did since this node leads it.
+    /// A member has subscribed to a pattern that has not been matched yet.
+    pub(super) has_new_pattern: bool,
+    /// When the group last resolved its subscriptions, if it has done so on this node.
     pub(super) topics_seen_at: Option<Millis>,
     /// The last update of the assignment could not be written, at this time.
     pub(super) update_failed: Option<(AppendError, Millis)>,
@@ -39,6 +41,7 @@ impl ConsumerGroup {
             sessions: Sessions::default(),
             written_at: None,
             topics_changed: false,
+            has_new_pattern: false,
             topics_seen_at: None,
             update_failed: None,
         }

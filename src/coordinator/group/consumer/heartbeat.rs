@@ -41,7 +41,10 @@ impl ConsumerGroup {
         if !joins {
             check_epoch(&self.state.members[&id].current, request)?;
         }
-        let profile = updated(self.known_profile(&id, instance_id), client, request);
+        let known = self.known_profile(&id, instance_id);
+        let old_subscription = Arc::clone(&known.subscription);
+        let profile = updated(known, client, request);
+        self.check_pattern_limits(&old_subscription, &profile.subscription)?;
         let resubscribed = self.enrol(env, &id, profile)?;
         match self.update_assignment(env) {
             Err(error) if joins || error == AppendError::NotCoordinator => return Err(error.into()),

@@ -83,7 +83,7 @@ impl ConsumerGroup {
             changes.extend(self.next_epoch(env, &gone, Some(&profile.subscription)));
         }
         self.write(env, changes)?;
-        self.topics_changed |= resubscribes && self.has_unmatched_pattern();
+        self.has_new_pattern |= resubscribes && self.has_unmatched_pattern();
         Ok(resubscribes)
     }
 

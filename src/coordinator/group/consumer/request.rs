@@ -33,7 +33,7 @@ pub fn check(
         _ => {}
     }
     check_assignor(request.server_assignor.as_ref(), &settings.assignors)?;
-    check_pattern(request.subscribed_topic_regex.as_ref())
+    check_pattern(request.subscribed_topic_regex.as_ref().filter(|_| epoch >= JOIN))
 }
 
 fn check_join(request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refused> {

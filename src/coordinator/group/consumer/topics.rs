@@ -8,12 +8,14 @@ use std::sync::Arc;
 use super::ConsumerGroup;
 use super::change::{Change, GroupEpoch, Matches};
 use super::member::Subscription;
+use super::refused::Refused;
 use crate::base::ids::TopicId;
+use crate::base::limits::{GROUP_PATTERN_BYTES_MAX, GROUP_PATTERNS_MAX};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
 use crate::coordinator::pattern::compile;
 use crate::metadata::Image;
-use crate::wire::Text;
+use crate::wire::{ErrorCode, Text};
 
 /// Patterns are matched again once a millisecond has passed for so many topics: that takes a hundredth of a core.
 const TOPICS_MATCHED_PER_MS: usize = 10;
@@ -64,6 +66,7 @@ impl ConsumerGroup {
         }
         self.write(env, changes)?;
         self.topics_changed = false;
+        self.has_new_pattern = false;
         self.topics_seen_at = Some(env.now);
         Ok(())
     }
@@ -71,7 +74,7 @@ impl ConsumerGroup {
     fn topics_are_due(&self, env: &Env<'_>) -> bool {
         let Some(seen_at) = self.topics_seen_at else { return true };
         let has_pattern = || self.state.index.subscriptions().keys().any(|it| it.pattern.is_some());
-        let pause_ms = match self.topics_changed {
+        let pause_ms = match self.topics_changed || self.has_new_pattern {
             true if has_pattern() => (env.image.topics().count() / TOPICS_MATCHED_PER_MS) as u64,
             true => 0,
             false if self.state.patterns.is_empty() => return false,
@@ -85,7 +88,12 @@ impl ConsumerGroup {
         let subscriptions = self.state.index.subscriptions().keys();
         let patterns: BTreeSet<&Text> = subscriptions.clone().filter_map(|it| it.pattern.as_ref()).collect();
         let mut names: BTreeSet<Text> = subscriptions.flat_map(|it| it.names.iter().cloned()).collect();
+        let only_new = self.has_new_pattern && !self.topics_changed && self.topics_seen_at.is_some();
         for pattern in patterns {
+            if only_new && let Some(known) = self.state.patterns.get(pattern) {
+                names.extend(known.topics.iter().cloned());
+                continue;
+            }
             let matches = matches(pattern, env);
             names.extend(matches.topics.iter().cloned());
             if self.state.patterns.get(pattern).is_none_or(|known| known.topics != matches.topics) {
@@ -93,6 +101,25 @@ impl ConsumerGroup {
             }
         }
         hash(&names, env.image)
+    }
+
+    /// Checks that the group stays within its limits on patterns if a member replaces subscription `old` with `new`.
+    pub(super) fn check_pattern_limits(&self, old: &Arc<Subscription>, new: &Arc<Subscription>) -> Result<(), Refused> {
+        let mut known = self.state.index.subscriptions().keys();
+        if new.pattern.is_none() || new.pattern == old.pattern || known.any(|it| it.pattern == new.pattern) {
+            return Ok(());
+        }
+        let subscriptions = self.subscriptions_after(std::slice::from_ref(old), Some(new));
+        let patterns: BTreeSet<&Text> = subscriptions.iter().filter_map(|it| it.pattern.as_ref()).collect();
+        let bytes: usize = patterns.iter().map(|pattern| pattern.as_bytes().len()).sum();
+        if patterns.len() <= GROUP_PATTERNS_MAX && bytes <= GROUP_PATTERN_BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!(
+            "The members of a group can use at most {GROUP_PATTERNS_MAX} different regular expressions with a total \
+             length of {GROUP_PATTERN_BYTES_MAX} bytes."
+        );
+        Err(Refused::new(ErrorCode::InvalidRegularExpression, message))
     }
 
     /// Whether it is not known yet what some member is subscribed to.

@@ -9,14 +9,16 @@ use std::future::Future;
 use std::rc::Rc;
 
 use futures_util::TryFutureExt;
+use futures_util::future::Either;
 
 use crate::base::ids::TopicId;
-use crate::coordinator::group::Client;
+use crate::coordinator::Reply;
+use crate::coordinator::group::{Client, Env, Groups};
 use crate::metadata::features::Feature;
 use crate::server::kafka::access::{Needs, Operation, Resource};
 use crate::server::kafka::request_context::RequestContext;
-use crate::wire::ErrorCode;
 use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use crate::wire::{ErrorCode, Text};
 
 pub const NEEDS: Needs = Needs::group(Operation::Read);
 
@@ -26,13 +28,31 @@ pub fn answer(
 ) -> impl Future<Output = ConsumerGroupHeartbeatResponse> {
     let (group, version) = (request.group_id.clone(), context.version());
     let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
+    let has_pattern = request.subscribed_topic_regex.as_ref().is_some_and(|pattern| !pattern.is_empty());
+    let compiles_pattern = has_pattern && request.member_epoch >= 0;
     let heard = check(&context, &request).map(|()| {
-        context.ask_group(&group, move |groups, env| {
+        let act = move |groups: &mut Groups, env: &mut Env<'_>| {
             groups.consumer_heartbeat(env, Client { id: &id, host: &host }, version, &request)
-        })
+        };
+        if compiles_pattern {
+            Either::Left(ask_on_worker(Rc::clone(&context), group, act))
+        } else {
+            Either::Right(context.ask_group(&group, act))
+        }
     });
     let refused = |error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() };
     async { heard?.await }.map_ok_or_else(refused, move |response| without_hidden_topics(&context, response))
+}
+
+/// Runs the heartbeat on the regex worker, so that compiling its pattern does not block the reactor.
+async fn ask_on_worker(
+    context: Rc<RequestContext>,
+    group: Text,
+    act: impl FnOnce(&mut Groups, &mut Env<'_>) -> Reply<ConsumerGroupHeartbeatResponse> + Send + 'static,
+) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode> {
+    let shard = context.coordinator(&group)?;
+    let response = context.listener_context().regex_worker.call(move || shard.ask(act)).await;
+    response.await
 }
 
 /// A pattern matches the same topics for all members; each hears only of those that it may see.

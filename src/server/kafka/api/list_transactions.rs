@@ -16,7 +16,7 @@ use crate::wire::messages::list_transactions::{ListTransactionsRequest, ListTran
 pub const NEEDS: Needs = Needs::To(Operation::Describe, ResourceType::TransactionalId);
 
 pub async fn answer(context: Rc<RequestContext>, request: ListTransactionsRequest) -> ListTransactionsResponse {
-    let filter = match TransactionFilter::new(&request) {
+    let filter = match context.listener_context().regex_worker.call(move || TransactionFilter::new(&request)).await {
         Ok(filter) => Arc::new(filter),
         Err(error_code) => return ListTransactionsResponse { error_code, ..Default::default() },
     };

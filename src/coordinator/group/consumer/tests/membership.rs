@@ -1,6 +1,7 @@
 //! Who is in the group, and what it is subscribed to.
 
 use super::*;
+use crate::base::limits::{GROUP_PATTERN_BYTES_MAX, GROUP_PATTERNS_MAX};
 use crate::wire::messages::consumer_group_describe::Assignment;
 
 #[test]
@@ -207,4 +208,30 @@ fn described_group_shows_where_members_are_and_where_they_go() {
     assert_eq!((&*group.group_state, &*group.assignor_name, group.group_epoch), ("Reconciling", "uniform", 2));
     settle(&mut world, std::slice::from_mut(&mut ada));
     assert_eq!(world.group.state_name(), "Reconciling", "bob has not taken his yet");
+}
+
+#[test]
+fn distinct_patterns_of_a_group_are_limited() {
+    let mut world = World::with_topics(&[("crows", 1)]);
+    let mut join = |id: usize, pattern: &str| Consumer::matching(&id.to_string(), pattern).beat(&mut world);
+    for id in 0..GROUP_PATTERNS_MAX {
+        assert_eq!(join(id, &format!("crows|{id}")), ErrorCode::None);
+    }
+    assert_eq!(join(99, "other"), ErrorCode::InvalidRegularExpression);
+    assert_eq!(join(99, "crows|0"), ErrorCode::None, "the group already has this pattern");
+
+    let long = |letter: &str| letter.repeat(GROUP_PATTERN_BYTES_MAX / 3 + 1);
+    assert_eq!([join(1, &long("a")), join(2, &long("b"))], [ErrorCode::None; 2], "members can replace their patterns");
+    assert_eq!(join(3, &long("c")), ErrorCode::InvalidRegularExpression);
+}
+
+#[test]
+fn new_pattern_is_matched_without_matching_the_others_again() {
+    let mut world = World::with_topics(&[("crows", 1)]);
+    Consumer::matching("ada", "cr.*").beat(&mut world);
+    // The group is not notified of this topic, so only a pattern that is matched from now on finds it.
+    world.image.apply(MetadataIndex(1), &Fact::TopicCreated { topic: topic_id("cranes"), name: "cranes".into() });
+    Consumer::matching("bob", "c.*").beat(&mut world);
+    let matches = |pattern: &str| world.group.state.patterns[pattern].topics.len();
+    assert_eq!((matches("cr.*"), matches("c.*")), (1, 2));
 }
