@@ -329,6 +329,17 @@ pub const KAFKA_BYTES_IN_FLIGHT_MAX: usize = 32 * 1024 * 1024;
 /// bits, so a longer string could not be returned to other clients or written to a log.
 pub const KAFKA_STRING_BYTES_MAX: usize = i16::MAX as usize;
 
+/// Estimated memory that one array element of a request needs while it is handled, although it may take one byte on the
+/// wire.
+pub const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
+
+/// Estimated memory of all array elements of one request (see `wire/reader.rs`): about 250,000 topics and partitions.
+pub const KAFKA_REQUEST_EXPANDED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Size of an encoded message without its record batches, which `fetch.max.bytes` limits. This is Kafka's default limit
+/// on requests, and holds the metadata of more than a million partitions.
+pub const KAFKA_MESSAGE_BYTES_MAX: usize = 100 * 1024 * 1024;
+
 /// Appends to one partition that are made together, under its lock: what clients have on their way at once, and more.
 pub const APPENDS_TOGETHER_MAX: usize = 64;
 

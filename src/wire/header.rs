@@ -47,7 +47,7 @@ impl RequestHeader {
         }
         let client_id = r.nullable_text("client_id").map_err(in_request(1))?;
         let flexible = api.is_flexible(version);
-        let mut r = Reader::new(r.rest(), flexible);
+        let mut r = Reader::for_request(r.rest(), flexible);
         let tagged_fields = r.tagged_fields(|_, _| Ok(false)).map_err(in_request(2))?;
         Ok((Self { api, version, correlation_id, client_id, tagged_fields }, r.rest()))
     }

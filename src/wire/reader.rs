@@ -3,6 +3,10 @@
 //! Invariants: no call panics, whatever the bytes; no declared length allocates more than a page or so, only bytes that
 //! are there do; what is handed out as [`Bytes`] or [`Text`] shares the frame's memory.
 //!
+//! A request also has a budget for its array elements, because handlers spend far more memory on an element than it
+//! takes on the wire. Each element costs a fixed amount plus the strings of the elements around it: handlers copy, hash
+//! or compare a topic's name once for each of its partitions.
+//!
 //! Every method takes the name of the field it reads, for the error only; the good case never looks at it.
 
 use std::fmt;
@@ -13,7 +17,7 @@ use super::error::ErrorCode;
 use super::tagged::{TaggedField, TaggedFields};
 use super::text::Text;
 use super::{Records, Uuid};
-use crate::base::limits::KAFKA_STRING_BYTES_MAX;
+use crate::base::limits::{KAFKA_REQUEST_ENTRY_BYTES, KAFKA_REQUEST_EXPANDED_BYTES_MAX, KAFKA_STRING_BYTES_MAX};
 
 /// What an array reserves on its count alone. Beyond that it grows with the elements that are really there: a count
 /// that just fits would otherwise be paid for at every level of nesting.
@@ -27,6 +31,10 @@ pub struct Reader {
     end: usize,
     flexible: bool,
     string_bytes_max: usize,
+    /// What is left of the budget for array elements and tagged fields.
+    budget_bytes: usize,
+    /// Length of the strings read so far in the enclosing array elements. `None` outside of arrays.
+    enclosing_bytes: Option<usize>,
 }
 
 /// Declares the methods for numbers of a fixed width.
@@ -64,12 +72,24 @@ macro_rules! sized {
 impl Reader {
     /// `flexible` versions have compact lengths and tagged fields.
     pub fn new(bytes: Bytes, flexible: bool) -> Self {
-        Self { at: 0, end: bytes.len(), bytes, flexible, string_bytes_max: usize::MAX }
+        Self {
+            at: 0,
+            end: bytes.len(),
+            bytes,
+            flexible,
+            string_bytes_max: usize::MAX,
+            budget_bytes: usize::MAX,
+            enclosing_bytes: None,
+        }
     }
 
     /// Creates a reader that also enforces the limits on requests.
     pub fn for_request(bytes: Bytes, flexible: bool) -> Self {
-        Self { string_bytes_max: KAFKA_STRING_BYTES_MAX, ..Self::new(bytes, flexible) }
+        Self {
+            string_bytes_max: KAFKA_STRING_BYTES_MAX,
+            budget_bytes: KAFKA_REQUEST_EXPANDED_BYTES_MAX,
+            ..Self::new(bytes, flexible)
+        }
     }
 
     /// What has not been read.
@@ -120,12 +140,25 @@ impl Reader {
         if count > self.left() / bytes_min.max(1) {
             return Err(self.fault(field, Fault::Count { declared: count, left: self.left() }));
         }
+        self.charge(field, count)?;
+        let enclosing_bytes = self.enclosing_bytes;
         let mut elements = Vec::with_capacity(count.min(RESERVED_BYTES_MAX / size_of::<T>().max(1)));
         for index in 0..count {
+            self.enclosing_bytes = enclosing_bytes.or(Some(0));
             let read = element(self);
             elements.push(read.map_err(|error| error.within(Step::Element(index)).within(Step::Field(field)))?);
         }
+        self.enclosing_bytes = enclosing_bytes;
         Ok(Some(elements))
+    }
+
+    /// Takes `count` elements from the budget.
+    #[inline]
+    fn charge(&mut self, field: &'static str, count: usize) -> Result<(), DecodeError> {
+        let bytes = count.saturating_mul(KAFKA_REQUEST_ENTRY_BYTES + self.enclosing_bytes.unwrap_or(0));
+        let left = self.budget_bytes.checked_sub(bytes);
+        self.budget_bytes = left.ok_or_else(|| self.fault(field, Fault::TooManyEntries))?;
+        Ok(())
     }
 
     #[inline]
@@ -208,6 +241,7 @@ impl Reader {
             }
             let end_around = std::mem::replace(&mut self.end, self.at + size);
             if !known(self, tag)? {
+                self.charge(FIELD, 1)?;
                 unknown.push(TaggedField { tag, bytes: self.slice(size) });
             }
             if self.at != self.end {
@@ -248,7 +282,10 @@ impl Reader {
             Some(Ok(text)) if text.as_bytes().len() > self.string_bytes_max => {
                 Err(self.fault(field, Fault::StringTooLong(text.as_bytes().len())))
             }
-            Some(Ok(text)) => Ok(Some(text)),
+            Some(Ok(text)) => {
+                self.enclosing_bytes = self.enclosing_bytes.map(|bytes| bytes + text.as_bytes().len());
+                Ok(Some(text))
+            }
             Some(Err(_)) => Err(self.fault(field, Fault::NotUtf8)),
         }
     }
@@ -364,6 +401,8 @@ enum Fault {
     NotUtf8,
     #[error("a string of {0} bytes exceeds the limit of {KAFKA_STRING_BYTES_MAX}")]
     StringTooLong(usize),
+    #[error("the request has too many entries; split it into smaller requests")]
+    TooManyEntries,
     #[error("a number of variable length goes on beyond 32 bits")]
     Varint,
     #[error("the byte before a structure says {byte}: expected 1 (there) or {null} (null)")]
@@ -417,6 +456,7 @@ impl std::error::Error for DecodeError {}
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
     use crate::wire::messages::join_group::JoinGroupRequest;
     use crate::wire::messages::produce::ProduceRequest;
     use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
@@ -504,5 +544,18 @@ mod tests {
         assert!(round_trip(6, &join(KAFKA_STRING_BYTES_MAX)).is_ok());
         let error = round_trip(6, &join(KAFKA_STRING_BYTES_MAX + 1)).unwrap_err().to_string();
         assert!(error.contains("protocol_type: a string of 32768 bytes exceeds the limit"), "{error}");
+    }
+
+    #[test]
+    fn entries_of_a_request_are_charged_with_the_name_of_their_topic() {
+        let is_accepted = |topics: usize, name_bytes: usize, partitions: usize| {
+            let topic = "t".repeat(name_bytes).into();
+            let topic = TopicPartitions { topic, partitions: vec![0; partitions], ..Default::default() };
+            let request = ElectLeadersRequest { topic_partitions: Some(vec![topic; topics]), ..Default::default() };
+            round_trip(2, &request).inspect_err(|error| assert_eq!(error.0.fault, Fault::TooManyEntries)).is_ok()
+        };
+        assert!(is_accepted(1_000, 249, 100));
+        assert!(!is_accepted(3, 1, 100_000));
+        assert!(!is_accepted(1, 30_000, 3_000));
     }
 }

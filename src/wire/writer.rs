@@ -8,7 +8,8 @@
 //! spliced                        ^ 64 KiB ^ 1 MiB
 //! ```
 //!
-//! Writing never fails half-way. If a value cannot be encoded, `Writer::finish` rejects the whole frame.
+//! Writing never fails half-way. If a value cannot be encoded, `Writer::finish` rejects the whole frame. The same
+//! holds for a message that grows too large, and the remaining array elements are then skipped.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ use super::frame::Frame;
 use super::tagged::{KnownTags, TaggedFields};
 use super::text::Text;
 use super::{Records, Uuid};
+use crate::base::limits::KAFKA_MESSAGE_BYTES_MAX;
 
 /// From here on a separate segment is cheaper than a copy.
 const SPLICE_BYTES_MIN: usize = 4 * 1024;
@@ -38,6 +40,8 @@ pub struct Writer {
     /// Where in the buffer which bytes come in, in order.
     splices: Vec<(usize, Records)>,
     spliced_bytes: usize,
+    /// Size of the record batches in the frame, whether copied or spliced.
+    record_bytes: usize,
     flexible: bool,
     /// Inside tagged fields nothing is spliced: their size is the distance in the buffer.
     tag_depth: u32,
@@ -116,6 +120,7 @@ impl Writer {
         self.buffer.clear();
         self.splices.clear();
         self.spliced_bytes = 0;
+        self.record_bytes = 0;
         self.refusal = None;
         self.errors.clear();
     }
@@ -193,6 +198,7 @@ impl Writer {
     #[inline]
     pub fn nullable_records(&mut self, records: Option<&Records>) {
         self.wide_length(records.map(Records::len));
+        self.record_bytes += records.map_or(0, Records::len);
         match records {
             Some(Records::Memory(bytes)) => self.splice_or_copy(bytes),
             Some(stored) => self.splice(stored.clone()),
@@ -210,6 +216,10 @@ impl Writer {
         self.wide_length(elements.map(<[T]>::len));
         for element in elements.unwrap_or_default() {
             write(self, element);
+            if self.buffer.len() + self.spliced_bytes - self.record_bytes > KAFKA_MESSAGE_BYTES_MAX {
+                self.refusal.get_or_insert(Refusal::MessageTooLarge);
+                return;
+            }
         }
     }
 
@@ -372,6 +382,8 @@ enum Refusal {
     TextTooLong { bytes: usize },
     #[error("a frame of {bytes} bytes, at most 2147483647 can be sent")]
     FrameTooLong { bytes: usize },
+    #[error("the message exceeds the limit of {KAFKA_MESSAGE_BYTES_MAX} bytes")]
+    MessageTooLarge,
 }
 
 #[cfg(test)]
@@ -442,5 +454,21 @@ mod tests {
         request.replica_id = -1;
         let frame = Frame::request(&mut w, &header(ApiKey::Fetch, 18), &request).unwrap();
         assert_eq!(frame.size(), frame.segments().next().unwrap().len());
+    }
+
+    #[test]
+    fn encoding_stops_at_the_size_limit_unless_the_bytes_are_records() {
+        let quarter = Bytes::from(vec![0; KAFKA_MESSAGE_BYTES_MAX / 4]);
+        let (mut w, mut written) = (Writer::new(), 0);
+        w.begin();
+        w.array(&[(); 100], |w, ()| {
+            written += 1;
+            w.bytes(&quarter);
+        });
+        assert_eq!((w.finish().unwrap_err().refusal, written), (Refusal::MessageTooLarge, 4));
+
+        w.begin();
+        w.array(&[(); 10], |w, ()| w.records(&quarter.clone().into()));
+        assert!(w.finish().is_ok());
     }
 }
