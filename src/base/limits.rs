@@ -340,6 +340,12 @@ pub const KAFKA_REQUEST_EXPANDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// on requests, and holds the metadata of more than a million partitions.
 pub const KAFKA_MESSAGE_BYTES_MAX: usize = 100 * 1024 * 1024;
 
+/// Groups in one DescribeConfigs request. Any name is a valid group, and each adds kilobytes to the response.
+pub const KAFKA_DESCRIBED_GROUP_CONFIGS_MAX: usize = 2_000;
+
+/// Rejected records that one Produce response explains. A compressed record takes a byte or two, its error hundreds.
+pub const KAFKA_RECORD_ERRORS_MAX: usize = 50_000;
+
 /// Appends to one partition that are made together, under its lock: what clients have on their way at once, and more.
 pub const APPENDS_TOGETHER_MAX: usize = 64;
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
 
 /// Kafka's bound: a folder's name has to hold it, with the partition's number.
-const NAME_LEN_MAX: usize = 249;
+pub const NAME_LEN_MAX: usize = 249;
 
 /// How many partitions are copied when one of them changes.
 const CHUNK_PARTITIONS: usize = 64;

@@ -95,7 +95,8 @@ impl<C: Core> Shard<C> {
         let act = Box::new(move |shard: &Self, state: &mut State<C>, epoch| {
             drop(teller.send(act(shard, state, epoch))); // a client that has gone needs no answer
         });
-        state.queued.retain(|waiting| now < waiting.is_late_at);
+        let expired = state.queued.partition_point(|waiting| waiting.is_late_at <= now);
+        state.queued.drain(..expired);
         state.queued.push(Waiting { act, epoch, is_late_at: now.plus(COORDINATOR_LOAD_MS_MAX) });
         Asked::Queued(told)
     }

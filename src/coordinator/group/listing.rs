@@ -1,5 +1,7 @@
 //! What tools see of groups.
 
+use std::collections::BTreeMap;
+
 use super::groups::Groups;
 use super::kind::{Group, Kind};
 use super::records::OffsetCommitKey;
@@ -15,10 +17,15 @@ const NOT_FOUND_FIRST: i16 = 6;
 impl Groups {
     /// The groups with one of the wanted states and types; an empty list means any.
     pub fn list(&self, wanted: &ListGroupsRequest) -> Vec<ListedGroup> {
-        let is_in =
-            |list: &[Text], name: &Text| list.is_empty() || list.iter().any(|wanted| wanted.eq_ignore_ascii_case(name));
+        let is_in = |list: &[Text], name: &Text| {
+            list.is_empty() || list.iter().any(|wanted| wanted.as_bytes().eq_ignore_ascii_case(name.as_bytes()))
+        };
+        // The filters can be long, so they are searched once per state and type instead of once per group.
+        let mut results = BTreeMap::new();
         let is_wanted = |group: &ListedGroup| {
-            is_in(&wanted.states_filter, &group.group_state) && is_in(&wanted.types_filter, &group.group_type)
+            *results.entry((group.group_state.clone(), group.group_type.clone())).or_insert_with(|| {
+                is_in(&wanted.states_filter, &group.group_state) && is_in(&wanted.types_filter, &group.group_type)
+            })
         };
         self.by_id.iter().map(|(id, group)| listed(id, group)).filter(is_wanted).collect()
     }

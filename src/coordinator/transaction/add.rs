@@ -31,7 +31,10 @@ impl Transactions {
         asked: &AddPartitionsToTxnTransaction,
     ) -> Result<AddPartitionsToTxnResult, ErrorCode> {
         let topics = asked.topics.iter();
-        let partitions = topics.flat_map(|topic| topic.partitions.iter().map(move |it| (topic.name.detached(), *it)));
+        let partitions = topics.flat_map(|topic| {
+            let name = topic.name.detached();
+            topic.partitions.iter().map(move |index| (name.clone(), *index))
+        });
         let partitions: BTreeSet<_> = partitions.collect();
         if !partitions.iter().all(|(topic, partition)| exists(env.image, topic, *partition)) {
             let known = ErrorCode::OperationNotAttempted;

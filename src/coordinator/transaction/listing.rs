@@ -16,7 +16,7 @@ use crate::wire::{ErrorCode, Text};
 
 /// Which transactions a ListTransactions request is about.
 pub struct TransactionFilter {
-    states: Vec<Text>,
+    states: BTreeSet<Text>,
     /// Whether any state is meant, also one that was not known.
     has_states: bool,
     producer_ids: BTreeSet<i64>,
@@ -32,9 +32,10 @@ impl TransactionFilter {
         let pattern = asked.transactional_id_pattern.as_ref().filter(|pattern| !pattern.is_empty());
         let pattern =
             pattern.map(|pattern| compile(pattern)).transpose().map_err(|_| ErrorCode::InvalidRegularExpression)?;
-        let (states, unknown_states) = asked.state_filters.iter().cloned().partition(|name| State::is_name(name));
+        let (states, unknown_states): (Vec<_>, Vec<_>) =
+            asked.state_filters.iter().cloned().partition(|name| State::is_name(name));
         Ok(Self {
-            states,
+            states: states.into_iter().collect(),
             has_states: !asked.state_filters.is_empty(),
             producer_ids: asked.producer_id_filters.iter().copied().collect(),
             longer_than_ms: Some(asked.duration_filter).filter(|duration_ms| *duration_ms >= 0),
@@ -46,7 +47,7 @@ impl TransactionFilter {
     /// What has never begun counts as very long, as it does for Kafka.
     fn lets_in(&self, id: &str, it: &Transaction, now: WallMillis) -> bool {
         let duration_ms = now.0.saturating_sub(it.started.map_or(-1, |at| at.0));
-        (!self.has_states || self.states.iter().any(|state| *state == it.state.name()))
+        (!self.has_states || self.states.contains(it.state.name()))
             && (self.producer_ids.is_empty() || self.producer_ids.contains(&it.producer.id.0))
             && self.longer_than_ms.is_none_or(|longer_than_ms| duration_ms > longer_than_ms)
             && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id.as_bytes()))

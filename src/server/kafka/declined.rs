@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::broker::SubmitError;
 use crate::controller::{PartitionOutcome, Refused};
+use crate::metadata::topics::NAME_LEN_MAX;
 use crate::wire::{ErrorCode, Text};
 
 /// A refusal of a whole command, or of a part of it.
@@ -37,6 +38,14 @@ pub fn outcomes<T, D>(
         (Ok(_), Ok(decided)) => Ok(decided.next().expect("the controller answers for everything it was asked for")),
         (Ok(_), Err(declined)) => Err(declined.clone()),
     })
+}
+
+/// Rejects topic names that are too long to exist, for commands that carry a copy of the name for every partition.
+pub fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Result<(), Declined> {
+    let is_too_long = names.any(|name| name.as_bytes().len() > NAME_LEN_MAX);
+    let error =
+        || Declined::new(ErrorCode::InvalidTopicException, format!("A topic name exceeds {NAME_LEN_MAX} bytes."));
+    if is_too_long { Err(error()) } else { Ok(()) }
 }
 
 /// An outcome as the error code and message of a response.

@@ -9,6 +9,7 @@
 
 mod access;
 mod admin;
+mod amplification;
 mod bursts;
 mod configs;
 pub mod coordinators;

@@ -15,6 +15,7 @@ use futures_util::future::{Either, join_all, ready};
 
 use crate::coordinator::transaction::results;
 use crate::server::kafka::access::{Needs, Operation, Resource};
+use crate::server::kafka::repeated::once;
 use crate::server::kafka::request_context::RequestContext;
 use crate::server::kafka::transactions::TO_PRODUCE;
 use crate::wire::messages::add_partitions_to_txn::{
@@ -40,7 +41,9 @@ pub fn answer(
         None if is_of_broker => request.transactions,
         None => vec![only(request)],
     };
-    let added = join_all(transactions.into_iter().map(|asked| add(&context, asked)).collect::<Vec<_>>());
+    // Each entry can rewrite the whole record of its transaction.
+    let transactions = once(transactions, |transaction| transaction.transactional_id.clone());
+    let added = join_all(transactions.map(|asked| add(&context, asked)).collect::<Vec<_>>());
     async move {
         let results_by_transaction = added.await;
         if is_of_broker {

@@ -2,14 +2,15 @@
 //! takes it; the active controller decides, and the partitions' leaders complete it.
 //!
 //! Answers per partition: what the controller says (`controller/reassignments.rs`), with a sentence; for the whole
-//! request REQUEST_TIMED_OUT when no controller is active within `timeout_ms`.
+//! request INVALID_TOPIC_EXCEPTION to a name that is too long, and REQUEST_TIMED_OUT when no controller is active
+//! within `timeout_ms`.
 
 use std::rc::Rc;
 
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::controller::{AlterReassignments, Command, PartitionOutcome, Reassignment, Reply};
 use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::declined::{Declined, by_topic, told};
+use crate::server::kafka::declined::{Declined, by_topic, check_topic_lengths, told};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartitionResponse,
@@ -37,6 +38,7 @@ async fn alter(
     context: &RequestContext,
     request: &AlterPartitionReassignmentsRequest,
 ) -> Result<Vec<PartitionOutcome>, Declined> {
+    check_topic_lengths(request.topics.iter().map(|topic| &topic.name))?;
     let partitions = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| Reassignment {
             topic: topic.name.to_string(),

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use futures_util::future::join_all;
 
 use crate::server::kafka::access::{Needs, Operation};
+use crate::server::kafka::repeated::once;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::Text;
 use crate::wire::messages::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
@@ -16,7 +17,7 @@ use crate::wire::messages::delete_groups::{DeletableGroupResult, DeleteGroupsReq
 pub const NEEDS: Needs = Needs::group(Operation::Delete);
 
 pub fn answer(context: Rc<RequestContext>, request: DeleteGroupsRequest) -> impl Future<Output = DeleteGroupsResponse> {
-    let deleted: Vec<_> = request.groups_names.into_iter().map(|group| delete(&context, group)).collect();
+    let deleted: Vec<_> = once(request.groups_names, Text::clone).map(|group| delete(&context, group)).collect();
     async move { DeleteGroupsResponse { results: join_all(deleted).await, ..Default::default() } }
 }
 

@@ -4,7 +4,8 @@
 //! whole segment is deleted. Deleting records that are deleted already is no error.
 //!
 //! Answers: POLICY_VIOLATION on a topic whose cleanup.policy is without delete; OFFSET_OUT_OF_RANGE past the high
-//! watermark; NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION; REQUEST_TIMED_OUT, although it may yet happen.
+//! watermark; NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION; REQUEST_TIMED_OUT, although it may yet happen;
+//! INVALID_REQUEST to a partition that is named twice.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use crate::base::ids::Offset;
 use crate::partition::{Deleted, NotLeaderReason, Partition, PartitionError};
 use crate::server::kafka::access::{Named, Needs, Operation};
 use crate::server::kafka::partitions;
+use crate::server::kafka::repeated::repeated;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::delete_records::{
@@ -32,12 +34,21 @@ pub const NEEDS: Needs = Needs::topic(Operation::Delete);
 
 pub async fn answer(context: Rc<RequestContext>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let deadline = Instant::now() + Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    let duplicates = repeated(
+        request
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.clone(), it.partition_index))),
+    );
     // All deletions are started before the first is waited for.
     let begun: Vec<_> = request
         .topics
         .into_iter()
         .map(|topic| {
             let delete = |wanted: &DeleteRecordsPartition| {
+                if duplicates.contains(&(topic.name.clone(), wanted.partition_index)) {
+                    return (wanted.partition_index, Err(ErrorCode::InvalidRequest));
+                }
                 let found = partitions::find(&context, Named::Name(&topic.name), wanted.partition_index);
                 begin(found, wanted, |error| partitions::refusal(&context, &topic.name, wanted.partition_index, &error))
             };

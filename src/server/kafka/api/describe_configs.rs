@@ -6,13 +6,16 @@
 //! all places where a value is set, the one that takes precedence first. A broker's logger: `loggers.rs`.
 //!
 //! Answers per resource: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION; INVALID_REQUEST for another broker, for
-//! an empty name where one is needed, and for an unknown resource type.
+//! an empty name where one is needed, for an unknown resource type, and for groups beyond the limit of one request.
+//! A repeated resource is described once.
 //! Absent on purpose: client metrics, which have no keys.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use crate::base::ids::TopicId;
+use crate::base::limits::KAFKA_DESCRIBED_GROUP_CONFIGS_MAX;
 use crate::config::key::{Key, Kind, Value};
 use crate::config::{reason_to_ignore, table, why_unserved};
 use crate::metadata::configs::ConfigScope;
@@ -20,6 +23,7 @@ use crate::metadata::topics::check_name;
 use crate::server::kafka::access::{Needs, Operation, Resource, View};
 use crate::server::kafka::declined::Declined;
 use crate::server::kafka::loggers;
+use crate::server::kafka::repeated::once;
 use crate::server::kafka::request_context::RequestContext;
 use crate::server::kafka::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, word};
 use crate::server::kafka::values::{Set, Source};
@@ -37,10 +41,10 @@ const NODE_ID: &str = "node.id";
 /// Or the same on a group, or on the cluster for brokers.
 pub const NEEDS: Needs = Needs::topic(Operation::DescribeConfigs);
 
-pub fn answer(context: &RequestContext, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
-    let view = context.view();
-    let describing = Describing { context, view, request: &request };
-    let results = request.resources.iter().map(|resource| describing.resource(resource)).collect();
+pub fn answer(context: &RequestContext, mut request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+    let resources = once(std::mem::take(&mut request.resources), |it| (it.resource_type, it.resource_name.clone()));
+    let describing = Describing { context, view: context.view(), request: &request, groups: Cell::new(0) };
+    let results = resources.map(|resource| describing.resource(&resource)).collect();
     DescribeConfigsResponse { results, ..Default::default() }
 }
 
@@ -55,6 +59,8 @@ struct Describing<'a> {
     context: &'a RequestContext,
     view: View,
     request: &'a DescribeConfigsRequest,
+    /// How many groups have been described.
+    groups: Cell<usize>,
 }
 
 impl Describing<'_> {
@@ -65,9 +71,9 @@ impl Describing<'_> {
             error_message: Some(Text::default()), // as in Kafka: empty, not null
             ..Default::default()
         };
-        let is_wanted = |key: &str| {
-            resource.configuration_keys.as_ref().is_none_or(|wanted| wanted.iter().any(|name| **name == *key))
-        };
+        let keys: Option<BTreeSet<&str>> =
+            resource.configuration_keys.as_ref().map(|keys| keys.iter().map(Text::as_str).collect());
+        let is_wanted = |key: &str| keys.as_ref().is_none_or(|keys| keys.contains(key));
         match self.described(resource) {
             Ok(_) if resource.resource_type == BROKER_LOGGER => {
                 let wanted = loggers::describe().filter(|logger| is_wanted(&logger.name));
@@ -102,7 +108,12 @@ impl Describing<'_> {
                 };
                 Err(Declined::new(ErrorCode::InvalidRequest, format!("{what} must not be empty")))
             }
+            GROUP if self.groups.get() == KAFKA_DESCRIBED_GROUP_CONFIGS_MAX => {
+                let why = format!("A request can describe at most {KAFKA_DESCRIBED_GROUP_CONFIGS_MAX} groups");
+                Err(Declined::new(ErrorCode::InvalidRequest, why))
+            }
             GROUP => {
+                self.groups.update(|count| count + 1);
                 let group = ConfigScope::Group((**name).into());
                 Ok(self.keys(table::group(), |key| self.context.values(&self.view).of_group(&group, key)))
             }

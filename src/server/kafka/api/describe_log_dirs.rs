@@ -5,7 +5,7 @@
 //! Answers per directory: KAFKA_STORAGE_ERROR to one that failed or does not answer.
 //! Absent on purpose: replicas on the way to another directory (nothing moves them), cordoned directories.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -28,13 +28,16 @@ pub async fn answer(context: Rc<RequestContext>, request: DescribeLogDirsRequest
         Err(declined) => return DescribeLogDirsResponse { error_code: declined.code, ..Default::default() },
     };
     let dirs = context.listener_context().cold_reads.call(move || broker.log_dirs()).await;
-    let results = dirs.iter().map(|dir| describe(dir, request.topics.as_deref())).collect();
+    let wanted = request.topics.as_deref().map(partition_set);
+    let results = dirs.iter().map(|dir| describe(dir, wanted.as_ref())).collect();
     DescribeLogDirsResponse { results, ..Default::default() }
 }
 
-fn describe(dir: &DirReport, wanted: Option<&[DescribableLogDirTopic]>) -> DescribeLogDirsResult {
+fn describe(dir: &DirReport, wanted: Option<&BTreeSet<(&str, i32)>>) -> DescribeLogDirsResult {
+    let is_wanted =
+        |partition: &Partition| wanted.is_none_or(|wanted| wanted.contains(&(&partition.name, partition.index.0)));
     let mut topics: BTreeMap<&str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-    for partition in dir.partitions.iter().filter(|partition| is_wanted(partition, wanted)) {
+    for partition in dir.partitions.iter().filter(|partition| is_wanted(partition)) {
         topics.entry(&*partition.name).or_default().push(size(partition));
     }
     let topics = topics.into_iter().map(|(name, partitions)| DescribeLogDirsTopic {
@@ -53,11 +56,8 @@ fn describe(dir: &DirReport, wanted: Option<&[DescribableLogDirTopic]>) -> Descr
     }
 }
 
-fn is_wanted(partition: &Partition, wanted: Option<&[DescribableLogDirTopic]>) -> bool {
-    wanted.is_none_or(|wanted| {
-        let mut topics = wanted.iter().filter(|topic| *topic.topic == *partition.name);
-        topics.any(|topic| topic.partitions.contains(&partition.index.0))
-    })
+fn partition_set(topics: &[DescribableLogDirTopic]) -> BTreeSet<(&str, i32)> {
+    topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index))).collect()
 }
 
 fn size(partition: &Arc<Partition>) -> DescribeLogDirsPartition {

@@ -4,14 +4,15 @@
 //! If all partitions are asked for (null), the answer lists only those that needed an election.
 //!
 //! Answers per partition: what the controller says (`controller/elections.rs`); for the whole request INVALID_REQUEST
-//! to an unknown election type, REQUEST_TIMED_OUT when no controller is active within `timeout_ms`.
+//! to an unknown election type, INVALID_TOPIC_EXCEPTION to a name that is too long, REQUEST_TIMED_OUT when no
+//! controller is active within `timeout_ms`.
 
 use std::rc::Rc;
 
 use crate::base::ids::PartitionIndex;
 use crate::controller::{Command, ElectLeaders, ElectionKind, PartitionOutcome, Reply};
 use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::declined::{Declined, by_topic};
+use crate::server::kafka::declined::{Declined, by_topic, check_topic_lengths};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::elect_leaders::{
@@ -33,6 +34,7 @@ async fn elect(context: &RequestContext, request: &ElectLeadersRequest) -> Resul
         1 => ElectionKind::Unclean,
         other => return Err(Declined::new(ErrorCode::InvalidRequest, format!("there is no election of type {other}"))),
     };
+    check_topic_lengths(request.topic_partitions.iter().flatten().map(|topic| &topic.topic))?;
     let partitions = request.topic_partitions.as_ref().map(|topics| {
         let named = topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (&topic.topic, *index)));
         named.map(|(topic, index)| (topic.to_string(), PartitionIndex(index))).collect()

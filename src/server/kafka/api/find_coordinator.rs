@@ -15,6 +15,7 @@ use crate::broker::Hosted;
 use crate::coordinator::group::Groups;
 use crate::coordinator::transaction::Transactions;
 use crate::server::kafka::access::{Needs, Operation, Resource, ResourceType};
+use crate::server::kafka::repeated::once;
 use crate::server::kafka::request_context::{Endpoint, RequestContext};
 use crate::wire::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use crate::wire::{ErrorCode, Text};
@@ -32,7 +33,7 @@ const OF_TRANSACTION: Needs = Needs::To(Operation::Describe, ResourceType::Trans
 pub async fn answer(context: Rc<RequestContext>, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
     let find = |key| find(&context, request.key_type, key);
     if context.version() >= 4 {
-        let coordinators = join_all(request.coordinator_keys.into_iter().map(find)).await;
+        let coordinators = join_all(once(request.coordinator_keys, Text::clone).map(find)).await;
         return FindCoordinatorResponse { coordinators, ..Default::default() };
     }
     let Coordinator { node_id, host, port, error_code, .. } = find(request.key).await;

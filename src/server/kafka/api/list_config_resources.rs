@@ -6,6 +6,7 @@
 
 use crate::metadata::configs::ConfigScope;
 use crate::server::kafka::access::{Needs, Operation, Resource, View};
+use crate::server::kafka::repeated::once;
 use crate::server::kafka::request_context::RequestContext;
 use crate::server::kafka::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::wire::messages::list_config_resources::{
@@ -30,10 +31,9 @@ pub fn answer(context: &RequestContext, request: ListConfigResourcesRequest) -> 
         return ListConfigResourcesResponse { error_code: ErrorCode::UnsupportedVersion, ..Default::default() };
     }
     let view = context.view();
-    let resources = types.iter().flat_map(|resource_type| {
-        let resource =
-            |name| ConfigResource { resource_name: name, resource_type: *resource_type, ..Default::default() };
-        names(&view, *resource_type).into_iter().map(resource)
+    let resources = once(types.to_vec(), |it| *it).flat_map(|resource_type| {
+        let resource = move |name| ConfigResource { resource_name: name, resource_type, ..Default::default() };
+        names(&view, resource_type).into_iter().map(resource)
     });
     ListConfigResourcesResponse { config_resources: resources.collect(), ..Default::default() }
 }

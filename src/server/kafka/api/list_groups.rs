@@ -16,8 +16,9 @@ use crate::wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 pub const NEEDS: Needs = Needs::group(Operation::Describe);
 
 pub async fn answer(context: Rc<RequestContext>, request: ListGroupsRequest) -> ListGroupsResponse {
+    let request = Arc::new(request);
     let list = |shard: Arc<Shard<Groups>>| {
-        let request = request.clone();
+        let request = Arc::clone(&request);
         shard.ask(move |groups, _| Reply::now(groups.list(&request)))
     };
     let (groups, error_code) = context.list(list, |it| Resource::Group(&it.group_id)).await;

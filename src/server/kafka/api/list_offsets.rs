@@ -10,7 +10,7 @@
 //!
 //! Answers: UNSUPPORTED_VERSION to a position that the version does not know; FENCED_LEADER_EPOCH,
 //! UNKNOWN_LEADER_EPOCH; OFFSET_NOT_AVAILABLE from a leader that does not know the end yet (KIP-207);
-//! NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
+//! NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION; INVALID_REQUEST to a partition that is named twice, as in Kafka.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ use crate::partition::{Isolation, Partition, PartitionError};
 use crate::server::kafka::access::{Named, Needs, Operation};
 use crate::server::kafka::numbers;
 use crate::server::kafka::partitions;
+use crate::server::kafka::repeated::repeated;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::list_offsets::{
@@ -48,10 +49,21 @@ pub fn answer(context: Rc<RequestContext>, request: ListOffsetsRequest) -> impl 
 
 async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let isolation = numbers::isolation(request.isolation_level);
+    let duplicates = repeated(
+        request
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.clone(), it.partition_index))),
+    );
     let mut topics = Vec::with_capacity(request.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let mut responses = Vec::with_capacity(partitions.len());
         for wanted in partitions {
+            if duplicates.contains(&(name.clone(), wanted.partition_index)) {
+                let (partition_index, error_code) = (wanted.partition_index, ErrorCode::InvalidRequest);
+                responses.push(ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() });
+                continue;
+            }
             let partition = partitions::find(context, Named::Name(&name), wanted.partition_index);
             responses.push(response(context, &name, partition, &wanted, isolation).await);
         }

@@ -10,6 +10,7 @@
 //! Answers per topic: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_TOPIC_EXCEPTION, and what the controller
 //! says about a topic to be created; per partition: LEADER_NOT_AVAILABLE (leader -1).
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::base::ids::PartitionIndex;
@@ -21,6 +22,7 @@ use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
 use crate::server::kafka::access::{Named, Needs, Operation, Resource, View};
 use crate::server::kafka::operations;
 use crate::server::kafka::partitions;
+use crate::server::kafka::repeated::once;
 use crate::server::kafka::request_context::{Endpoint, RequestContext};
 use crate::wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
@@ -33,10 +35,10 @@ pub const NEEDS: Needs = Needs::topic(Operation::Describe);
 pub async fn answer(context: Rc<RequestContext>, request: MetadataRequest) -> MetadataResponse {
     let version = context.version();
     let view = context.settled_view().await;
-    let mut topics = match &request.topics {
+    let mut topics = match request.topics {
         None => all(&view),
         Some(wanted) if wanted.is_empty() && version == 0 => all(&view),
-        Some(wanted) => wanted.iter().map(|topic| find(&view, version, topic)).collect(),
+        Some(wanted) => find_all(&view, version, wanted),
     };
     if request.allow_auto_topic_creation {
         create_internal(&context, &topics).await;
@@ -67,6 +69,12 @@ pub async fn answer(context: Rc<RequestContext>, request: MetadataRequest) -> Me
 
 fn all(view: &View) -> Vec<MetadataResponseTopic> {
     view.topics().map(|topic| described(view, topic)).collect()
+}
+
+/// Describes each requested topic once. The name is ignored where an id is given.
+fn find_all(view: &View, version: i16, wanted: Vec<MetadataRequestTopic>) -> Vec<MetadataResponseTopic> {
+    let key = |topic: &MetadataRequestTopic| (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id.is_zero()));
+    once(wanted, key).map(|topic| find(view, version, &topic)).collect()
 }
 
 fn find(view: &View, version: i16, wanted: &MetadataRequestTopic) -> MetadataResponseTopic {
@@ -149,9 +157,9 @@ async fn create_unknown(context: &RequestContext, topics: &mut [MetadataResponse
         Ok(other) => unreachable!("CreateTopics is not answered by {other:?}"),
         Err(_) => return, // the client asks again
     };
+    let created: BTreeMap<&str, &CreatedTopic> = created.iter().map(|topic| (&*topic.name, topic)).collect();
     for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition) {
-        let same = |created: &&CreatedTopic| topic.name.as_ref().is_some_and(|name| *name == *created.name);
-        let Some(created) = created.iter().find(same) else { continue };
+        let Some(created) = topic.name.as_deref().and_then(|name| created.get(name)) else { continue };
         // A topic that another request created first is no error: the client finds it when it asks again.
         let refused = created.outcome.as_ref().err().filter(|refused| refused.refusal != Refusal::TopicAlreadyExists);
         if let Some(refused) = refused {
@@ -195,5 +203,15 @@ mod tests {
         assert_eq!(told(2), (ErrorCode::LeaderNotAvailable, -1));
         assert_eq!(topic.partitions[2].offline_replicas, [2]);
         assert_eq!(topic.partitions[2].leader_epoch, 5);
+    }
+
+    #[test]
+    fn repeated_topics_are_described_once() {
+        let topic =
+            |name: &str, topic_id| MetadataRequestTopic { topic_id, name: Some(name.into()), ..Default::default() };
+        let by_name = vec![topic("orders", Uuid::ZERO), topic("traces", Uuid::ZERO), topic("orders", Uuid::ZERO)];
+        assert_eq!(find_all(&fixtures::view(), 13, by_name).len(), 2);
+        let by_id = vec![topic("a", fixtures::ORDERS.0), topic("b", fixtures::ORDERS.0)];
+        assert_eq!(find_all(&fixtures::view(), 13, by_id).len(), 1);
     }
 }

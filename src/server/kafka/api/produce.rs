@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use crate::base::limits::KAFKA_RECORD_ERRORS_MAX;
 use crate::metadata::topics::Topic;
 use crate::partition::{Partition, PartitionError, Produced, TrafficKind};
 use crate::record::check::{self, Checked};
@@ -360,6 +361,7 @@ fn tell(
     outcomes: impl IntoIterator<Item = (Place, Result<Produced, Failure>)>,
 ) {
     let mut hints = Hints::new(context, view);
+    let mut record_errors_left = KAFKA_RECORD_ERRORS_MAX;
     for (Place { topic_at, partition_at, topic }, outcome) in outcomes {
         let partition = &mut response.responses[topic_at].partition_responses[partition_at];
         let index = PartitionIndex(partition.index);
@@ -368,7 +370,10 @@ fn tell(
             Err(failure) => {
                 let found = view.topic_of(topic);
                 let name = found.map_or("", |topic| &topic.name);
-                let response = failed(context, (topic, name, index), failure, &mut hints);
+                let mut response = failed(context, (topic, name, index), failure, &mut hints);
+                response.record_errors.truncate(record_errors_left);
+                response.record_errors.shrink_to_fit();
+                record_errors_left -= response.record_errors.len();
                 found.inspect(|topic| count_failure(context, topic, &response));
                 response
             }

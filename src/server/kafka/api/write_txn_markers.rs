@@ -4,6 +4,7 @@
 //! Answers per partition, when its marker is committed: UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER,
 //! INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use crate::server::kafka::access::{Needs, Operation, Resource};
@@ -16,13 +17,22 @@ use crate::wire::messages::write_txn_markers::{
 
 pub const NEEDS: Needs = Needs::cluster(Operation::ClusterAction);
 
-pub async fn answer(context: Rc<RequestContext>, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+pub async fn answer(context: Rc<RequestContext>, mut request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+    request.markers.iter_mut().for_each(remove_repeated_partitions);
     match context.authorize_one(Resource::Cluster) {
         Ok(authorized) => context.broker(&authorized).write_markers(request, context.client_id()).await,
         Err(declined) => {
             let markers = request.markers.into_iter().map(|marker| refused(marker, declined.code)).collect();
             WriteTxnMarkersResponse { markers, ..Default::default() }
         }
+    }
+}
+
+/// Each entry appends a batch, and one marker per partition is enough.
+fn remove_repeated_partitions(marker: &mut WritableTxnMarker) {
+    let mut seen = BTreeSet::new();
+    for topic in &mut marker.topics {
+        topic.partition_indexes.retain(|index| seen.insert((topic.name.clone(), *index)));
     }
 }
 

@@ -261,4 +261,13 @@ mod tests {
         assert_eq!(sessions.take(growing, 3, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
         assert_ne!(sessions.admit(session(8), last, &mut draw), 0, "it has left its room");
     }
+
+    #[test]
+    fn repeated_partitions_of_a_large_request_are_read_once() {
+        let partitions = (0..1_000).map(|at| FetchPartition { partition: at % 3, ..Default::default() }).collect();
+        let mut session = Session::new(&[FetchTopic { topic: "t".into(), partitions, ..Default::default() }], false);
+        assert_eq!(session.len(), 3);
+        session.keep();
+        assert_eq!(session.len(), 3);
+    }
 }

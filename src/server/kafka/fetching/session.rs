@@ -13,6 +13,9 @@ use crate::server::kafka::numbers;
 use crate::wire::Text;
 use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
 
+/// A request with at most this many partitions is not searched for duplicates, which would cost more than reading them.
+const UNCHECKED_PARTITIONS_MAX: usize = 64;
+
 /// Identifies a partition as the reader does: by the topic's name or by its id.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Key {
@@ -69,7 +72,18 @@ impl Session {
                 session.add(key(&topic.topic, topic.topic_id, partition.partition), partition);
             }
         }
+        if count > UNCHECKED_PARTITIONS_MAX {
+            session.remove_duplicates();
+        }
         session
+    }
+
+    /// Keeps only the last entry of each partition. A waiting fetch would read every entry again after each append.
+    fn remove_duplicates(&mut self) {
+        let mut tags = HashMap::with_capacity(self.places.len());
+        let places = self.places.iter().flatten().zip(0..);
+        let duplicates: Vec<u32> = places.filter_map(|(place, tag)| tags.insert(&place.key, tag)).collect();
+        duplicates.into_iter().for_each(|tag| self.remove(tag));
     }
 
     /// Prepares the session for further requests, which find its partitions by their keys.
@@ -90,12 +104,13 @@ impl Session {
     /// Applies the changes that a request names.
     pub fn update(&mut self, topics: &[FetchTopic], forgotten: &[ForgottenTopic]) {
         for topic in topics {
+            let mut name = None; // copied once, because a slice would keep the whole request in memory
             for partition in &topic.partitions {
                 let key = key(&topic.topic, topic.topic_id, partition.partition);
                 match self.tags.get(&key) {
                     Some(tag) => self.renew(*tag, partition),
                     None => {
-                        let key = Key { topic: key.topic.detached(), ..key };
+                        let key = Key { topic: name.get_or_insert_with(|| topic.topic.detached()).clone(), ..key };
                         let tag = self.add(key.clone(), partition);
                         self.tags.insert(key, tag);
                     }
