@@ -293,6 +293,13 @@ pub const CHECKPOINT_MS: u64 = 5_000;
 pub const ROOM_PERCENT_MIN: u64 = 5;
 pub const ROOM_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
+/// Disk space that is held back so that the metadata store can open on a full disk. RocksDB then flushes up to 24 MiB
+/// of recovered writes and preallocates 4 MiB for its manifest; later it preallocates 18 MiB for a new write-ahead log.
+pub const STORE_RESERVE_BYTES: u64 = 32 * 1024 * 1024;
+
+/// Pause between attempts to restore that reserve while the disk is too full.
+pub const STORE_RESERVE_RETRY_MS: u64 = 1_000;
+
 /// How long a record may wait to be flushed where durability=interval and flush.ms says nothing.
 pub const FLUSH_INTERVAL_MS: u64 = 1_000;
 

@@ -12,6 +12,7 @@ mod entropy;
 mod executor;
 mod network;
 mod process;
+mod reserve;
 mod store;
 mod supervisor;
 

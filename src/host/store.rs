@@ -6,10 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRecoveryMode, Direction, IteratorMode, Options,
-    WriteBatch,
+    BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME,
+    Direction, IteratorMode, Options, WriteBatch,
 };
 
+use super::reserve::{Refill, Reserve};
 use crate::base::store::{Batch, Change, Pair, Store, Stores, Table};
 
 const MIB: usize = 1024 * 1024;
@@ -22,11 +23,27 @@ pub(super) struct RocksStores;
 
 impl Stores for RocksStores {
     fn open(&self, folder: &Path) -> io::Result<Arc<dyn Store>> {
-        let cache = Cache::new_lru_cache(CACHE_BYTES);
-        let tables = Table::ALL.map(|table| (table.name(), table_options(table, &cache)));
-        let database = DB::open_cf_with_opts(&database_options(&cache), folder, tables).map_err(failed)?;
-        Ok(Arc::new(RocksStore { database }))
+        let reserve = Reserve::release_if_needed(folder);
+        let database = open_database(folder, reserve.is_released());
+        // The store works without a reserve, and a failed attempt must not lose the reserve either.
+        let _refill = reserve.restore().ok();
+        Ok(Arc::new(RocksStore { database: database.map_err(failed)?, _refill }))
     }
+}
+
+fn open_database(folder: &Path, is_disk_full: bool) -> Result<DB, rocksdb::Error> {
+    let cache = Cache::new_lru_cache(CACHE_BYTES);
+    let tables = Table::ALL.map(|table| (table.name(), table_options(table, &cache)));
+    // The default table is unused, but the largest write buffer decides how much a write-ahead log preallocates.
+    let mut unused = cached(&cache);
+    unused.set_write_buffer_size(MIB);
+    let tables = tables.into_iter().chain([(DEFAULT_COLUMN_FAMILY_NAME, unused)]);
+    let database = DB::open_cf_with_opts(&database_options(&cache), folder, tables)?;
+    if is_disk_full {
+        // The first write preallocates the write-ahead log. Later writes, such as a topic deletion, use that space.
+        database.write(WriteBatch::default())?;
+    }
+    Ok(database)
 }
 
 /// A small database with few writers: little memory, one background job beside the flush, no chatter.
@@ -65,6 +82,7 @@ fn cached(cache: &Cache) -> Options {
 
 struct RocksStore {
     database: DB,
+    _refill: Option<Refill>,
 }
 
 impl RocksStore {

@@ -1,10 +1,14 @@
 //! What every metadata store does.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use dohle::base::limits::STORE_RESERVE_BYTES;
 use dohle::base::store::{Batch, Store, Table};
 
 use super::{machine, on_each_store};
+use crate::mounts;
+use crate::process::look_until;
 
 fn put(store: &dyn Store, pairs: &[(&str, &str)]) {
     let mut batch = Batch::default();
@@ -87,4 +91,33 @@ fn after_a_machine_crash_a_prefix_of_the_batches_is_left_and_all_that_were_synce
         let expected = (0..left.len() / 2).flat_map(|number| [format!("{number:02}"), format!("{number:02}+")]);
         assert!(left.iter().map(|(key, _)| key.clone()).eq(expected), "seed {seed}: not a prefix");
     }
+}
+
+#[test]
+fn rocksdb_opens_and_accepts_writes_on_a_full_disk() {
+    if !mounts::are_possible("seams::store::rocksdb_opens_and_accepts_writes_on_a_full_disk") {
+        return;
+    }
+    let temporary = tempfile::TempDir::new().unwrap();
+    let disk = temporary.path().join("disk");
+    mounts::mount(&disk, 128);
+    let (stores, folder) = (dohle::host::world().stores, disk.join("metadata"));
+    let reserved_bytes = || std::fs::metadata(folder.join(".reserve")).unwrap().blocks() * 512;
+    let wait_for_reserve =
+        || look_until("the reserve is complete", reserved_bytes, |bytes| *bytes >= STORE_RESERVE_BYTES);
+    let store = stores.open(&folder).unwrap();
+    put(&*store, &[("a", "1")]);
+    wait_for_reserve();
+    drop(store);
+
+    mounts::fill(&disk.join("before"));
+    let store = stores.open(&folder).unwrap();
+    mounts::fill(&disk.join("after"));
+    put(&*store, &[("b", &"x".repeat(1 << 20))]);
+    store.sync().unwrap();
+    assert_eq!(all(&*store, Table::Log).len(), 2);
+    assert!(reserved_bytes() < STORE_RESERVE_BYTES);
+
+    std::fs::remove_file(disk.join("before")).unwrap();
+    wait_for_reserve();
 }
