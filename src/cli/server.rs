@@ -147,12 +147,22 @@ pub(super) fn run(arguments: &ServerArguments, world: &World, console: &mut Cons
             return Exit::Failed;
         }
     };
-    match runtime.block_on(serve(world, &config)) {
+    match runtime.block_on(serve_ignoring_sighup(world, &config)) {
         Ok(()) => Exit::Done,
         Err(error) => {
             console.complain(&format!("dohle server: {error}"));
             Exit::Failed
         }
+    }
+}
+
+/// Runs the node. Log rotation and closed terminals send SIGHUP, which must not stop it.
+async fn serve_ignoring_sighup(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::error::Error>> {
+    let log = || info!(event = "process.sighup_ignored", "ignored SIGHUP; use SIGTERM to stop the node");
+    tokio::select! {
+        biased;
+        error = host::handle_sighup(log) => Err(format!("failed to handle SIGHUP: {error}").into()),
+        result = serve(world, config) => result,
     }
 }
 

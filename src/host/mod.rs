@@ -23,8 +23,9 @@ use crate::base::World;
 pub use children::{Child, Ended, die_with};
 pub use executor::control_runtime;
 pub use process::{
-    absolute, arguments, asked_to_stop, cpu_time, environment, hostname, id, is_running, is_terminal, is_watched,
-    processors, raise_open_files_limit, resident_bytes, temporary_folder, terminate, typed_lines, write_back_times,
+    absolute, arguments, asked_to_stop, cpu_time, environment, handle_sighup, hostname, id, is_running, is_terminal,
+    is_watched, processors, raise_open_files_limit, resident_bytes, temporary_folder, terminate, typed_lines,
+    write_back_times,
 };
 pub use supervisor::tell_supervisor;
 

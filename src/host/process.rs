@@ -161,6 +161,18 @@ pub async fn asked_to_stop() -> io::Result<&'static str> {
     }
 }
 
+/// Calls `on_signal` for each SIGHUP, which then no longer ends the process. Returns only if that cannot be set up.
+pub async fn handle_sighup(on_signal: impl Fn()) -> io::Error {
+    let mut hangup = match signal(SignalKind::hangup()) {
+        Ok(hangup) => hangup,
+        Err(error) => return error,
+    };
+    while hangup.recv().await.is_some() {
+        on_signal();
+    }
+    std::future::pending().await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -35,6 +35,18 @@ fn a_server_answers_probes_and_stops_cleanly_on_either_signal() {
 }
 
 #[test]
+fn sighup_is_logged_and_does_not_stop_the_server() {
+    let data = TempDir::new().unwrap();
+    let mut server = start(&data);
+    server.event("node.started");
+    for _ in 0..2 {
+        assert!(Command::new("kill").args(["-HUP", &server.id().to_string()]).status().unwrap().success());
+        server.event("process.sighup_ignored");
+    }
+    assert_eq!(server.stop("-TERM").code(), Some(0));
+}
+
+#[test]
 fn a_second_server_on_the_same_directory_is_refused_and_one_after_a_kill_is_not() {
     let data = TempDir::new().unwrap();
     let mut first = start(&data);
