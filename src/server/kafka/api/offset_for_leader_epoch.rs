@@ -25,15 +25,35 @@ use crate::wire::messages::offset_for_leader_epoch::{
 
 pub const NEEDS: Needs = Needs::topic(Operation::Describe);
 
-pub async fn answer(context: Rc<RequestContext>, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
+pub fn answer(
+    context: Rc<RequestContext>,
+    request: OffsetForLeaderEpochRequest,
+) -> impl Future<Output = OffsetForLeaderEpochResponse> {
     let has_unknown_epoch = request
         .topics
         .iter()
         .any(|topic| topic.partitions.iter().any(|wanted| matches!(look_up(&context, &topic.topic, wanted), Ok(None))));
-    let is_confirmed = has_unknown_epoch && context.sync_metadata().await;
-    let topics = request.topics.into_iter().map(|topic| OffsetForLeaderTopicResult {
-        partitions: topic.partitions.iter().map(|wanted| end(&context, &topic.topic, wanted, is_confirmed)).collect(),
-        topic: topic.topic,
+    // The usual response is built at once, so that it does not see appends from later requests on the connection.
+    let immediate = (!has_unknown_epoch).then(|| response(&context, &request, false));
+    async move {
+        match immediate {
+            Some(response) => response,
+            None => {
+                let is_confirmed = context.sync_metadata().await;
+                response(&context, &request, is_confirmed)
+            }
+        }
+    }
+}
+
+fn response(
+    context: &RequestContext,
+    request: &OffsetForLeaderEpochRequest,
+    is_confirmed: bool,
+) -> OffsetForLeaderEpochResponse {
+    let topics = request.topics.iter().map(|topic| OffsetForLeaderTopicResult {
+        partitions: topic.partitions.iter().map(|wanted| end(context, &topic.topic, wanted, is_confirmed)).collect(),
+        topic: topic.topic.clone(),
         ..Default::default()
     });
     OffsetForLeaderEpochResponse { topics: topics.collect(), ..Default::default() }
