@@ -18,7 +18,11 @@ const RECORDS: i64 = 20;
 /// Creates a topic with one partition on three nodes, and appends [`RECORDS`] records to it.
 fn create_and_fill(cluster: &Cluster, topic: &str) {
     assert_healthy(cluster);
-    json(cluster, 1, &format!("topic create {topic} --partitions 1 --replication-factor 3"));
+    json(
+        cluster,
+        1,
+        &format!("topic create {topic} --partitions 1 --replication-factor 3 --config min.insync.replicas=2"),
+    );
     append(cluster, topic, RECORDS);
 }
 
