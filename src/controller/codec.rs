@@ -18,7 +18,7 @@ use crate::metadata::codec::{Malformed, decode_registration, encode_registration
 use crate::metadata::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
 use crate::metadata::report_codec::{decode_log_ends, decode_strays, encode_log_ends, encode_strays};
 use crate::rpc::controller as proto;
-use crate::rpc::metadata::Everything;
+use crate::rpc::metadata::{Everything, TopicLogs};
 use bytes::Bytes;
 use proto::submit_reply::Result as Kind;
 use proto::submit_request::Command as Asked;
@@ -55,12 +55,10 @@ pub fn encode_command(command: &Command) -> Option<Asked> {
             log_dirs: it.log_dirs.clone(),
         }),
         Command::ReportLogEnds { node, epoch, log_ends } => {
-            let topics = encode_log_ends(log_ends);
-            Asked::ReportLogEnds(proto::ReportLogs { node_id: node.0, broker_epoch: epoch.0, topics })
+            Asked::ReportLogEnds(report(*node, *epoch, encode_log_ends(log_ends)))
         }
         Command::ReportStrays { node, epoch, strays } => {
-            let topics = encode_strays(strays);
-            Asked::ReportStrays(proto::ReportLogs { node_id: node.0, broker_epoch: epoch.0, topics })
+            Asked::ReportStrays(report(*node, *epoch, encode_strays(strays)))
         }
         Command::AdoptStrays(it) => Asked::AdoptStrays(proto::AdoptStrays {
             topic_id: id(it.topic.0),
@@ -324,6 +322,10 @@ fn decode_new_topic(it: proto::NewTopic) -> Result<NewTopic, Malformed> {
         assignments: it.assignments.into_iter().map(assignment).collect(),
         configs: decode_settings(it.configs),
     })
+}
+
+fn report(node: NodeId, epoch: BrokerEpoch, topics: Vec<TopicLogs>) -> proto::ReportLogs {
+    proto::ReportLogs { node_id: node.0, broker_epoch: epoch.0, topics }
 }
 
 fn encode_settings(configs: &[(String, String)]) -> Vec<proto::Setting> {

@@ -20,6 +20,9 @@ use crate::metadata::{Fact, Image};
 const KEEP_EVERYTHING: [(&str, &str); 3] =
     [("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
 
+/// The replicas of one partition. Sorting puts the most complete one first.
+type Candidates = Vec<(Reverse<LogEnd>, NodeId)>;
+
 /// A request to turn stray replicas into a topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AdoptStrays {
@@ -90,13 +93,13 @@ fn holders(image: &Image, topic: TopicId) -> Result<Vec<(NodeId, &StrayTopic)>, 
 
 /// Builds the partitions. The most complete replica leads each, in an epoch above every epoch in the logs.
 fn partitions(holders: &[(NodeId, &StrayTopic)]) -> Result<Vec<Partition>, Refused> {
-    let mut replicas: BTreeMap<PartitionIndex, Vec<(Reverse<LogEnd>, NodeId)>> = BTreeMap::new();
+    let mut replicas: BTreeMap<PartitionIndex, Candidates> = BTreeMap::new();
     for (node, stray) in holders {
         for (index, end) in &stray.partitions {
             replicas.entry(*index).or_default().push((Reverse(*end), *node));
         }
     }
-    let build = |(expected, (index, mut replicas)): (i32, (PartitionIndex, Vec<(Reverse<LogEnd>, NodeId)>))| {
+    let build = |(expected, (index, mut replicas)): (i32, (PartitionIndex, Candidates))| {
         if index.0 != expected {
             let message = format!("no node has a replica of partition {expected}: start the node that holds it");
             return Err(Refusal::InvalidReplicaAssignment.because(message));

@@ -39,7 +39,7 @@ impl LogDir {
         offsets: StrayOffsets,
     ) -> Result<PathBuf, LogError> {
         let stray_dir = self.stray_dir(topic);
-        let target = LogDir::at(self.disk.clone(), &stray_dir).folder(name, partition);
+        let target = Self::at(self.disk.clone(), &stray_dir).folder(name, partition);
         let source = self.folder(name, partition);
         let set_aside = || {
             let text = format!("{} {}", offsets.log_start, offsets.recovery_point);
@@ -74,7 +74,7 @@ impl LogDir {
     /// Lists the stray replicas of a topic.
     pub fn strays(&self, topic: TopicId) -> Result<Vec<PartitionFolder>, LogError> {
         match self.stray_topics()?.contains(&topic) {
-            true => LogDir::at(self.disk.clone(), &self.stray_dir(topic)).partitions(),
+            true => Self::at(self.disk.clone(), &self.stray_dir(topic)).partitions(),
             false => Ok(Vec::new()),
         }
     }

@@ -134,7 +134,7 @@ pub async fn run(cluster: Arc<Cluster>, place: usize) -> turmoil::Result {
     let trace = cluster.trace.of(place.name);
     trace.event("a process starts");
     let world = place.machine.boot_process();
-    let ended = live(place, &cluster.plan, &world, &stop).await;
+    let ended = Box::pin(live(place, &cluster.plan, &world, &stop)).await;
     trace.event(format_args!("the process ends: {ended:?}"));
     let is_excused = {
         let mut slot = place.slot();
