@@ -36,8 +36,12 @@ fn append(cluster: &Cluster, topic: &str, count: i64) {
 }
 
 fn end_offset(cluster: &Cluster, topic: &str) -> i64 {
-    let consumer: BaseConsumer = cluster.client().create().unwrap();
-    eventually("the end offset is known", || consumer.fetch_watermarks(topic, 0, Duration::from_secs(2))).1
+    // Each attempt uses a new client, because librdkafka would keep a dead leader in its cache.
+    let watermarks = || {
+        let consumer: BaseConsumer = cluster.client().create().unwrap();
+        consumer.fetch_watermarks(topic, 0, Duration::from_secs(2))
+    };
+    eventually("the end offset is known", watermarks).1
 }
 
 fn assert_healthy(cluster: &Cluster) {
