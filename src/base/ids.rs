@@ -155,25 +155,86 @@ impl BootstrapId {
     }
 }
 
+number! {
+    /// Identifies one recovery of the metadata, by `quorum recover` or `metadata restore`. Zero if there was none.
+    ///
+    /// The high half is the [recovery epoch](Self::epoch), and the low half is random.
+    RecoveryId(u64)
+}
+
+impl RecoveryId {
+    /// The minimum distance between the epochs of two successive recoveries.
+    const EPOCH_GAP: i64 = 1 << 16;
+    /// The start of 2026, in seconds since 1970.
+    const CLOCK_ORIGIN: i64 = 1_767_225_600;
+
+    /// Creates the id of a recovery that follows every leader epoch up to `highest_known`. Returns `None` if that would
+    /// leave too few epochs.
+    ///
+    /// The epochs of the lost history are unknown, and may include other recoveries from the same backup. The new epoch
+    /// is therefore at least the number of seconds since 2026.
+    pub fn after(highest_known: LeaderEpoch, unix_millis: i64, random: u32) -> Option<Self> {
+        let epoch = (i64::from(highest_known.0) + Self::EPOCH_GAP).max(unix_millis / 1000 - Self::CLOCK_ORIGIN);
+        (epoch < i64::from(i32::MAX) / 2).then_some(Self(epoch.unsigned_abs() << 32 | u64::from(random)))
+    }
+
+    /// Returns the leader epoch to which the recovery raised every partition. No record is written in this epoch.
+    pub fn epoch(self) -> LeaderEpoch {
+        LeaderEpoch(((self.0 >> 32) as u32).cast_signed())
+    }
+
+    /// Returns whether this recovery leaves room for the leader epochs that were used after `earlier`.
+    pub fn supersedes(self, earlier: Self) -> bool {
+        i64::from(self.epoch().0) - i64::from(earlier.epoch().0) >= Self::EPOCH_GAP / 2
+    }
+
+    /// Returns whether a log that ends in `log_epoch` holds only records from before this recovery, although its
+    /// partition has since moved on to `leader_epoch`.
+    pub fn separates(self, log_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
+        self.has_happened() && (LeaderEpoch(0)..self.epoch()).contains(&log_epoch) && leader_epoch >= self.epoch()
+    }
+
+    pub fn has_happened(self) -> bool {
+        self.0 != 0
+    }
+}
+
 /// The identity that two nodes must share before they exchange metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ClusterIdentity {
     pub id: ClusterId,
     pub bootstrap: BootstrapId,
+    pub recovery: RecoveryId,
 }
 
 impl ClusterIdentity {
-    /// Encodes the identity for peer RPCs. A zero bootstrap id is omitted, so older releases see a plain cluster id.
+    /// Encodes the identity for peer RPCs. Trailing zero ids are omitted, so older releases see a plain cluster id.
     pub fn encode(self) -> Bytes {
-        let bootstrap: &[u8] = if self.bootstrap.0.is_zero() { &[] } else { &self.bootstrap.0.0 };
-        [&self.id.0.0, bootstrap].concat().into()
+        let mut bytes = self.id.0.0.to_vec();
+        if !self.bootstrap.0.is_zero() || self.recovery.has_happened() {
+            bytes.extend(self.bootstrap.0.0);
+        }
+        if self.recovery.has_happened() {
+            bytes.extend(self.recovery.0.to_be_bytes());
+        }
+        bytes.into()
     }
 
     /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (id, rest) = bytes.split_first_chunk()?;
-        let bootstrap = if rest.is_empty() { Uuid::ZERO } else { Uuid(rest.try_into().ok()?) };
-        Some(Self { id: ClusterId(Uuid(*id)), bootstrap: BootstrapId(bootstrap) })
+        let (bootstrap, rest) = if rest.is_empty() { (&[0; 16], rest) } else { rest.split_first_chunk()? };
+        let recovery = if rest.is_empty() { 0 } else { u64::from_be_bytes(rest.try_into().ok()?) };
+        Some(Self {
+            id: ClusterId(Uuid(*id)),
+            bootstrap: BootstrapId(Uuid(*bootstrap)),
+            recovery: RecoveryId(recovery),
+        })
+    }
+
+    /// Returns whether both identities descend from the same bootstrap, whatever recoveries followed it.
+    pub fn has_same_origin(self, other: Self) -> bool {
+        (self.id, self.bootstrap) == (other.id, other.bootstrap)
     }
 
     /// Checks the identity in a peer's request.
@@ -188,10 +249,14 @@ impl ClusterIdentity {
 
 impl fmt::Display for ClusterIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.bootstrap.0.is_zero() {
-            true => self.id.fmt(f),
-            false => write!(f, "{} (bootstrap {})", self.id, self.bootstrap),
+        self.id.fmt(f)?;
+        if !self.bootstrap.0.is_zero() {
+            write!(f, " (bootstrap {})", self.bootstrap)?;
         }
+        if self.recovery.has_happened() {
+            write!(f, " (recovery {})", self.recovery)?;
+        }
+        Ok(())
     }
 }
 
@@ -284,7 +349,7 @@ mod tests {
 
     #[test]
     fn two_bootstraps_with_the_same_cluster_id_reject_each_other() {
-        let legacy = ClusterIdentity { id: ClusterId(Uuid([1; 16])), bootstrap: BootstrapId::default() };
+        let legacy = ClusterIdentity { id: ClusterId(Uuid([1; 16])), ..ClusterIdentity::default() };
         let first = ClusterIdentity { bootstrap: BootstrapId::new(1_000, Uuid([9; 16])), ..legacy };
         let second = ClusterIdentity { bootstrap: BootstrapId::new(1_001, Uuid([2; 16])), ..legacy };
         assert!(legacy.bootstrap < first.bootstrap && first.bootstrap < second.bootstrap);
@@ -303,5 +368,19 @@ mod tests {
             let id = Uuid((seed.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)).to_be_bytes());
             assert_eq!(id.to_string().parse(), Ok(id));
         }
+    }
+
+    #[test]
+    fn recoveries_have_rising_epochs_even_if_the_clock_is_wrong() {
+        let day_one = (RecoveryId::CLOCK_ORIGIN + 86_400) * 1000;
+        let first = RecoveryId::after(LeaderEpoch(7), day_one, 9).unwrap();
+        assert_eq!(first.epoch(), LeaderEpoch(86_400));
+        assert!(RecoveryId::after(first.epoch(), 0, 1).unwrap().supersedes(first));
+        assert!(!RecoveryId::after(LeaderEpoch(7), day_one + 1000, 1).unwrap().supersedes(first));
+        assert_eq!(RecoveryId::after(LeaderEpoch(7), 10 * day_one, 1), None);
+
+        let recovered = ClusterIdentity { recovery: first, ..ClusterIdentity::default() };
+        assert_eq!(ClusterIdentity::decode(&recovered.encode()), Some(recovered));
+        assert!(ClusterIdentity::default().check_peer(&recovered.encode()).is_err());
     }
 }

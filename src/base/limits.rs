@@ -558,3 +558,10 @@ pub const ADMIN_ANSWER_MS_MAX: u64 = 15_000;
 /// How many committed offsets a scrape tells, and of groups with how long an id: clients decide on both.
 pub const METRIC_OFFSETS_MAX: usize = 100_000;
 pub const METRIC_LABEL_BYTES_MAX: usize = 255;
+
+/// The number of partitions whose sizes a rebalance considers. The largest ones are taken.
+pub const REBALANCE_SIZES_MAX: usize = 10_000;
+/// The number of exchanges of replicas in one rebalance. Each one takes a pass over all sizes.
+pub const REBALANCE_EXCHANGES_MAX: usize = 200;
+/// Replicas are not exchanged for a smaller gain than this.
+pub const REBALANCE_GAIN_BYTES_MIN: u64 = 64 << 20;

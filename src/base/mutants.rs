@@ -94,10 +94,22 @@ pub enum Mutant {
     JointVotersSkipped,
     /// Controllers take learners for voters.
     LearnerVotes,
+    /// A broker deletes replicas of topics that the metadata does not know.
+    UnknownTopicDeleted,
+    /// Clusters have no bootstrap id, so a wiped seed's new cluster is mistaken for the old one.
+    BootstrapIdOmitted,
+    /// After a power loss, the last leader is elected without comparing the logs.
+    LastLeaderElected,
+    /// Raft timeouts neither adapt to latency nor back off.
+    FixedRaftTimeouts,
+    /// A replaced leader returns OFFSET_OUT_OF_RANGE without confirming that it still leads.
+    StaleLeaderOutOfRange,
+    /// A restored assignment counts as evidence that a replica was moved away.
+    RolledBackMoveDeleted,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 49] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -141,6 +153,12 @@ impl Mutant {
         Self::LeavingReplicaDeleted,
         Self::JointVotersSkipped,
         Self::LearnerVotes,
+        Self::UnknownTopicDeleted,
+        Self::BootstrapIdOmitted,
+        Self::LastLeaderElected,
+        Self::FixedRaftTimeouts,
+        Self::StaleLeaderOutOfRange,
+        Self::RolledBackMoveDeleted,
     ];
 
     /// Whether this bug is the one that was planted.

@@ -35,7 +35,7 @@ pub(super) fn check_not_emptied(
     me: NodeId,
     log_dirs: &LogDirs,
 ) -> Result<(), PartitionError> {
-    if !topic.partition(index).is_some_and(|it| may_lead(it, me)) || !log_dirs.has_lost(&topic.name, index) {
+    if !topic.partition(index).is_some_and(|it| may_lead(it, me)) || !log_dirs.has_lost(topic.id, &topic.name, index) {
         return Ok(());
     }
     let why = "its folder is gone, with records that others may lack: put it back, or wait until another replica leads \

@@ -321,7 +321,7 @@ impl Broker {
         let settle = move || {
             broker.0.partitions.settle(&old, &new, &delta);
             if is_start {
-                broker.0.partitions.remove_strays(&new);
+                broker.0.partitions.remove_strays(&new, broker.0.link.cluster().recovery);
             }
         };
         openers[0].call(settle).await;

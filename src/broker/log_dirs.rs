@@ -43,6 +43,8 @@ pub struct LogDirs {
     /// The stray replicas as of the last review.
     strays: watch::Sender<Option<Arc<Strays>>>,
     are_strays_changed: AtomicBool,
+    /// False if no log dir had a stray replica at any time in this run.
+    may_have_strays: AtomicBool,
 }
 
 /// A log dir as it is found.
@@ -74,8 +76,10 @@ impl LogDirs {
         let after = if dirs.iter().all(|dir| dir.was_clean) { LastShutdown::CleanStop } else { crashed };
         let (is_settled, has_discarded) = (AtomicBool::new(false), AtomicBool::new(true));
         let (strays, are_strays_changed) = (watch::Sender::new(None), AtomicBool::new(true));
+        let may_have_strays = dirs.iter().any(|dir| !dir.files.stray_topics().is_ok_and(|topics| topics.is_empty()));
+        let (world, may_have_strays) = (world.clone(), AtomicBool::new(may_have_strays));
         let log_dirs =
-            Self { world: world.clone(), dirs, after, is_settled, has_discarded, strays, are_strays_changed };
+            Self { world, dirs, after, is_settled, has_discarded, strays, are_strays_changed, may_have_strays };
         match first_failure {
             Some(error) if log_dirs.all_failed() => Err(error),
             _ => Ok(log_dirs),
@@ -157,8 +161,9 @@ impl LogDirs {
     }
 
     /// Whether a checkpoint tells of records in a folder that is gone. Waits for the disk.
-    pub(super) fn has_lost(&self, name: &str, index: PartitionIndex) -> bool {
-        let had_records = |marks: Marks| marks.vouch() || marks.high_watermark > marks.log_start;
+    pub(super) fn has_lost(&self, topic: TopicId, name: &str, index: PartitionIndex) -> bool {
+        let had_records =
+            |marks: Marks| marks.may_belong_to(topic) && (marks.vouch() || marks.high_watermark > marks.log_start);
         self.usable().any(|dir| dir.marks_of(name, index).is_some_and(had_records)) && !self.may_have(name, index)
     }
 
@@ -215,7 +220,7 @@ impl LogDirs {
                 (Log::create(Arc::clone(disk), &path, topic, settings.log, now)?, Offset(0))
             }
         };
-        dir.note(&name, index);
+        dir.note_topic(topic, &name, index);
         Ok(Partition::new(Arc::clone(context), (topic, name, index), log, found.producers, high_watermark, settings))
     }
 
@@ -371,9 +376,9 @@ impl LogDirs {
     /// Writes the checkpoints of these partitions, and of all others as they were. Says where that failed.
     pub fn checkpoint<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<(&Path, LogError)> {
         for partition in partitions {
-            self.remark(partition, |_| {
+            self.remark(partition, |marks| {
                 let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
-                Marks { high_watermark, recovery_point, log_start, cleaned_to, is_restored: false }
+                Marks { high_watermark, recovery_point, log_start, cleaned_to, is_restored: false, ..marks }
             });
         }
         self.usable().filter_map(|dir| Some((dir.files.path(), dir.write_if_behind().err()?))).collect()
@@ -391,6 +396,11 @@ impl LogDirs {
                 .collect(),
         };
         self.dirs.iter().map(report).collect()
+    }
+
+    /// Copies a partition's records from offset `from` on to a new directory, and returns that directory.
+    pub fn save_records(&self, partition: &Partition, from: Offset) -> Result<PathBuf, LogError> {
+        self.dir_of(partition).files.save_records(&partition.name, partition.index, from, self.world.entropy.uuid())
     }
 
     /// Says, durably, that a partition is trusted no further than this: before its log is cut there.

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::Broker;
 use super::link::itself;
 use crate::base::limits::{COMMAND_PATIENCE_MS, METADATA_REFRESH_INTERVAL_MS, METADATA_REFRESH_MS_MAX};
+use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::controller::{AlterPartitions, Command};
 
@@ -23,6 +24,9 @@ impl Broker {
     /// Waits until this broker has applied all metadata that was committed before the call. Returns false if no
     /// controller confirms that in time, and without waiting if the broker has lost contact with the controllers.
     pub async fn sync_metadata(&self) -> bool {
+        if Mutant::StaleLeaderOutOfRange.lives() {
+            return true;
+        }
         let context = &self.0.context;
         !context.lease.is_over(context.now()) && self.sync_within(COMMAND_PATIENCE_MS).await
     }

@@ -13,7 +13,7 @@ use tracing::{error, info};
 
 use super::emptied::check_not_emptied;
 use super::log_dirs::LogDirs;
-use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::config::Resolved;
 use crate::log::LogError;
@@ -156,13 +156,13 @@ impl Partitions {
     }
 
     /// Deletes or sets aside the replicas that this node should not have. Runs once, after the others were opened.
-    pub fn remove_strays(&self, image: &Image) {
+    pub fn remove_strays(&self, image: &Image, recovery: RecoveryId) {
         // An offline replica may have a damaged topic id, so the id in its directory proves nothing.
         let is_in_use = |name: &str, index| {
             let topic = image.topics().named(name).map(|topic| topic.id);
             topic.is_some_and(|id| self.get(id, index).is_some() || self.why_offline(id, index).is_some())
         };
-        self.log_dirs.remove_unassigned(image, self.context.me, is_in_use);
+        self.log_dirs.remove_unassigned(image, self.context.me, recovery, is_in_use);
     }
 
     /// Returns the log ends of the replicated partitions that have no leader in `image`.
@@ -222,6 +222,15 @@ impl Partitions {
         let settings = TopicSettings::of(topic.id, image, self.context.me, &self.node);
         let key = (topic.id, Arc::clone(&topic.name), index);
         let partition = self.log_dirs.open_partition(&self.context, key, settings)?;
+        // Replication would truncate such a log, or append to it in epochs that were already used.
+        let log_epoch = partition.end_with_epoch().epoch;
+        if let Some(assigned) = topic.partition(index).filter(|it| it.state.leader_epoch < log_epoch) {
+            return Err(PartitionError::Storage(format!(
+                "the log has reached leader epoch {log_epoch}, but the metadata only epoch {}. The metadata was rolled \
+                 back: see docs/recovery.md",
+                assigned.state.leader_epoch
+            )));
+        }
         self.table().insert((topic.id, index), Arc::clone(&partition));
         self.offline.send_if_modified(|offline| offline.remove(&(topic.id, index)).is_some());
         // Its log dir may have failed, and been emptied into the offline ones, before it was in the table.

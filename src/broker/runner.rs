@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, interval, sleep_until};
-use tracing::error;
+use tracing::{error, warn};
 
 use super::Broker;
 use super::compaction::Compactions;
@@ -251,6 +251,7 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
     let cut = Arc::clone(&partition);
     let job = move || {
         broker.check_room(&cut)?;
+        save_if_from_before_recovery(&broker, &cut, to, epoch)?;
         let safe = cut.prepare_truncation(to)?;
         broker.0.log_dirs.lower_recovery_point(&cut, safe)?;
         cut.truncate(to, epoch)
@@ -258,6 +259,28 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
     if let Err(error) = worker.call(job).await {
         not_cut(&partition, &error);
     }
+}
+
+/// Copies the records from offset `from` on, if they were written before the metadata was recovered. The new leader may
+/// have been elected without this replica, so they may be acknowledged records that exist nowhere else.
+fn save_if_from_before_recovery(
+    broker: &Broker,
+    partition: &Partition,
+    from: Offset,
+    leader_epoch: LeaderEpoch,
+) -> Result<(), PartitionError> {
+    if broker.0.link.cluster().recovery.separates(partition.end_with_epoch().epoch, leader_epoch) {
+        let path = broker.0.log_dirs.save_records(partition, from)?;
+        warn!(
+            event = "partition.records_saved",
+            topic = %partition.name,
+            partition = %partition.index,
+            from_offset = %from,
+            path = %path.display(),
+            "saved records that the leader lacks after a recovery, before truncating them"
+        );
+    }
+    Ok(())
 }
 
 /// A log of this size frees more than it takes to begin an empty one.
@@ -275,6 +298,9 @@ async fn start_over(
         // On a full disk this may be the only way to get room: its leader has deleted all that it has.
         if emptied.size() < START_OVER_BYTES {
             broker.check_room(&emptied)?;
+        }
+        if at < emptied.log_ends().end {
+            save_if_from_before_recovery(&broker, &emptied, Offset(0), epoch)?;
         }
         emptied.start_over(at, epoch, || Ok(broker.0.log_dirs.forget_before(&emptied, at)?))
     };

@@ -53,7 +53,7 @@ pub use key::{Key, Kind, Scope, Value};
 pub use load::{File, Given, Resolved, Setting, load};
 pub use problem::{Level, Origin, Problem};
 pub use refused::{reason_to_refuse, why_unserved};
-pub use start::{NodeConfig, Roles, Seeds};
+pub use start::{LOG_FOLDER, NodeConfig, Roles, Seeds};
 
 #[cfg(test)]
 mod tests;

@@ -89,6 +89,10 @@ pub(super) const STATIC: &[Key] = &scoped(
             "The minimum timeout of a request from one controller to another. The timeout grows automatically with \
              the latency of disks and links.",
         ),
+        int("dohle.quorum.snapshot.entries", 10_000).at_least(1).doc(
+            "The number of metadata log entries between two snapshots. A controller keeps twenty times as many \
+             entries in its log.",
+        ),
         long("dohle.quorum.lost.after.ms", 5 * MINUTE)
             .at_least(1)
             .doc("After how long without a word a controller gives its vote to another node that is there."),

@@ -27,7 +27,7 @@ const INTER_BROKER_LISTENER: &str = "inter.broker.listener.name";
 /// Where the data of a node lies that has not been told anything.
 const DEFAULT_DATA_DIR: &str = "./dohle-data";
 /// The folder of partitions in a data directory, if they have no other.
-const LOG_FOLDER: &str = "log";
+pub const LOG_FOLDER: &str = "log";
 
 /// The configuration of one node.
 #[derive(Clone, Debug)]

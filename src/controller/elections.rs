@@ -18,6 +18,8 @@
 //! The most complete replica has the highest last epoch, and among those the highest end offset. Below feature level 3
 //! brokers do not report log ends, so rule 4 takes the last known leader and rule 5 the first able replica.
 //!
+//! After a recovery of the metadata, rule 3 does not apply, and rules 4 and 5 wait for all brokers (`recovery.rs`).
+//!
 //! A replica is able if its node is registered and active and the replica is not offline. Among able ones, those come
 //! first whose node has room on its disks and is not being drained. A leader that is to move (it is full, drained or
 //! shuts down) comes after the others of the ISR.
@@ -27,10 +29,11 @@
 //! that have registered only lately come after the others, and among them the one that registered first is taken.
 
 use super::draft::{Changes, Draft};
-use super::{PartitionOutcome, Refusal, Refused, upgrades};
+use super::{PartitionOutcome, Refusal, Refused, recovery, upgrades};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{ELECTIONS_PER_DECISION_MAX, RETURNED_LATELY_MS};
+use crate::base::mutants::Mutant;
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
 use crate::metadata::record::{FeatureLevel, PartitionChange};
@@ -170,7 +173,7 @@ impl<'a> Judge<'a> {
             nobody_leads(new);
             return true;
         }
-        if let Some(place) = self.first(partition, new.elr, &able) {
+        if let Some(place) = self.first(partition, new.elr, &able).filter(|_| !partition.awaits_recovery()) {
             lead(partition, new, place);
             new.isr = ReplicaSet::at(place);
             return true;
@@ -195,7 +198,12 @@ impl<'a> Judge<'a> {
         able: &Able,
     ) -> Option<usize> {
         let is_unclean_allowed = self.unclean || election == Election::Unclean;
-        if self.image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION && partition.replicas.len() > 1 {
+        if partition.awaits_recovery() && election != Election::Unclean {
+            return self.after_recovery(index, partition, new, able);
+        }
+        let compares_logs =
+            self.image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION && !Mutant::LastLeaderElected.lives();
+        if compares_logs && partition.replicas.len() > 1 {
             // The last leader is forgotten when it returns with an empty disk. Its log then counts as missing.
             let has_every_log = able.active == partition.all() && new.last_known_leader.is_some();
             let may_elect = is_unclean_allowed || new.elr.is_empty() && has_every_log;
@@ -217,6 +225,27 @@ impl<'a> Judge<'a> {
         // What is being added may have copied nothing yet.
         let of_settled = self.first(partition, able.active.without(new.adding), able);
         of_settled.or_else(|| self.first(partition, able.active, able))
+    }
+
+    /// Finds the first leader after a recovery of the metadata. Replicas on removed nodes are given up only if one of
+    /// the others was complete according to that metadata.
+    fn after_recovery(
+        &self,
+        index: PartitionIndex,
+        partition: &Partition,
+        new: &PartitionState,
+        able: &Able,
+    ) -> Option<usize> {
+        let mut missing = partition.members(partition.all().without(able.active));
+        let may_give_up = self.unclean || !new.elr.and(able.active).is_empty();
+        let is_ready = recovery::awaited_brokers(self.image).next().is_none()
+            && missing.all(|node| may_give_up && self.image.nodes().get(node).is_none());
+        match partition.replicas.len() {
+            _ if !is_ready => None,
+            // A sole replica does not report its log end.
+            1 => able.active.first_place(),
+            _ => self.most_complete(index, partition, Election::Keep, able),
+        }
     }
 
     /// Finds the active replica with the most complete log. Returns `None` until every active replica has reported.

@@ -4,7 +4,7 @@ use crate::base::clock::WallMillis;
 use crate::metadata::record::FeatureLevel;
 use std::collections::BTreeMap;
 
-use crate::base::ids::{MetadataIndex, NodeId};
+use crate::base::ids::{MetadataIndex, NodeId, RecoveryId};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
 
@@ -18,6 +18,8 @@ pub struct Env<'a> {
     /// A random seed for this decision only: topic ids are drawn from it.
     pub seed: u128,
     pub defaults: Defaults,
+    /// The last recovery of the metadata.
+    pub recovery: RecoveryId,
     /// The members of the quorum. Those that are no brokers are not registered, and known from here only.
     pub controllers: &'a [ControllerLevel],
     /// Whether this controller hears from the registered run of a node, also while it is fenced.

@@ -22,7 +22,7 @@ pub(super) fn found(draft: &mut Draft<'_>, request: &CreateCluster) -> Result<()
     if let Some(cluster) = draft.image().cluster().id {
         return Err(Refusal::DuplicateResource.because(format!("this is cluster {cluster} already")));
     }
-    let ClusterIdentity { id, bootstrap } = request.cluster;
+    let ClusterIdentity { id, bootstrap, .. } = request.cluster;
     draft.record(Fact::ClusterFounded { cluster: id });
     let mut level = upgrades::at_founding(draft);
     if !bootstrap.0.is_zero() {

@@ -8,18 +8,19 @@
 //!   emptied   each replica on them goes to the broker with the fewest, on a rack that the partition is not on yet
 //!   spread    within each topic, until every broker has its share of that topic, rounded up or down
 //!   level     from the broker with the most to the one with the fewest, as long as no topic becomes less even
+//!   exchange  large replicas for small ones, until no broker holds 10 % more than its share of the bytes
 //!   lead      without moving any data: who is preferred as leader most often gives way to who is least often
 //! ```
 //!
 //! "Most" and "fewest" are for the size of a broker's disks, once all have told it: twice the room, twice the replicas.
 //!
 //! Invariants: the first moves of a plan, however few, bring the cluster nearer to its end.
-//! Absent on purpose: how large partitions are. That is known to their brokers only, and it is what topics have many
-//! partitions for.
+//! Exchanges are the exception: half of one makes the replica counts uneven, so the caller must complete them.
 
 use super::Reassignment;
 use super::reassignments::can_cancel;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::limits::{REBALANCE_EXCHANGES_MAX, REBALANCE_GAIN_BYTES_MIN};
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::{Partition, PartitionState};
@@ -30,11 +31,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The reassignments that would empty these brokers; or, if there are none, give each broker its share. Partitions that
 /// are being reassigned already are left alone, unless they wait for a broker that is not there.
 pub fn plan(image: &Image, emptied: &BTreeSet<NodeId>) -> Vec<Reassignment> {
+    plan_with_sizes(image, emptied, &BTreeMap::new())
+}
+
+/// Like [`plan`], and also balances bytes, given the `sizes` of the largest partitions.
+pub fn plan_with_sizes(image: &Image, emptied: &BTreeSet<NodeId>, sizes: &BTreeMap<Key, u64>) -> Vec<Reassignment> {
     let mut board = Board::of(image, emptied);
     emptied.iter().for_each(|node| board.empty(*node));
     if emptied.is_empty() {
         board.spread_topics();
         board.level();
+        board.balance_bytes(sizes);
     }
     board.lead(emptied.is_empty());
     board.into_reassignments()
@@ -192,6 +199,73 @@ impl<'a> Board<'a> {
                 && self.imbalance_change(key.0, giver, taker) <= 0
                 && self.keeps_racks(key, giver, taker)
         })
+    }
+
+    /// Exchanges large replicas on the fullest brokers for small ones elsewhere. The replica counts do not change.
+    fn balance_bytes(&mut self, sizes: &BTreeMap<Key, u64>) {
+        let mut by_size: Vec<(u64, Key)> = sizes.iter().map(|(key, bytes)| (*bytes, *key)).collect();
+        by_size.retain(|(_, key)| self.targets.contains_key(key));
+        by_size.sort_unstable();
+        let mut excess = self.excess_bytes(&by_size);
+        for _ in 0..REBALANCE_EXCHANGES_MAX {
+            let mut nodes: Vec<NodeId> = excess.keys().copied().collect();
+            nodes.sort_by_key(|node| excess[node].0);
+            let Some(giver) = nodes.iter().copied().rfind(|node| excess[node].0 > excess[node].1) else { return };
+            let exchange = nodes.iter().take_while(|taker| excess[taker].0 < 0).find_map(|taker| {
+                let gap = u64::try_from(excess[&giver].0 - excess[taker].0).unwrap_or(u64::MAX);
+                Some((*taker, self.best_exchange(&by_size, giver, *taker, gap)?))
+            });
+            let Some((taker, (difference, large, small))) = exchange else {
+                excess.remove(&giver);
+                continue;
+            };
+            self.give(large, giver, taker);
+            self.give(small, taker, giver);
+            excess.entry(giver).and_modify(|(bytes, _)| *bytes -= i128::from(difference));
+            excess.entry(taker).and_modify(|(bytes, _)| *bytes += i128::from(difference));
+        }
+    }
+
+    /// Returns how many bytes each broker holds above its share, and how many are tolerated.
+    fn excess_bytes(&self, by_size: &[(u64, Key)]) -> BTreeMap<NodeId, (i128, i128)> {
+        let mut held: BTreeMap<NodeId, i128> = self.loads.keys().map(|node| (*node, 0)).collect();
+        for (bytes, key) in by_size {
+            for node in &self.targets[key] {
+                held.entry(*node).and_modify(|held| *held += i128::from(*bytes));
+            }
+        }
+        let disk = |node: &NodeId| self.sizes.get(node).copied().unwrap_or(1) as f64;
+        let fill = held.values().sum::<i128>() as f64 / held.keys().map(disk).sum::<f64>();
+        let excess = |(node, held): (&NodeId, &i128)| {
+            let share = (fill * disk(node)) as i128;
+            (*node, (held - share, share / 10))
+        };
+        held.iter().map(excess).collect()
+    }
+
+    /// Finds the replicas whose exchange best closes the `gap` between two brokers. Returns the difference of their
+    /// sizes, the large one and the small one.
+    fn best_exchange(&self, by_size: &[(u64, Key)], giver: NodeId, taker: NodeId, gap: u64) -> Option<(u64, Key, Key)> {
+        let movable = |from: NodeId, to: NodeId| {
+            let has = move |key: &Key| self.targets[key].contains(&from);
+            let may_move = move |key: Key| self.taker(key, |it| it == to && self.keeps_racks(key, from, to)).is_some();
+            by_size.iter().filter(move |(_, key)| has(key) && may_move(*key))
+        };
+        // Two replicas of different topics are exchanged only if neither topic becomes less even.
+        let (mut smallest_of_topic, mut smallest_of_any) = (BTreeMap::new(), None);
+        for small in movable(taker, giver) {
+            smallest_of_topic.entry(small.1.0).or_insert(small);
+            if smallest_of_any.is_none() && self.imbalance_change(small.1.0, taker, giver) <= 0 {
+                smallest_of_any = Some(small);
+            }
+        }
+        let candidates = movable(giver, taker).flat_map(|(bytes, large)| {
+            let of_any = smallest_of_any.filter(|_| self.imbalance_change(large.0, giver, taker) <= 0);
+            let smalls = smallest_of_topic.get(&large.0).copied().into_iter().chain(of_any);
+            smalls.map(|(small_bytes, small)| (bytes.saturating_sub(*small_bytes), *large, *small))
+        });
+        let gain = |(difference, ..): &(u64, Key, Key)| gap.saturating_sub(*difference).min(*difference);
+        candidates.max_by_key(gain).filter(|best| gain(best) >= REBALANCE_GAIN_BYTES_MIN)
     }
 
     /// Puts another replica first where the present first is preferred too often: of all partitions, or of those that

@@ -7,7 +7,7 @@
 
 use super::draft::Draft;
 use super::elections::{Election, Plan, settle_hosted};
-use super::{Refusal, Refused, upgrades};
+use super::{Refusal, Refused, recovery, upgrades};
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId};
 use crate::metadata::Fact;
 use crate::metadata::nodes::{Boot, Node, NodeState, Registration};
@@ -185,6 +185,7 @@ pub(super) fn unfence(draft: &mut Draft<'_>, request: &Unfence) -> Result<bool, 
         return Ok(false);
     }
     draft.record(Fact::NodeUnfenced { node, epoch });
+    recovery::resume(draft);
     settle_hosted(draft, node, |_, _, partition| {
         partition.state.leader.is_none().then(|| Plan::same(partition, Election::Keep))
     });
@@ -273,5 +274,6 @@ pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Refused>
         return Err(Refusal::InvalidRequest.because(format!("node {node} is alive: stop it first")));
     }
     draft.record(Fact::NodeRemoved { node });
+    recovery::resume(draft);
     Ok(())
 }

@@ -2,10 +2,11 @@
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};
-use super::{Refusal, Refused};
+use super::{Refusal, Refused, recovery};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::limits::PARTITIONS_PER_REQUEST_MAX;
 use crate::metadata::Fact;
+use crate::metadata::nodes::Node;
 
 /// More partitions for some topics.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -76,6 +77,15 @@ fn grow(draft: &mut Draft<'_>, wanted: &MorePartitions) -> Result<(), Refused> {
     if new > PARTITIONS_PER_REQUEST_MAX {
         return Err(Refusal::too_many_partitions(new));
     }
+    let has_strays = |node: &&Node| {
+        node.strays.get(&id).is_some_and(|stray| stray.partitions.keys().any(|index| index.0 as usize >= present))
+    };
+    if let Some(holder) = draft.image().nodes().iter().find(has_strays) {
+        return Err(Refusal::InvalidPartitions.because(format!(
+            "node {} holds records of further partitions of {name}: run `dohle stray adopt {id}` to restore them",
+            holder.id
+        )));
+    }
     let width = topic.partition(PartitionIndex(0)).map_or(1, |partition| partition.settled().count());
     let assignment = match assignments {
         None => Assignment::place(draft.image(), id, present..count, width)?,
@@ -91,7 +101,8 @@ fn grow(draft: &mut Draft<'_>, wanted: &MorePartitions) -> Result<(), Refused> {
             Assignment::manual(draft.image(), &replicas, Some(width))?
         }
     };
-    let partitions = assignment.partitions(draft.image(), id);
+    let mut partitions = assignment.partitions(draft.image(), id);
+    recovery::skip_lost_epochs(draft, &mut partitions);
     draft.record(Fact::PartitionsCreated { topic: id, first: PartitionIndex(present as i32), partitions });
     Ok(())
 }

@@ -39,6 +39,8 @@ pub enum Offsets {
     HighWatermark,
     LogStart,
     Cleaned,
+    /// A number that identifies the topic of each partition. Kafka has no such file.
+    TopicFingerprint,
 }
 
 impl Offsets {
@@ -48,6 +50,7 @@ impl Offsets {
             Self::HighWatermark => "replication-offset-checkpoint",
             Self::LogStart => "log-start-offset-checkpoint",
             Self::Cleaned => "cleaner-offset-checkpoint",
+            Self::TopicFingerprint => "topic-fingerprint-checkpoint",
         }
     }
 }

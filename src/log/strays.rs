@@ -2,8 +2,11 @@
 //!
 //! They are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are not changed, but two are added:
 //! the offsets from the log dir's checkpoints, and a cache of the log's end.
+//!
+//! Records that must be truncated after a recovery of the metadata are first copied to
+//! `<log dir>/truncated/<random id>/<topic>-<partition>/`.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::LogError;
@@ -11,9 +14,11 @@ use super::dirs::{LogDir, PartitionFolder};
 use super::folder::EPOCHS;
 use super::scan::Scan;
 use crate::base::disk::{Disk, Open};
-use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 
 const STRAY_DIR: &str = "stray";
+const TRUNCATED_DIR: &str = "truncated";
+const COPY_BUFFER_BYTES: usize = 1 << 20;
 const OFFSETS_FILE: &str = "aside-offsets";
 const END_FILE: &str = "aside-end";
 
@@ -59,6 +64,29 @@ impl LogDir {
     /// Moves a stray replica back, under the topic's current name.
     pub fn restore_stray(&self, stray: &PartitionFolder, name: &str) -> Result<(), LogError> {
         move_directory(&*self.disk, &stray.path, &self.folder(name, stray.partition)).map_err(LogError::io(&stray.path))
+    }
+
+    /// Durably copies a replica's batches from offset `from` on, and returns the directory of the copy. `tag` makes
+    /// that directory unique.
+    pub fn save_records(
+        &self,
+        name: &str,
+        index: PartitionIndex,
+        from: Offset,
+        tag: Uuid,
+    ) -> Result<PathBuf, LogError> {
+        let root = self.path().join(TRUNCATED_DIR).join(format!("{:032x}", u128::from_be_bytes(tag.0)));
+        let target = Self::at(self.disk.clone(), &root).folder(name, index);
+        let save = || {
+            self.disk.create_folder(&target)?;
+            let segments = segments(&*self.disk, &self.folder(name, index))?;
+            let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
+            segments[first..].iter().try_for_each(|(_, path)| copy_batches(&*self.disk, path, from, &target))?;
+            target.ancestors().take(4).try_for_each(|directory| self.disk.sync_folder(directory))
+        };
+        // The caller retries, and incomplete copies must not fill the disk.
+        save().inspect_err(|_| drop(self.disk.remove_folder(&root))).map_err(LogError::io(&target))?;
+        Ok(target)
     }
 
     /// Lists the topics that have a stray directory.
@@ -109,6 +137,31 @@ impl LogDir {
         drop(self.disk.replace(&cache, format!("{} {} {bytes}", end.epoch, end.offset).as_bytes()));
         Ok((end, bytes))
     }
+}
+
+/// Copies the batches of a segment that reach beyond offset `from` to a new segment in `target`, if there are any.
+fn copy_batches(disk: &dyn Disk, segment: &Path, from: Offset, target: &Path) -> io::Result<()> {
+    let source = disk.open(segment, Open::Read)?;
+    let length = source.len()?;
+    let mut scan = Scan::new(source.clone(), 0, length);
+    let base = loop {
+        match scan.header()? {
+            Some(Ok(header)) if header.next_offset() <= from => scan.skip(&header),
+            Some(Ok(header)) => break header.base_offset,
+            Some(Err(_)) | None => return Ok(()),
+        }
+    };
+    let start = scan.position();
+    if disk.space(target)?.free < length - start {
+        return Err(ErrorKind::StorageFull.into());
+    }
+    let copy = disk.open(&target.join(format!("{:020}.log", base.0)), Open::CreateNew)?;
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
+    for position in (start..length).step_by(COPY_BUFFER_BYTES) {
+        let read = source.read_at(&mut buffer, position)?;
+        copy.write_at(&[IoSlice::new(&buffer[..read])], position - start)?;
+    }
+    copy.sync_data()
 }
 
 /// Reads a file of `N` numbers. Returns `None` if it is missing or malformed.

@@ -377,7 +377,7 @@ fn decode_scope(scope: Option<proto::ConfigScope>) -> Result<ConfigScope, Malfor
     })
 }
 
-fn id(id: Uuid) -> Bytes {
+pub(super) fn id(id: Uuid) -> Bytes {
     Bytes::copy_from_slice(&id.0)
 }
 

@@ -36,6 +36,7 @@ mod hash;
 
 pub mod codec;
 mod columns;
+pub mod recovery;
 pub mod report_codec;
 pub mod snapshot;
 

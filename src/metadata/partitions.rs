@@ -105,6 +105,13 @@ impl Partition {
         !settled.is_subset_of(self.state.isr)
     }
 
+    /// Returns whether the partition has had no leader since the metadata was recovered.
+    ///
+    /// Only a recovery leads to this state, because an unclean election has a winner, who keeps the epoch.
+    pub fn awaits_recovery(&self) -> bool {
+        self.state.leader.is_none() && self.state.unclean_epoch == Some(self.state.leader_epoch)
+    }
+
     pub fn is_reassigned(&self) -> bool {
         !self.state.adding.with(self.state.removing).is_empty()
     }

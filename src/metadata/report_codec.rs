@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
-use super::codec::Malformed;
+use super::codec::{self, Malformed};
 use super::reports::{LogEnds, StrayTopic, Strays};
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 use crate::rpc::metadata as proto;
 
 pub fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
     let encode = |(id, topic): (&TopicId, &StrayTopic)| proto::TopicLogs {
-        topic_id: Bytes::copy_from_slice(&id.0.0),
+        topic_id: codec::id(id.0),
         name: topic.name.clone(),
         bytes: topic.bytes,
         logs: topic.partitions.iter().map(|(index, end)| encode_log(*index, LeaderEpoch(0), *end)).collect(),
@@ -32,11 +30,7 @@ pub fn encode_log_ends(log_ends: &LogEnds) -> Vec<proto::TopicLogs> {
     for ((id, index), (leader_epoch, end)) in log_ends {
         topics.entry(*id).or_default().push(encode_log(*index, *leader_epoch, *end));
     }
-    let encode = |(id, logs): (TopicId, _)| proto::TopicLogs {
-        topic_id: Bytes::copy_from_slice(&id.0.0),
-        logs,
-        ..Default::default()
-    };
+    let encode = |(id, logs): (TopicId, _)| proto::TopicLogs { topic_id: codec::id(id.0), logs, ..Default::default() };
     topics.into_iter().map(encode).collect()
 }
 

@@ -2,7 +2,6 @@
 
 use std::future::pending;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,8 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::error::StartError;
-use super::health;
-use super::identity::{Identity, METADATA_FOLDER, Stage, of_empty_directory};
+use super::identity::{Identity, Stage, of_empty_directory};
+use super::{health, recovery};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{DirectoryId, NodeId};
@@ -129,7 +128,10 @@ impl Start<'_> {
         services: &ControlServices,
     ) -> Result<(Identity, Option<ControlPlane>), StartError> {
         let mut identity = match known {
-            Some(identity) => self.confirm(identity, &services.bootstrap).await?,
+            Some(identity) => {
+                let identity = recovery::rejoin(self.world, &self.config.data_dir, &services.bootstrap, identity);
+                self.confirm(identity.await?, &services.bootstrap).await?
+            }
             None => self.find_cluster(&services.bootstrap).await?,
         };
         check_roles(self.config, &identity)?;
@@ -150,10 +152,7 @@ impl Start<'_> {
     /// Whether this node has been a controller on this disk: then it is one again, or learns from the others that it is
     /// none any more.
     fn runs_raft(&self, identity: &Identity) -> Result<bool, StartError> {
-        let has_metadata = || {
-            let found = self.world.disk.list(&self.config.data_dir);
-            Ok(found?.iter().any(|entry| entry.name == Path::new(METADATA_FOLDER)))
-        };
+        let has_metadata = || identity.has_store(&*self.world.disk, &self.config.data_dir);
         let has_role = self.config.roles.controller;
         Ok(identity.is_controller() || has_role && has_metadata().map_err(|cause| self.unusable(cause))?)
     }
@@ -259,13 +258,14 @@ impl Start<'_> {
         identity: &mut Identity,
         services: &ControlServices,
     ) -> Result<ControlPlane, StartError> {
-        let folder = self.config.data_dir.join(METADATA_FOLDER);
+        let folder = identity.store_path(&self.config.data_dir);
         let failed = |cause| StartError::Metadata { path: folder.clone(), cause };
         let worker = self.world.executor.worker("raft-log");
-        let (stores, disk, path, writer) =
-            (self.world.stores.clone(), self.world.disk.clone(), folder.clone(), Arc::clone(&worker));
+        let (stores, disk, writer) = (self.world.stores.clone(), self.world.disk.clone(), Arc::clone(&worker));
+        let (owner, data_dir) = (identity.clone(), self.config.data_dir.clone());
         // Opening waits for the disk, and a node that becomes a controller serves clients meanwhile.
         let open = move || {
+            let path = owner.create_store_directory(&*disk, &data_dir)?;
             let store = stores.open(&path)?;
             let floor = HardState::open(&*disk, &path)?;
             let log = RaftLog::open(Arc::clone(&store), writer, floor)?;
@@ -362,10 +362,13 @@ impl Start<'_> {
     }
 
     fn tuning(&self) -> Tuning {
-        let millis = |key| self.config.settings.number(key).unsigned_abs();
+        let number = |key| self.config.settings.number(key).unsigned_abs();
+        let snapshot_after_entries = number("dohle.quorum.snapshot.entries");
         Tuning {
-            election_ms: millis("dohle.quorum.election.timeout.ms"),
-            request_ms: millis("dohle.quorum.request.timeout.ms"),
+            election_ms: number("dohle.quorum.election.timeout.ms"),
+            request_ms: number("dohle.quorum.request.timeout.ms"),
+            snapshot_after_entries,
+            kept_entries: 20 * snapshot_after_entries,
             ..Tuning::default()
         }
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::identity::IdentityError;
-use crate::base::ids::{ClusterId, ClusterIdentity, NodeId};
+use crate::base::ids::{ClusterId, ClusterIdentity, NodeId, RecoveryId};
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::QuorumError;
 
@@ -56,6 +56,12 @@ pub enum StartError {
         .path.display()
     )]
     Copied { path: PathBuf, node: NodeId, address: String },
+    #[error(
+        "the metadata was recovered twice independently: this node has recovery {ours}, but node {node} has recovery \
+         {theirs}. Stop all controllers, run `dohle quorum recover` on the one whose metadata you want to keep, and \
+         start that node first. See docs/recovery.md"
+    )]
+    ConflictingRecovery { ours: RecoveryId, theirs: RecoveryId, node: NodeId },
     #[error("the cluster is at feature level {in_force}, which cannot be taken back: unset dohle.feature.level.max")]
     HeldBelow { in_force: FeatureLevel },
     #[error("this directory holds a controller of its cluster: --roles has to name controller")]

@@ -15,12 +15,14 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::base::disk::Disk;
-use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
+use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId, RecoveryId};
 use crate::quorum::{HARD_STATE_FILE, Member, Roster};
 
 const FILE: &str = "node.toml";
 /// The folder of the metadata store, beside it.
-pub(super) const METADATA_FOLDER: &str = "metadata";
+const METADATA_FOLDER: &str = "metadata";
+/// The prefix of the directory that holds the metadata store and the hard state after a recovery.
+const RECOVERY_PREFIX: &str = "recovery.";
 const FORMAT_VERSION: u32 = 1;
 
 /// Where in its life a directory is, once it has one.
@@ -93,6 +95,9 @@ struct Passport {
     /// Absent in clusters that were bootstrapped below feature level 3, so that older releases can read the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bootstrap_id: Option<String>,
+    /// Absent unless the metadata has been recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recovery_id: Option<u64>,
     node_id: i32,
     directory_id: String,
     #[serde(default)]
@@ -146,8 +151,9 @@ impl Identity {
         let written = disk.read(&path).map_err(failed)?;
         let Some(bytes) = written.filter(|bytes| Blank::parse(bytes).is_none()) else {
             let entries = disk.list(data_dir).map_err(failed)?;
-            let is_of_node = |name: &Path| [METADATA_FOLDER, HARD_STATE_FILE].map(Path::new).contains(&name);
-            let orphaned = entries.iter().any(|entry| is_of_node(&entry.name));
+            let is_of_node =
+                |name: &str| [METADATA_FOLDER, HARD_STATE_FILE].contains(&name) || name.starts_with(RECOVERY_PREFIX);
+            let orphaned = entries.iter().filter_map(|entry| entry.name.to_str()).any(is_of_node);
             return if orphaned { Err(IdentityError::Lost { path }) } else { Ok(None) };
         };
         let identity = Self::parse(&bytes).map_err(|why| IdentityError::Garbled { path: path.clone(), why })?;
@@ -167,6 +173,33 @@ impl Identity {
         disk.replace(&data_dir.join(FILE), self.text()?.as_bytes())
     }
 
+    /// Returns the directory of the metadata store. Each recovery has its own, so replacing `node.toml` switches
+    /// stores atomically and leaves the former one intact.
+    pub fn store_path(&self, data_dir: &Path) -> PathBuf {
+        match self.roster.cluster.recovery {
+            id if id.has_happened() => data_dir.join(format!("{RECOVERY_PREFIX}{id}")).join(METADATA_FOLDER),
+            _ => data_dir.join(METADATA_FOLDER),
+        }
+    }
+
+    /// Returns whether the metadata store exists.
+    pub fn has_store(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
+        match disk.list(&self.store_path(data_dir)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            listed => listed.map(|_| true),
+        }
+    }
+
+    /// Creates the directory of the metadata store durably, and returns it.
+    pub fn create_store_directory(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<PathBuf> {
+        let path = self.store_path(data_dir);
+        if self.roster.cluster.recovery.has_happened() {
+            disk.create_folder(&path)?;
+            path.ancestors().skip(1).take(2).try_for_each(|parent| disk.sync_folder(parent))?;
+        }
+        Ok(path)
+    }
+
     /// Whether this directory holds a voter of the quorum.
     pub fn is_controller(&self) -> bool {
         self.roster.in_directory(self.directory).is_some()
@@ -183,12 +216,13 @@ impl Identity {
             directory_id: member.directory.to_string(),
             address: member.address.clone(),
         };
-        let ClusterIdentity { id, bootstrap } = self.roster.cluster;
+        let ClusterIdentity { id, bootstrap, recovery } = self.roster.cluster;
         let passport = Passport {
             format_version: FORMAT_VERSION,
             state: self.stage,
             cluster_id: id.to_string(),
             bootstrap_id: (!bootstrap.0.is_zero()).then(|| bootstrap.to_string()),
+            recovery_id: recovery.has_happened().then_some(recovery.0),
             node_id: self.node.0,
             directory_id: self.directory.to_string(),
             controllers: self.roster.controllers.iter().map(entry).collect(),
@@ -217,7 +251,7 @@ impl Identity {
         let bootstrap = passport.bootstrap_id.map(|text| text.parse::<BootstrapId>()).transpose();
         let bootstrap = bootstrap.map_err(|error| error.to_string())?.unwrap_or_default();
         let roster = Roster {
-            cluster: ClusterIdentity { id, bootstrap },
+            cluster: ClusterIdentity { id, bootstrap, recovery: RecoveryId(passport.recovery_id.unwrap_or(0)) },
             controllers: passport.controllers.into_iter().map(member).collect::<Result<_, String>>()?,
         };
         let directory = directory(&passport.directory_id)?;
@@ -241,7 +275,11 @@ mod tests {
             node: NodeId(2),
             directory: DirectoryId(Uuid([2; 16])),
             roster: Roster {
-                cluster: ClusterIdentity { id: ClusterId(Uuid([7; 16])), bootstrap: BootstrapId(Uuid([8; 16])) },
+                cluster: ClusterIdentity {
+                    id: ClusterId(Uuid([7; 16])),
+                    bootstrap: BootstrapId(Uuid([8; 16])),
+                    recovery: RecoveryId(9 << 32),
+                },
                 controllers: vec![member(1, 1), member(2, 2)],
             },
         }

@@ -19,6 +19,7 @@ mod homeward;
 mod identity;
 mod place;
 mod ports;
+pub mod recovery;
 mod relocation;
 mod second_cluster;
 pub mod session;
@@ -106,6 +107,8 @@ impl Node {
         };
         let peer = PeerPort::open(world, peer.listener, services);
 
+        let missed_recovery = recovery::watch(world.clone(), health.clone(), plane.clone());
+        let missed_recovery = world.executor.spawn_essential("node.recovery", Box::pin(missed_recovery));
         let (identity, control) = tokio::select! {
             biased;
             joined = start.join(known, &plane) => joined?,
@@ -123,7 +126,8 @@ impl Node {
             health.set(Condition::Broker, true);
             None
         };
-        let watching = watch_controllers((world, config, &health), &place, identity, &plane, data.as_ref());
+        let mut watching = watch_controllers((world, config, &health), &place, identity, &plane, data.as_ref());
+        watching.push(missed_recovery);
         if let Some(services) = node_services(world, &place, data.as_ref(), &plane) {
             admin.attach(world, services);
         }
@@ -262,7 +266,7 @@ fn node_services(
     };
     let kafka = data.map(|data| data.figures().clone());
     let controller = control.controller.clone();
-    Some(NodeServices { node: place.node, images, broker, controller, kafka, quorum })
+    Some(NodeServices { cluster: place.cluster, node: place.node, images, broker, controller, kafka, quorum })
 }
 
 fn announce(config: &NodeConfig, place: &Membership, admin: SocketAddr, peer: SocketAddr, kafka: &str) {

@@ -249,6 +249,7 @@ impl Active {
                 now: self.world.clock.now(),
                 seed: u128::from_le_bytes(seed),
                 defaults: self.controller_config.defaults,
+                recovery: self.quorum.cluster.recovery,
                 controllers: &controllers,
                 hears: &|node| self.presence.has(node.id, node.epoch, self.session_timeout),
                 check_config: &settings::check,

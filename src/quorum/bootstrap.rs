@@ -30,12 +30,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::joining::Said;
+use super::recovery::find_recovery;
 use super::roster::{Roster, directory, id};
 use super::seeds::Seeds;
 use super::types::Member;
 use crate::base::World;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
 use crate::base::limits::{FOUNDERS_MAX, SEED_ANSWER_MS_MAX, SEED_ROUND_MS, SOLE_SEED_WAIT_MS};
+use crate::base::mutants::Mutant;
 use crate::metadata::record::FeatureLevel;
 use crate::rpc::controller as proto;
 use proto::probe_reply::State;
@@ -119,11 +121,11 @@ impl Bootstrap {
     /// Creates the identity of a new cluster whose initial voters all support `level`.
     pub fn new_identity(&self, world: &World, level: FeatureLevel) -> ClusterIdentity {
         let id = self.me.cluster.unwrap_or_else(|| ClusterId(world.entropy.uuid()));
-        let bootstrap = match level >= FeatureLevel::DATA_PROTECTION {
+        let bootstrap = match level >= FeatureLevel::DATA_PROTECTION && !Mutant::BootstrapIdOmitted.lives() {
             true => BootstrapId::new(world.clock.now().0, world.entropy.uuid()),
             false => BootstrapId::default(),
         };
-        ClusterIdentity { id, bootstrap }
+        ClusterIdentity { id, bootstrap, ..ClusterIdentity::default() }
     }
 
     /// Records that a node with the encoded identity `cluster` called this node as one of its controllers.
@@ -358,6 +360,8 @@ impl Bootstrap {
             let is_me = there.directory_id.as_ref() == self.me.directory.0.0;
             match Roster::read(&there.cluster_id, &there.controllers).filter(|_| !is_me) {
                 Some(roster) if roster.cluster == ours.cluster => return Confirmed::Ours(roster),
+                // One of the two nodes has yet to learn of a recovery.
+                Some(roster) if roster.cluster.has_same_origin(ours.cluster) => {}
                 Some(roster) if has_replaced_controller(ours, &roster, seed) => {
                     confirmed = Confirmed::Rebootstrapped { seed: seed.clone() };
                 }
@@ -366,6 +370,13 @@ impl Bootstrap {
             }
         }
         confirmed
+    }
+
+    /// Looks for a recovery that this node has missed, among its seeds and the controllers in `ours`.
+    pub async fn find_missed_recovery(&self, world: &World, ours: &Roster) -> Option<Roster> {
+        let others = ours.controllers.iter().filter(|member| member.directory != self.me.directory);
+        let addresses = others.map(|member| &member.address).chain(&self.me.seeds);
+        find_recovery(world, ours.cluster, addresses.filter(|it| **it != self.me.address).cloned().collect()).await
     }
 
     /// The controllers of this node's cluster that answer at its seeds, each where it says that it is.
@@ -407,13 +418,17 @@ impl Bootstrap {
             Ok(State::Uninitialized(it)) => it.directory_id.as_ref() == self.me.directory.0.0,
             Ok(State::Initialized(_)) | Err(_) => false,
         });
-        for reply in replies.iter().flatten() {
-            if let State::Initialized(there) = reply {
-                return match Roster::read(&there.cluster_id, &there.controllers) {
-                    Some(roster) => Round::Discovery(Discovery::Cluster { node: self.node_in(&roster, place), roster }),
-                    None => Round::Wait("a seed names a cluster in a way that makes no sense".to_owned()),
-                };
+        let rosters = replies.iter().flatten().filter_map(|reply| match reply {
+            State::Initialized(there) => Some(Roster::read(&there.cluster_id, &there.controllers)),
+            State::Uninitialized(_) => None,
+        });
+        // A seed that has missed a recovery names controllers that no longer exist.
+        match rosters.rev().max_by_key(|roster| roster.as_ref().map(|roster| roster.cluster.recovery)) {
+            Some(Some(roster)) => {
+                return Round::Discovery(Discovery::Cluster { node: self.node_in(&roster, place), roster });
             }
+            Some(None) => return Round::Wait("a seed sent an invalid description of its cluster".to_owned()),
+            None => {}
         }
         match (self.plan(replies, world), place) {
             (Err(missing), _) => Round::Wait(missing),

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -23,7 +24,7 @@ use super::voters::Voters;
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
-use crate::base::limits::{COMMANDS_QUEUE_MAX, SESSION_EVENTS_QUEUE_MAX};
+use crate::base::limits::{COMMANDS_QUEUE_MAX, SESSION_EVENTS_QUEUE_MAX, VOTER_SILENCE_MS_MAX};
 use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::metadata::Image;
@@ -33,7 +34,6 @@ use crate::rpc::controller as proto;
 /// One controller of the quorum, active or not. Clones are the same one.
 #[derive(Clone)]
 pub struct Controller {
-    cluster: ClusterIdentity,
     quorum: Quorum,
     log: RaftLog,
     image: Published,
@@ -69,7 +69,6 @@ impl Controller {
         let (list, silent) = watch::channel(Vec::new());
         let voters = Voters::new(quorum.clone(), image.clone(), controller_config.settings.clone());
         let controller = Self {
-            cluster: quorum.cluster,
             quorum: quorum.clone(),
             log: log.clone(),
             image: image.clone(),
@@ -113,7 +112,7 @@ impl Controller {
     }
 
     pub fn cluster(&self) -> ClusterIdentity {
-        self.cluster
+        self.quorum.cluster
     }
 
     /// The newest image that is applied here.
@@ -145,6 +144,13 @@ impl Controller {
     /// The other controllers that are not reached, each with the address that is dialled.
     pub fn unreached(&self) -> Vec<String> {
         self.quorum.unreached()
+    }
+
+    /// Returns whether this controller leads and has lost contact with another voter.
+    pub fn has_silent_voter(&self) -> bool {
+        let limit = Duration::from_millis(VOTER_SILENCE_MS_MAX);
+        let is_silent = |it: &Progress| it.is_voter && it.heard.is_none_or(|silence| silence > limit);
+        self.leader_term().is_ours && self.quorum.progress().iter().any(is_silent)
     }
 
     /// How quickly dead nodes were replaced, as far as this controller had it done.
@@ -264,7 +270,7 @@ impl Controller {
             silent: self.silent.clone(),
             stream: StreamId(self.streams.fetch_add(1, Ordering::Relaxed)),
             session_timeout: self.patience.session_timeout,
-            cluster: self.cluster,
+            cluster: self.quorum.cluster,
             open: None,
         };
         session.answers()

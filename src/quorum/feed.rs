@@ -74,9 +74,10 @@ impl Subscriber {
     async fn read(&mut self, image: &Image) -> io::Result<()> {
         let (from, applied) = (self.next.0, image.applied().0);
         let until = (applied + 1).min(from + FEED_ENTRIES_MAX);
-        let entries = self.log.limited_get_log_entries(from, until).await?;
+        let is_far_behind = applied - from > FEED_REPLAY_ENTRIES_MAX;
+        let entries = if is_far_behind { Vec::new() } else { self.log.limited_get_log_entries(from, until).await? };
         self.is_told = false;
-        if applied - from > FEED_REPLAY_ENTRIES_MAX || entries.first().is_none_or(|first| first.index() != from) {
+        if entries.first().is_none_or(|first| first.index() != from) {
             self.ready = whole(image);
             self.next = MetadataIndex(applied + 1);
             return Ok(());

@@ -478,7 +478,7 @@ fn config(tuning: Tuning) -> Result<Config, openraft::ConfigError> {
         allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_after_entries),
         max_in_snapshot_log_to_keep: tuning.kept_entries,
-        purge_batch_size: PURGED_ENTRIES_AT_ONCE,
+        purge_batch_size: PURGED_ENTRIES_AT_ONCE.min(tuning.snapshot_after_entries),
         // A returning peer must not wait for the default's 200 ms steps.
         backoff: "20ms 50ms 100ms 200ms 500ms".to_owned(),
         ..Config::default()

@@ -43,28 +43,30 @@ impl State for Metadata {
 
     fn snapshot(&self) -> Encode {
         let image = Arc::clone(&self.image.borrow());
-        Box::new(move || {
-            let facts: Vec<_> = snapshot::facts(&image).collect();
-            let whole = proto::Snapshot {
-                index: image.applied().0,
-                chunk: codec::encode_chunk(&facts),
-                is_last: true,
-                state_hash: image.hash().0,
-            };
-            whole.encode_to_vec().into()
-        })
+        Box::new(move || encode_image(&image))
     }
 
     fn restore(&mut self, bytes: &Bytes) -> io::Result<()> {
-        let whole = proto::Snapshot::decode(bytes.clone())?;
-        let index = MetadataIndex(whole.index);
-        let facts = codec::decode_chunk(index, whole.chunk).map_err(damaged)?;
-        let image = snapshot::rebuild(index, StateHash(whole.state_hash), facts).map_err(damaged)?;
-        self.image.send_replace(Arc::new(image));
+        self.image.send_replace(Arc::new(decode_image(bytes.clone())?));
         Ok(())
     }
 }
 
-fn damaged(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+/// Encodes an image for a Raft snapshot or a backup.
+pub(super) fn encode_image(image: &Image) -> Bytes {
+    let facts: Vec<_> = snapshot::facts(image).collect();
+    let (index, state_hash) = (image.applied().0, image.hash().0);
+    proto::Snapshot { index, chunk: codec::encode_chunk(&facts), is_last: true, state_hash }.encode_to_vec().into()
+}
+
+/// Decodes the output of [`encode_image`], and checks its hash.
+pub(super) fn decode_image(bytes: Bytes) -> io::Result<Image> {
+    let whole = proto::Snapshot::decode(bytes)?;
+    let index = MetadataIndex(whole.index);
+    let facts = codec::decode_chunk(index, whole.chunk).map_err(damaged)?;
+    snapshot::rebuild(index, StateHash(whole.state_hash), facts).map_err(damaged)
+}
+
+pub(super) fn damaged(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }

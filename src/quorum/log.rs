@@ -34,9 +34,9 @@ use crate::base::mutants::Mutant;
 use crate::base::store::{Batch, Store, Table};
 use crate::rpc::raft as proto;
 
-const VOTE: &[u8] = b"vote";
+pub(super) const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
-const PURGED: &[u8] = b"purged";
+pub(super) const PURGED: &[u8] = b"purged";
 
 /// The Raft log of one node. Clones are the same log.
 #[derive(Clone)]
@@ -237,7 +237,7 @@ fn read<M: Message + Default>(store: &dyn Store, key: &[u8]) -> io::Result<Optio
     M::decode(value.as_slice()).map(Some).map_err(io::Error::from)
 }
 
-fn decoded_entry(value: &[u8]) -> io::Result<EntryOf<Types>> {
+pub(super) fn decoded_entry(value: &[u8]) -> io::Result<EntryOf<Types>> {
     codec::entry_in(proto::Entry::decode(value)?)
 }
 

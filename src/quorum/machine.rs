@@ -23,7 +23,7 @@ use crate::base::mutants::Mutant;
 use crate::base::store::{Batch, Store, Table};
 use crate::rpc::raft as proto;
 
-const SNAPSHOT: &[u8] = b"snapshot";
+pub(super) const SNAPSHOT: &[u8] = b"snapshot";
 
 /// What the facts are applied to.
 pub trait State: Send + Sync + 'static {

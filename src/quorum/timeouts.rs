@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::base::mutants::Mutant;
+
 /// A latency spike is forgotten linearly over this period.
 const LATENCY_MEMORY: Duration = Duration::from_secs(10);
 
@@ -79,7 +81,7 @@ impl Timeouts {
     pub fn record_latency(&mut self, latency: Duration, now: Instant) {
         let slack = self.slack(now);
         let latency = latency.min(self.election_min / 2 + slack).min(LATENCY_MAX);
-        if 2 * latency >= slack {
+        if 2 * latency >= slack && !Mutant::FixedRaftTimeouts.lives() {
             self.peak = (latency, now);
         }
     }
@@ -110,6 +112,7 @@ impl Timeouts {
     pub fn election_deadline(&self, sync_latency: Duration, jitter: f64, now: Instant) -> Instant {
         let timeout = match (self.leader_contact, self.elections) {
             (Some(_), _) => self.election_min,
+            (None, _) if Mutant::FixedRaftTimeouts.lives() => self.election_min / 2,
             (None, 0) => self.election_min / 2,
             (None, elections) => {
                 self.election_min / 2 * 2_u32.pow((elections - 1).min(BACKOFF_STEPS_MAX))

@@ -1,4 +1,4 @@
-//! Operator accidents that must not destroy data: wiped seeds, lost metadata and power loss.
+//! Operator accidents that must not destroy data: wiped seeds, lost majorities, lost metadata and power loss.
 
 use std::fs;
 use std::path::Path;
@@ -145,6 +145,110 @@ fn the_longest_log_is_elected_after_a_power_loss() {
     let is_offline = |status: &Value| status["partitions"]["offline"] == 1;
     look_until("the partition waits for node 3", || json_at(cluster.admin(1), "cluster status"), is_offline);
     cluster.restart(3);
+    assert_healthy(&cluster);
+    assert_eq!(end_offset(&cluster, "orders"), RECORDS);
+}
+
+/// Runs an offline command on the data directory of a node.
+fn offline(cluster: &Cluster, node: usize, command: &str) -> (Option<i32>, String) {
+    dohle(cluster, node, &format!("{command} --data-dir {}", cluster.data_directory(node).display()))
+}
+
+fn assert_refused((code, output): (Option<i32>, String), expected_code: i32, reason: &str) {
+    assert!(code == Some(expected_code) && output.contains(reason), "exit code {code:?}: {output}");
+}
+
+#[test]
+fn a_survivor_recovers_the_quorum_and_former_voters_rejoin_it() {
+    let mut cluster = Cluster::start(3, &[]);
+    create_and_fill(&cluster, "orders");
+    wait_for_voters(&cluster);
+    assert_refused(offline(&cluster, 1, "quorum recover --yes"), 5, "running node");
+    cluster.kill(1);
+    look_until("the others have a leader", || quorum(cluster.admin(2)), |it| it["leader"].as_u64() > Some(1));
+    assert_refused(offline(&cluster, 1, "quorum recover --yes"), 5, "still has a quorum");
+    cluster.restart(1);
+    assert_healthy(&cluster);
+
+    cluster.kill_all();
+    let identity = || fs::read(cluster.data_directory(1).join("node.toml")).unwrap();
+    let before = identity();
+    assert_refused(offline(&cluster, 1, "quorum recover"), 5, "orders-0");
+    assert_eq!(identity(), before, "the preview changes nothing");
+    let (code, summary) = offline(&cluster, 1, "quorum recover --yes -o json");
+    assert_eq!(code, Some(0), "{summary}");
+    assert_eq!(serde_json::from_str::<Value>(&summary).unwrap()["lost_nodes"], serde_json::json!([2, 3]));
+
+    cluster.restart(1);
+    let has_leader = |topic: &Value| topic["partitions"][0]["leader"] == 1;
+    look_until("the survivor leads", || json_at(cluster.admin(1), "topic describe orders"), has_leader);
+    (2..=3).for_each(|id| cluster.launch(id));
+    (2..=3).for_each(|id| drop(cluster.event(id, "node.recovery_joined")));
+    wait_for_voters(&cluster);
+    assert_healthy(&cluster);
+    append(&cluster, "orders", 1);
+    assert_eq!(end_offset(&cluster, "orders"), RECORDS + 1);
+}
+
+#[test]
+fn a_backup_restores_topics_with_their_settings_and_later_records() {
+    let mut cluster = Cluster::start(3, &[]);
+    create_and_fill(&cluster, "orders");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup");
+    let (backup, restore) =
+        (format!("metadata backup {}", file.display()), format!("metadata restore {}", file.display()));
+    fs::write(&file, "something else").unwrap();
+    assert_refused(dohle(&cluster, 1, &backup), 5, "not an older backup");
+    assert_refused(offline(&cluster, 1, &restore), 1, "not a metadata backup");
+    fs::remove_file(&file).unwrap();
+    (0..2).for_each(|_| assert_eq!(json(&cluster, 1, &backup)["topics"], 1));
+    let before = json(&cluster, 1, "topic describe orders");
+    append(&cluster, "orders", RECORDS);
+    create_and_fill(&cluster, "later");
+
+    cluster.kill_all();
+    assert_refused(offline(&cluster, 1, &restore), 5, "still has metadata");
+    (1..=3).for_each(|id| fs::remove_dir_all(cluster.data_directory(id).join("metadata")).unwrap());
+    assert_refused(offline(&cluster, 1, "quorum recover --yes"), 4, "metadata restore");
+    assert_eq!(offline(&cluster, 1, &restore).0, Some(0));
+    (1..=2).for_each(|id| cluster.restart(id));
+    let status = json(&cluster, 1, "cluster status");
+    assert!(
+        status["partitions_awaiting_recovery"] == 1 && status["brokers_awaited"] == serde_json::json!([3]),
+        "{status}"
+    );
+
+    cluster.restart(3);
+    assert_healthy(&cluster);
+    let after = json(&cluster, 1, "topic describe orders");
+    assert!(before["configs"] == after["configs"] && !after["configs"].is_null(), "{before} became {after}");
+    assert_eq!(end_offset(&cluster, "orders"), 2 * RECORDS);
+    json(&cluster, 1, &format!("stray adopt {}", status["strays"][0]["topic_id"].as_str().unwrap()));
+    assert_eq!(end_offset(&cluster, "later"), RECORDS);
+}
+
+#[test]
+fn a_node_refuses_to_join_a_recovery_that_competes_with_its_own() {
+    let mut cluster = Cluster::start(3, &[]);
+    create_and_fill(&cluster, "orders");
+    wait_for_voters(&cluster);
+    cluster.kill_all();
+    (1..=2).for_each(|id| assert_eq!(offline(&cluster, id, "quorum recover --yes").0, Some(0)));
+    let recovery_id = |id: &usize| {
+        let text = fs::read_to_string(cluster.data_directory(*id).join("node.toml")).unwrap();
+        text.lines().find_map(|line| line.strip_prefix("recovery_id = ")?.parse::<u64>().ok()).unwrap()
+    };
+    let later = (1..=2).max_by_key(recovery_id).unwrap();
+    let earlier = 3 - later;
+    cluster.restart(later);
+    cluster.launch(earlier);
+    assert_eq!(cluster.wait_for_exit(earlier), Some(1));
+
+    // As the error advises, a further recovery resolves the conflict.
+    cluster.kill(later);
+    assert_eq!(offline(&cluster, later, "quorum recover --yes").0, Some(0));
+    [later, earlier, 3].into_iter().for_each(|id| cluster.restart(id));
     assert_healthy(&cluster);
     assert_eq!(end_offset(&cluster, "orders"), RECORDS);
 }

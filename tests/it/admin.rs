@@ -164,6 +164,7 @@ async fn a_controller_shows_everything_and_sends_commands_elsewhere() {
     port.attach(
         &world,
         NodeServices {
+            cluster: crate::controller::IDENTITY,
             node: NodeId(1),
             images: seen,
             broker: None,

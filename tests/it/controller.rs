@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::base::World;
 use dohle::base::ids::{
-    BootstrapId, BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, MetadataIndex, NodeId, Uuid,
+    BootstrapId, BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, MetadataIndex, NodeId,
+    RecoveryId, Uuid,
 };
 use dohle::base::limits::COMMAND_BYTES_MAX;
 use dohle::base::store::Store;
@@ -33,7 +34,8 @@ use tonic::Status;
 use crate::process::TIMEOUT;
 
 pub const CLUSTER: ClusterId = ClusterId(Uuid([5; 16]));
-pub const IDENTITY: ClusterIdentity = ClusterIdentity { id: CLUSTER, bootstrap: BootstrapId(Uuid::ZERO) };
+pub const IDENTITY: ClusterIdentity =
+    ClusterIdentity { id: CLUSTER, bootstrap: BootstrapId(Uuid::ZERO), recovery: RecoveryId(0) };
 const NODE: NodeId = NodeId(1);
 const DIRECTORY: DirectoryId = DirectoryId(Uuid([1; 16]));
 /// Far beyond any test: whoever is fenced within it is fenced by evidence.

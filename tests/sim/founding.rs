@@ -4,33 +4,20 @@
 //! got so far, one of them is killed, loses its power or its disk, and comes back. The others are told one by one.
 //! Hosts have addresses of their own, so that who tells others to find it on their own machine is found out.
 
-use std::future::pending;
-use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
-use dohle::base::World;
-use dohle::base::ids::{ClusterId, NodeId};
-use dohle::broker::Broker;
-use dohle::config::problem::has_errors;
-use dohle::config::{Given, NodeConfig};
-use dohle::controller::{Command, CreateTopics, NewTopic};
+use dohle::base::ids::NodeId;
 use dohle::metadata::Image;
-use dohle::metadata::record::Origin;
-use dohle::node::Node;
-use turmoil::Sim;
 
+use crate::hosts::{Host, Hosts, NAMES, serve};
 use crate::runner::{Report, Worth};
-use crate::world::Machine;
 use crate::world::dice::Dice;
 use crate::world::logs;
 use crate::world::trace::Trace;
 
-const NAMES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];
 const FOUNDER_COUNT: usize = 3;
 const FOUNDERS: &str = "--seeds n1:9093,n2:9093,n3:9093";
-/// What may come to pass, comes to pass within this time.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// How long a founder is away.
 const AWAY: Duration = Duration::from_millis(300);
 
@@ -221,189 +208,4 @@ fn most_brokers_fall_silent(hosts: &mut Hosts<'_>) -> Result<(), String> {
     let (heard, silent) = NAMES.split_at(4);
     heard.iter().for_each(|one| silent.iter().for_each(|other| hosts.sim.hold(*one, *other)));
     hosts.until("both are fenced", |all| [5, 6].into_iter().all(|id| !all[3].image().nodes().is_active(NodeId(id))))
-}
-
-/// Whether these hosts run these nodes, all in one cluster in which all of them are active.
-fn serve(all: &[Arc<Host>], nodes: &[(usize, i32)]) -> bool {
-    let cluster = all[nodes[0].0].cluster();
-    nodes.iter().all(|(at, node)| {
-        let image = all[*at].image();
-        let is_it = all[*at].broker().is_some_and(|broker| broker.node() == NodeId(*node));
-        is_it && all[*at].cluster() == cluster && nodes.iter().all(|(_, other)| image.nodes().is_active(NodeId(*other)))
-    })
-}
-
-/// A machine, and the process that runs on it.
-struct Host {
-    machine: Machine,
-    /// How the next process is started; none before the first.
-    flags: Mutex<Option<String>>,
-    run: Mutex<Run>,
-}
-
-#[derive(Default)]
-struct Run {
-    broker: Option<Broker>,
-    /// Why the process has ended by itself.
-    ended: Option<String>,
-}
-
-impl Host {
-    fn run(&self) -> MutexGuard<'_, Run> {
-        self.run.lock().expect("no check panics")
-    }
-
-    fn broker(&self) -> Option<Broker> {
-        self.run().broker.clone()
-    }
-
-    fn ended(&self) -> Option<String> {
-        self.run().ended.clone()
-    }
-
-    fn cluster(&self) -> Option<ClusterId> {
-        self.broker().map(|broker| broker.cluster())
-    }
-
-    fn image(&self) -> Arc<Image> {
-        self.broker().map(|broker| broker.image()).unwrap_or_default()
-    }
-
-    /// What its directory says of itself.
-    fn stage(&self) -> Option<String> {
-        let mut stage = None;
-        self.machine.disk.look(Path::new("/data/node.toml"), |_, bytes| {
-            let text = String::from_utf8_lossy(bytes);
-            stage = text.lines().find_map(|line| Some(line.strip_prefix("state = ")?.trim_matches('"').to_owned()));
-        });
-        stage
-    }
-
-    async fn process(self: Arc<Self>) -> turmoil::Result {
-        *self.run() = Run::default();
-        let flags = self.flags.lock().expect("no check panics").clone();
-        if let Some(flags) = flags {
-            let world = self.machine.boot_process();
-            let ended = self.live(&world, &flags).await;
-            *self.run() = Run { broker: None, ended: Some(ended) };
-        }
-        pending().await
-    }
-
-    /// Runs a node, and says why it could not go on.
-    async fn live(&self, world: &World, flags: &str) -> String {
-        let (config, topic) = config(flags);
-        let node = match Node::start(world, &config).await {
-            Ok(node) => node,
-            Err(error) => return error.to_string(),
-        };
-        self.run().broker = node.broker().cloned();
-        if let (Some(topic), Some(broker)) = (topic, node.broker()) {
-            create(broker, &topic).await;
-        }
-        node.failed().await
-    }
-}
-
-/// Creates a topic of two partitions with two replicas each, once there are two nodes for that.
-async fn create(broker: &Broker, topic: &str) {
-    let topic = NewTopic { name: topic.to_owned(), partitions: 2, replication_factor: 2, ..NewTopic::default() };
-    let command = Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false });
-    while broker.image().topics().iter_by_name().next().is_none() {
-        drop(broker.submit(&command, &Origin::default(), Duration::from_secs(1)).await);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-/// As the command line would make it; `--topic` is ours.
-fn config(flags: &str) -> (NodeConfig, Option<String>) {
-    let mut given = vec![Given::flag("--data-dir", "/data")];
-    given.push(Given::set("replica.lag.time.max.ms=1000").expect("it has a key and a value"));
-    let (mut topic, mut words) = (None, flags.split_whitespace());
-    while let (Some(flag), Some(value)) = (words.next(), words.next()) {
-        match flag {
-            "--topic" => topic = Some(value.to_owned()),
-            flag => given.push(Given::flag(flag, value)),
-        }
-    }
-    let (config, problems) = NodeConfig::load(None, [], &given);
-    assert!(!has_errors(&problems), "the simulator configures its nodes rightly: {problems:?}");
-    (config, topic)
-}
-
-/// The simulated machines, none of which runs anything at first.
-struct Hosts<'a> {
-    sim: Sim<'a>,
-    all: Vec<Arc<Host>>,
-}
-
-impl Hosts<'_> {
-    fn new(dice: &Dice, trace: &Trace) -> Self {
-        let mut sim = turmoil::Builder::new()
-            .rng_seed(dice.number())
-            .simulation_duration(Duration::from_secs(600))
-            .tick_duration(Duration::from_millis(1))
-            .min_message_latency(Duration::from_millis(1))
-            .max_message_latency(Duration::from_millis(5))
-            .tcp_capacity(1 << 16)
-            .build();
-        let mut all = Vec::new();
-        for name in NAMES {
-            let machine = Machine::new(name, &dice.fork(), trace).paced();
-            let host = Arc::new(Host { machine, flags: Mutex::default(), run: Mutex::default() });
-            let on_it = Arc::clone(&host);
-            sim.host(name, move || Arc::clone(&on_it).process());
-            all.push(host);
-        }
-        Self { sim, all }
-    }
-
-    /// Starts a process on a machine; what ran there before is killed.
-    fn start(&mut self, at: usize, flags: &str) {
-        self.kill(at);
-        *self.all[at].flags.lock().expect("no check panics") = Some(flags.to_owned());
-        self.sim.bounce(NAMES[at]);
-    }
-
-    fn kill(&mut self, at: usize) {
-        *self.all[at].run() = Run::default();
-        if self.sim.is_host_running(NAMES[at]) {
-            self.sim.crash(NAMES[at]);
-        }
-    }
-
-    fn address(&self, at: usize) -> String {
-        self.sim.lookup(NAMES[at]).to_string()
-    }
-
-    fn step(&mut self) -> Result<(), String> {
-        self.sim.step().map_err(|error| format!("the simulation broke: {error}"))?;
-        for (host, name) in self.all.iter().zip(NAMES) {
-            // What a process that has ended leaves behind is a port that refuses.
-            if host.ended().is_some() && self.sim.is_host_running(name) {
-                self.sim.crash(name);
-            }
-        }
-        Ok(())
-    }
-
-    fn pass(&mut self, time: Duration) -> Result<(), String> {
-        let end = self.sim.elapsed() + time;
-        while self.sim.elapsed() < end {
-            self.step()?;
-        }
-        Ok(())
-    }
-
-    fn until(&mut self, what: &str, holds: impl Fn(&[Arc<Host>]) -> bool) -> Result<(), String> {
-        let end = self.sim.elapsed() + PATIENCE;
-        while !holds(&self.all) {
-            if self.sim.elapsed() >= end {
-                let ended: Vec<_> = self.all.iter().filter_map(|host| host.ended()).collect();
-                return Err(format!("in vain: {what}; ended: {ended:?}"));
-            }
-            self.step()?;
-        }
-        Ok(())
-    }
 }

@@ -11,15 +11,18 @@
 //!     cargo sim --transactions …       the same of clusters whose clients process records in transactions
 //!     cargo sim --quorum …             the same of the quorum alone
 //!     cargo sim --founding …           the same of nodes that become a cluster, a story for each seed
+//!     cargo sim --accidents …          the same of lost majorities, restores, power loss and slow hardware
 //!     cargo sim --mutants              whether each bug of `src/base/mutants.rs` is found, by which seed and check
 //!     cargo sim --mutants --mutant X   the same of one of them
 //!     cargo sim --mutant X …           any run or trace above, with that bug planted
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr, reason = "it is the world outside")]
 
+mod accidents;
 mod clock;
 mod cluster;
 mod failure;
 mod founding;
+mod hosts;
 mod quorum;
 mod runner;
 mod world;

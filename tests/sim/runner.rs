@@ -16,7 +16,7 @@ use crate::cluster::Workload;
 use crate::failure::{self, Failure, trace_excerpt};
 use crate::quorum::Plant;
 use crate::world::trace::Trace;
-use crate::{clock, cluster, founding, quorum};
+use crate::{accidents, clock, cluster, founding, quorum};
 
 /// How many seeds a planted bug may stay hidden for.
 const MUTANT_SEEDS_MAX: u64 = 500;
@@ -35,6 +35,8 @@ enum Scene {
     Quorum,
     /// Nodes that become one cluster; each seed is a story of its own.
     Founding,
+    /// Operator accidents, disasters and their recovery, and slow hardware.
+    Accidents,
 }
 
 /// What a run came to.
@@ -73,6 +75,7 @@ impl Scene {
             Self::Transactions => cluster::run(seed, Workload::Transactions, trace),
             Self::Quorum => quorum::run(seed, plant, trace),
             Self::Founding => founding::run(seed, trace),
+            Self::Accidents => accidents::run(seed, trace),
         });
         catch_unwind(run)
             .unwrap_or_else(|_| Report { figures: Figures::new(), violations: vec!["the run panicked".to_owned()] })
@@ -84,6 +87,7 @@ impl Scene {
             Self::Transactions => cluster::WORTH_OF_TRANSACTIONS,
             Self::Quorum => quorum::WORTH,
             Self::Founding => founding::WORTH,
+            Self::Accidents => accidents::WORTH,
         }
     }
 
@@ -93,6 +97,7 @@ impl Scene {
             Self::Transactions => "--transactions",
             Self::Quorum => "--quorum",
             Self::Founding => "--founding",
+            Self::Accidents => "--accidents",
         }
     }
 }
@@ -158,6 +163,7 @@ impl Order {
                 "--transactions" => scene = Scene::Transactions,
                 "--quorum" => scene = Scene::Quorum,
                 "--founding" => scene = Scene::Founding,
+                "--accidents" => scene = Scene::Accidents,
                 "--once" => twice = 0,
                 "--twice" => twice = u64::MAX,
                 "--from" => from = Some(number(value()?)?),
@@ -368,6 +374,7 @@ fn everything() -> Vec<Failure> {
         Set::first(Scene::Transactions, 4, 1),
         Set::first(Scene::Quorum, 2, 2),
         Set::first(Scene::Founding, founding::COUNT, 1),
+        Set::first(Scene::Accidents, 2 * accidents::COUNT, 1),
     ];
     let mut failures: Vec<_> = sets.into_iter().flat_map(Set::run).collect();
     for plant in [Plant::HashOrder, Plant::RealClock].into_iter().filter(|plant| !is_caught(*plant)) {
@@ -474,6 +481,12 @@ fn scene_of(mutant: Mutant) -> Scene {
         | Mutant::PendingOffsetsIgnored
         | Mutant::PendingOffsetsForgotten
         | Mutant::AbortedRecordsCompacted => Scene::Transactions,
+        Mutant::UnknownTopicDeleted
+        | Mutant::BootstrapIdOmitted
+        | Mutant::LastLeaderElected
+        | Mutant::FixedRaftTimeouts
+        | Mutant::StaleLeaderOutOfRange
+        | Mutant::RolledBackMoveDeleted => Scene::Accidents,
         _ => Scene::Cluster,
     }
 }

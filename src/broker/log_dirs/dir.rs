@@ -28,6 +28,8 @@ pub(super) struct Dir {
     pub disk_bytes: u64,
     /// The checkpoints do not say what is in `marks`.
     is_behind: AtomicBool,
+    /// The topic fingerprints must be written with the next checkpoint.
+    are_topics_behind: AtomicBool,
     writing: Mutex<()>,
     /// What the checkpoints said, or were told last, of each partition here.
     marks: Mutex<BTreeMap<Name, Marks>>,
@@ -47,6 +49,8 @@ pub(super) struct Marks {
     pub recovery_point: Offset,
     pub log_start: Offset,
     pub cleaned_to: Offset,
+    /// Identifies the topic, because the checkpoints of a deleted topic remain if the disk is too full to rewrite them.
+    pub topic_fingerprint: Option<Offset>,
     /// Set until a restored stray is opened, because it may have been set aside after a machine crash. Not stored.
     pub is_restored: bool,
 }
@@ -56,6 +60,16 @@ impl Marks {
     pub fn vouch(&self) -> bool {
         self.recovery_point > self.log_start
     }
+
+    /// Returns false if these offsets are known to belong to another topic with the same name.
+    pub fn may_belong_to(&self, topic: TopicId) -> bool {
+        self.topic_fingerprint.is_none_or(|known| known == fingerprint(topic))
+    }
+}
+
+/// Shortens a topic id to a non-negative number, so that it can be stored in the format of an offset checkpoint.
+fn fingerprint(topic: TopicId) -> Offset {
+    Offset(u128::from_be_bytes(topic.0.0) as i64 & i64::MAX)
 }
 
 impl Dir {
@@ -84,8 +98,11 @@ impl Dir {
         // The metadata of this bootstrap says nothing about these replicas, even if it has adopted their topic.
         if is_from_other_bootstrap {
             for folder in dir.files.partitions()? {
-                if let Ok(Some(topic)) = Log::topic_id(&*world.disk, &folder.path) {
-                    dir.set_aside(topic, &folder.topic, folder.partition)?;
+                match Log::topic_id(&*world.disk, &folder.path) {
+                    Ok(Some(topic)) => dir.set_aside(topic, &folder.topic, folder.partition)?,
+                    // A replica without a valid topic id is never opened or deleted.
+                    Ok(None) | Err(LogError::Malformed { .. }) => {}
+                    Err(error) => return Err(error),
                 }
             }
             dir.write_if_behind()?;
@@ -129,6 +146,7 @@ impl Dir {
             was_clean: false,
             disk_bytes: 0,
             is_behind: AtomicBool::new(false),
+            are_topics_behind: AtomicBool::new(false),
             writing: Mutex::new(()),
             marks: Mutex::new(marks),
             forgotten: Mutex::default(),
@@ -172,6 +190,15 @@ impl Dir {
     /// Notes that a partition is here. That alone is nothing to write a checkpoint for.
     pub fn note(&self, name: &str, index: PartitionIndex) {
         self.marks().entry((name.to_owned(), index)).or_default();
+    }
+
+    /// Like [`Self::note`], and records the partition's topic.
+    pub fn note_topic(&self, topic: TopicId, name: &str, index: PartitionIndex) {
+        let mut all = self.marks();
+        let known = &mut all.entry((name.to_owned(), index)).or_default().topic_fingerprint;
+        if known.replace(fingerprint(topic)) != Some(fingerprint(topic)) {
+            self.are_topics_behind.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Changes what the checkpoints are to say of a partition, unless there is nothing to say any more.
@@ -228,7 +255,14 @@ impl Dir {
 
     fn write(&self) -> Result<(), LogError> {
         let forgotten = self.forgotten().clone();
+        let are_topics_behind = self.are_topics_behind.swap(false, Ordering::Relaxed);
         let marks = self.marks().clone();
+        if are_topics_behind {
+            let topics = marks.iter().filter_map(|(key, marks)| Some((key.clone(), marks.topic_fingerprint?)));
+            let written = self.files.write_offsets(Offsets::TopicFingerprint, &PartitionOffsets(topics.collect()));
+            self.are_topics_behind.fetch_or(written.is_err(), Ordering::Relaxed);
+            written?;
+        }
         let column = |of: fn(&Marks) -> Offset| {
             PartitionOffsets(marks.iter().map(|(key, marks)| (key.clone(), of(marks))).collect())
         };
@@ -258,6 +292,9 @@ fn marks_of(dir: &LogDir) -> Result<BTreeMap<Name, Marks>, LogError> {
     }
     for (key, offset) in dir.offsets(Offsets::Cleaned)?.0 {
         all.entry(key).or_default().cleaned_to = offset;
+    }
+    for (key, fingerprint) in dir.offsets(Offsets::TopicFingerprint)?.0 {
+        all.entry(key).and_modify(|marks| marks.topic_fingerprint = Some(fingerprint));
     }
     Ok(all)
 }

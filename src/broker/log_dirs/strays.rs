@@ -12,16 +12,24 @@ use tracing::{info, warn};
 
 use super::LogDirs;
 use super::dir::Dir;
-use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, PartitionIndex, RecoveryId, TopicId};
+use crate::base::mutants::Mutant;
 use crate::log::{Log, LogError};
 use crate::metadata::Image;
+use crate::metadata::partitions::Partition;
 use crate::metadata::reports::Strays;
 use crate::partition::PartitionError;
 
 impl LogDirs {
     /// Deletes or sets aside every replica that `image` does not assign to node `me`. Directories for which `is_in_use`
     /// returns true are skipped.
-    pub fn remove_unassigned(&self, image: &Image, me: NodeId, is_in_use: impl Fn(&str, PartitionIndex) -> bool) {
+    pub fn remove_unassigned(
+        &self,
+        image: &Image,
+        me: NodeId,
+        recovery: RecoveryId,
+        is_in_use: impl Fn(&str, PartitionIndex) -> bool,
+    ) {
         for dir in self.usable() {
             for folder in dir.files.partitions().unwrap_or_default() {
                 let (name, index) = (folder.topic.as_str(), folder.partition);
@@ -31,9 +39,20 @@ impl LogDirs {
                 // A directory without a readable topic id may be anything, so it is left for an operator.
                 let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &folder.path) else { continue };
                 let path = folder.path.display();
+                // A recovered assignment may be older than the move that brought the replica here.
+                let may_be_newer = |assigned: &Partition| {
+                    let leader_epoch = assigned.state.leader_epoch;
+                    let is_newer = |log_epoch| log_epoch > leader_epoch || recovery.separates(log_epoch, leader_epoch);
+                    recovery.has_happened() && dir.files.inspect(&folder.path).map_or(true, |it| is_newer(it.0.epoch))
+                };
                 let result = match image.topics().get(topic).and_then(|topic| topic.partition(index)) {
                     Some(assigned) if assigned.place(me).is_some() => continue,
-                    None if !image.topics().was_deleted(topic) => self.set_aside(dir, topic, name, index),
+                    Some(assigned) if may_be_newer(assigned) && !Mutant::RolledBackMoveDeleted.lives() => {
+                        self.set_aside(dir, topic, name, index)
+                    }
+                    None if !image.topics().was_deleted(topic) && !Mutant::UnknownTopicDeleted.lives() => {
+                        self.set_aside(dir, topic, name, index)
+                    }
                     _ => self.discard(dir, name, index).map(|()| {
                         info!(event = "partition.stray_removed", %path, "deleted a replica that was deleted or moved");
                     }),
@@ -52,6 +71,7 @@ impl LogDirs {
         name: &str,
         index: PartitionIndex,
     ) -> Result<(), PartitionError> {
+        self.may_have_strays.store(true, Ordering::Relaxed);
         self.are_strays_changed.store(true, Ordering::Relaxed);
         Ok(dir.set_aside(topic, name, index)?)
     }
@@ -66,7 +86,7 @@ impl LogDirs {
         leader_epoch: LeaderEpoch,
     ) -> Result<(), PartitionError> {
         // An adopted partition with records starts above epoch 0, so new topics skip the lookup.
-        if leader_epoch == LeaderEpoch(0) {
+        if leader_epoch == LeaderEpoch(0) || !self.may_have_strays.load(Ordering::Relaxed) {
             return Ok(());
         }
         for dir in self.usable() {

@@ -98,6 +98,13 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     facts.row(["  under-replicated".into(), counts.under_replicated.to_string()]);
     facts.row(["  under min ISR".into(), counts.under_min_isr.to_string()]);
     facts.row(["  offline".into(), counts.offline.to_string()]);
+    if status.partitions_awaiting_recovery > 0 {
+        let hint = match status.brokers_awaited.as_slice() {
+            [] => "if this lasts, see docs/recovery.md".to_owned(),
+            nodes => format!("start or remove these brokers: {}", super::listed(nodes)),
+        };
+        facts.row(["  awaiting recovery".into(), format!("{} ({hint})", status.partitions_awaiting_recovery)]);
+    }
     for replica in status.offline_replicas.iter().take(OFFLINE_SHOWN_MAX) {
         facts.row(["  offline here".into(), format!("{}-{}: {}", replica.topic, replica.partition, replica.why)]);
     }

@@ -16,6 +16,7 @@ mod moves;
 mod nodes;
 mod operator;
 mod quorum;
+mod recovery;
 mod restart;
 mod strays;
 mod topics;
@@ -35,6 +36,8 @@ use super::{Console, Exit};
 use crate::base::World;
 use crate::host;
 use output::{json, listed, or_none, shown};
+use quorum::QuorumCommand;
+use recovery::MetadataCommand;
 use target::{Node, Target};
 
 #[derive(Subcommand)]
@@ -42,7 +45,9 @@ pub(super) enum AdminCommand {
     /// Shows the cluster as a whole
     Cluster(Noun<cluster::ClusterCommand>),
     /// Shows the controllers that agree on the cluster's metadata
-    Quorum(Noun<quorum::QuorumCommand>),
+    Quorum(Noun<QuorumCommand>),
+    /// Back up or restore the cluster's metadata
+    Metadata(Noun<MetadataCommand>),
     /// Shows nodes, empties them, and forgets them
     Node(Noun<nodes::NodeCommand>),
     /// Spreads partitions over the brokers again
@@ -89,13 +94,24 @@ pub(super) fn run(command: AdminCommand, world: &World, console: &mut Console) -
 }
 
 async fn perform(command: AdminCommand, world: &World, console: &mut Console) -> Result<(), Failure> {
-    if let AdminCommand::Cluster(Noun { command, target }) = command {
-        return cluster::run(command, &target, world, console).await;
+    let output = command.target().output;
+    // These commands need no node, or connect by themselves.
+    match command {
+        AdminCommand::Cluster(Noun { command, target }) => return cluster::run(command, &target, world, console).await,
+        AdminCommand::Quorum(Noun { command: QuorumCommand::Recover(arguments), .. }) => {
+            return recovery::recover(&arguments, world, output, console).await;
+        }
+        AdminCommand::Metadata(Noun { command: MetadataCommand::Restore(arguments), .. }) => {
+            return recovery::restore(&arguments, world, output, console).await;
+        }
+        _ => {}
     }
     let node = Node::connect(command.target().address(host::environment()), world).await?;
-    let output = command.target().output;
     let text = match command {
-        AdminCommand::Cluster(_) => unreachable!("it has been dealt with above"),
+        AdminCommand::Metadata(Noun { command: MetadataCommand::Backup { file }, .. }) => {
+            recovery::backup(&file, &node, world, output).await?
+        }
+        AdminCommand::Cluster(_) | AdminCommand::Metadata(_) => unreachable!("these commands were handled above"),
         AdminCommand::Quorum(noun) => quorum::run(noun.command, &node, output, console).await?,
         AdminCommand::Node(noun) => nodes::run(noun.command, &node, output, console).await?,
         AdminCommand::Rebalance(noun) => moves::run(noun.command, &node, world, output, console).await?,
@@ -116,6 +132,7 @@ impl AdminCommand {
         match self {
             Self::Cluster(noun) => &noun.target,
             Self::Quorum(noun) => &noun.target,
+            Self::Metadata(noun) => &noun.target,
             Self::Node(noun) => &noun.target,
             Self::Rebalance(noun) => &noun.target,
             Self::Topic(noun) => &noun.target,

@@ -3,6 +3,7 @@
 //! A few partitions move at a time, and each look makes a new plan from what is. So these commands can be stopped at
 //! any moment; what they have begun is finished by the cluster, and whoever runs them again goes on from there.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -15,14 +16,15 @@ use super::target::{Failure, Node};
 use super::{listed, shown};
 use crate::base::World;
 use crate::base::ids::NodeId;
+use crate::base::limits::REBALANCE_SIZES_MAX;
 use crate::cli::table::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::client::{ClientError, Cluster};
 use crate::rpc::admin::nodes_client::NodesClient;
 use crate::rpc::admin::partitions_client::PartitionsClient;
 use crate::rpc::admin::{
-    Condition, ListNodesRequest, ListPartitionsRequest, Node as Broker, Partition, PlanRequest, ReassignRequest,
-    Reassignment,
+    Condition, ListNodesRequest, ListPartitionsRequest, Node as Broker, Partition, PartitionSize, PlanRequest,
+    ReassignRequest, Reassignment,
 };
 use crate::wire::messages::describe_log_dirs::{DescribeLogDirsPartition, DescribeLogDirsRequest};
 
@@ -127,14 +129,19 @@ pub(super) async fn run(
 ) -> Result<String, Failure> {
     match command {
         RebalanceCommand::Plan => {
-            let plan = planned(node, &[]).await?;
             let sizes = sizes(node, world).await?;
+            let plan = planned(node, &[], &sizes).await?;
             let moves: Vec<Move> = plan.into_iter().map(|it| Move::of(it, &sizes)).collect();
             let nodes = node.answer(NodesClient::new(node.channel()).list(ListNodesRequest {})).await?.nodes;
             Ok(shown(&Plan::of(moves, &nodes), output, plan_text))
         }
         RebalanceCommand::Apply(pace) => {
-            let moved = carry_out(node, &[], pace, &mut Progress::new(console, output)).await?;
+            let sizes = sizes(node, world).await.unwrap_or_else(|failure| {
+                console.complain(&format!("warning: balancing replica counts only: {}", failure.message));
+                Sizes::new()
+            });
+            let first_plan = planned(node, &[], &sizes).await?;
+            let moved = carry_out(node, &[], first_plan, pace, &mut Progress::new(console, output)).await?;
             let text = |moved: &Moved| match moved.partitions {
                 0 => "every broker has its share already\n".to_owned(),
                 some => format!("{some} partitions have moved; every broker has its share\n"),
@@ -144,24 +151,35 @@ pub(super) async fn run(
     }
 }
 
-/// Moves partitions until no plan is left; tells how far it is.
+/// Carries out `first_plan`, and then further plans until one is empty. Reports its progress.
 pub(super) async fn carry_out(
     node: &Node,
     emptied: &[i32],
+    mut first_plan: Vec<Reassignment>,
     pace: Pace,
     progress: &mut Progress<'_>,
 ) -> Result<Moved, Failure> {
     let mut begun = BTreeSet::new();
     loop {
-        let (moving, plan) = (moving(node).await?, planned(node, emptied).await?);
+        let (moving, mut plan) = (moving(node).await?, planned(node, emptied, &Sizes::new()).await?);
+        let moving: BTreeSet<_> = moving.into_iter().map(|it| (it.topic, it.partition)).collect();
+        // A new plan would undo an exchange that is half done, so it takes over early only if a move is stuck.
+        let is_stuck = plan.iter().any(|it| moving.contains(&(it.topic.clone(), it.partition)));
+        first_plan.retain(|it| !is_stuck && !begun.contains(&(it.topic.clone(), it.partition)));
+        if !first_plan.is_empty() {
+            plan.clone_from(&first_plan);
+        }
         if moving.is_empty() && plan.is_empty() {
             return Ok(Moved { partitions: begun.len() });
         }
-        let moving: BTreeSet<_> = moving.into_iter().map(|it| (it.topic, it.partition)).collect();
         progress.tell(&bar(begun.difference(&moving).count(), moving.len(), plan.len()));
         let next = next_moves(plan, &moving, pace);
         begun.extend(next.iter().map(|it| (it.topic.clone(), it.partition)));
-        begin(node, next).await?;
+        match begin(node, next).await {
+            // The cluster has changed since the first plan was made.
+            Err(_) if !first_plan.is_empty() => first_plan.clear(),
+            result => result?,
+        }
         sleep(LOOK_PAUSE).await;
     }
 }
@@ -180,8 +198,12 @@ fn bar(done: usize, moving: usize, waiting: usize) -> String {
     format!("[{filled:.<BAR_WIDTH$}] {done} of {all} partitions have moved, {moving} are under way")
 }
 
-async fn planned(node: &Node, emptied: &[i32]) -> Result<Vec<Reassignment>, Failure> {
-    let request = PlanRequest { emptied: emptied.to_vec() };
+async fn planned(node: &Node, emptied: &[i32], sizes: &Sizes) -> Result<Vec<Reassignment>, Failure> {
+    let sizes = sizes.clone().into_iter().map(|((topic, partition), bytes)| PartitionSize { topic, partition, bytes });
+    let mut sizes: Vec<_> = sizes.collect();
+    sizes.sort_by_key(|size| Reverse(size.bytes));
+    sizes.truncate(REBALANCE_SIZES_MAX);
+    let request = PlanRequest { emptied: emptied.to_vec(), sizes };
     node.list(PartitionsClient::new(node.channel()).plan(request)).await
 }
 

@@ -181,7 +181,7 @@ async fn describe(node: &Asked, node_id: i32) -> Result<Node, Failure> {
 
 /// Moves every replica off a node; a failure if some have nowhere to go.
 async fn empty(node: &Asked, node_id: i32, pace: Pace, progress: &mut Progress<'_>) -> Result<Node, Failure> {
-    carry_out(node, &[node_id], pace, progress).await?;
+    carry_out(node, &[node_id], Vec::new(), pace, progress).await?;
     let emptied = describe(node, node_id).await?;
     if emptied.replicas == 0 {
         return Ok(emptied);

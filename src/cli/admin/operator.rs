@@ -42,8 +42,9 @@ impl Operator {
     pub(in crate::cli) async fn take_in(&self, node: NodeId) -> Result<(), Failure> {
         let is_there = |status: &ClusterStatus| status.nodes.iter().any(|it| it.node_id == node.0);
         self.whole(|status| (!is_there(status)).then(|| format!("node {node} has not joined it"))).await?;
-        let rebalance =
-            async |asked: &Node| carry_out(asked, &[], Pace::default(), &mut Progress::default()).await.map(drop);
+        let rebalance = async |asked: &Node| {
+            carry_out(asked, &[], Vec::new(), Pace::default(), &mut Progress::default()).await.map(drop)
+        };
         self.insist(rebalance).await
     }
 

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use tokio::time::sleep;
 
 use super::moves::Progress;
+use super::recovery::RecoverArguments;
 use super::target::{Failure, Node};
 use super::{listed, or_none, shown};
 use crate::cli::table::Table;
@@ -42,6 +43,13 @@ Examples:
     #[command(after_help = "Examples:
   dohle quorum replace 1 4    node 4 comes, node 1 goes")]
     Replace { old: i32, new: i32 },
+    /// Make a stopped controller the only voter, after the majority was lost for good
+    #[command(after_help = "Run this on one survivor only, as the user that runs the node. See docs/recovery.md.
+
+Examples:
+  dohle quorum recover --data-dir /var/lib/dohle          show what may be lost
+  dohle quorum recover --data-dir /var/lib/dohle --yes")]
+    Recover(RecoverArguments),
 }
 
 /// Between two looks at who votes.
@@ -62,6 +70,7 @@ pub(super) async fn run(
         QuorumCommand::Add { node } => ChangeQuorumRequest { add: vec![node], remove: Vec::new() },
         QuorumCommand::Remove { node } => ChangeQuorumRequest { add: Vec::new(), remove: vec![node] },
         QuorumCommand::Replace { old, new } => ChangeQuorumRequest { add: vec![new], remove: vec![old] },
+        QuorumCommand::Recover(_) => unreachable!("the caller runs this command without connecting to a node"),
     };
     let status = self::change(node, &change, &mut Progress::new(console, output)).await?;
     Ok(shown(&status, output, text))
@@ -75,7 +84,7 @@ pub(super) fn check_leader(status: &QuorumStatus) -> Result<(), Failure> {
     let unreachable = if status.unreachable.is_empty() { "none".to_owned() } else { listed(&status.unreachable) };
     let message = format!(
         "no controller is active, so this data may be stale. Unreachable nodes: {unreachable}. Start a majority of the \
-         voters"
+         voters, or see docs/recovery.md if they are lost for good"
     );
     Err(Failure { exit: Exit::Failed, message })
 }

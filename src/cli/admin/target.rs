@@ -108,7 +108,7 @@ impl Node {
     pub(super) fn warn_if_stale(&self, console: &mut Console) {
         if self.is_stale.load(Ordering::Relaxed) {
             let address = &self.address;
-            console.complain(&format!("warning: this data may be stale, because {address} hears no active controller"));
+            console.complain(&format!("warning: this data may be stale, because {address} cannot reach the quorum"));
         }
     }
 

@@ -84,7 +84,7 @@ fn every_command_says_how_it_is_used_with_examples() {
     for line in ["cluster status", "quorum status", "node list", "node remove", "topic create", "topic list"]
         .into_iter()
         .chain(["topic describe", "topic delete", "group list", "group describe", "group reset", "group delete"])
-        .chain(["events", "health"])
+        .chain(["events", "health", "quorum recover", "metadata backup", "metadata restore"])
     {
         let help = complaint(&format!("dohle {line} --help"));
         assert!(help.contains(&format!("dohle {line}")) && help.contains("Examples:"), "{help}");
@@ -141,6 +141,8 @@ fn a_cluster_as_text() {
     let status = proto::ClusterStatus {
         cluster_id: "TWtVM09FVkJOVGN3TlRKRQ".into(),
         strays: Vec::new(),
+        partitions_awaiting_recovery: 0,
+        brokers_awaited: Vec::new(),
         answered_by: Some(1),
         applied: 1234,
         feature_level: 1,

@@ -1,9 +1,12 @@
 //! Plans are carried out a few moves at a time, and made anew in between: that has to end, and copy little.
 
+use std::collections::BTreeMap;
+
 use super::world::{World, registration};
 use crate::base::ids::NodeId;
 use crate::controller::{
-    AlterPartition, AlterPartitions, AlterReassignments, Command, CreateTopics, IsrMember, NewTopic, Reassignment, plan,
+    AlterPartition, AlterPartitions, AlterReassignments, Command, CreateTopics, IsrMember, NewTopic, Reassignment,
+    plan, plan_with_sizes,
 };
 use crate::metadata::partitions::Recovery;
 
@@ -42,6 +45,36 @@ fn a_new_broker_gets_its_share_of_every_topic() {
     for node in 1..=4 {
         let count = |name| world.image.topics().hosted_by(NodeId(node)).filter(|it| &*it.0.name == name).count();
         assert_eq!(["a", "b", "c"].map(count), [9; 3], "node {node}");
+    }
+}
+
+#[test]
+fn large_partitions_are_spread_without_changing_the_replica_counts() {
+    // The skew lies within one topic in the first case, and between topics in the second.
+    for (topics, partitions, replication_factor) in [(1, 24, 2), (24, 1, 1)] {
+        let mut world = World::of(4);
+        let topic = |n| NewTopic { name: format!("t{n}"), partitions, replication_factor, ..Default::default() };
+        let topics = (0..topics).map(topic).collect();
+        world.must(Command::CreateTopics(CreateTopics { topics, validate_only: false }));
+        rebalance(&mut world, 1_000);
+        let mut sizes = BTreeMap::new();
+        for topic in world.image.topics().iter() {
+            for (index, partition) in topic.partitions() {
+                sizes.insert((topic.id, index), if partition.place(NodeId(1)).is_some() { 1 << 30 } else { 1 << 20 });
+            }
+        }
+        let planned = |world: &World, sizes| plan_with_sizes(&world.image, &Default::default(), sizes);
+        let small = sizes.iter().map(|(key, bytes)| (*key, bytes >> 6)).collect();
+        assert_eq!(planned(&world, &small), [], "a small gain is not worth a move");
+
+        for next in planned(&world, &sizes) {
+            carry_out(&mut world, next);
+        }
+        let hosted = |node| world.image.topics().hosted_by(NodeId(node)).map(|it| sizes[&(it.0.id, it.1)]);
+        let gib: Vec<u64> = (1..=4).map(|node| hosted(node).sum::<u64>() >> 30).collect();
+        assert!(gib.iter().max().unwrap() - gib.iter().min().unwrap() <= 1, "{gib:?}");
+        assert!((1..=4).all(|node| hosted(node).count() == 6 * replication_factor as usize));
+        assert_eq!(planned(&world, &sizes), [], "the next plan does not undo this one");
     }
 }
 

@@ -108,6 +108,10 @@ impl Stage {
                 assert!(before != self.world.image, "nobody joined");
                 Some(Vec::new())
             }
+            "recover" => {
+                self.world.recover(&nodes(words.named.get("lost").unwrap_or(&"")));
+                Some(Vec::new())
+            }
             "hear" => {
                 self.world.heard = nodes(words.plain.first().unwrap_or(&""));
                 Some(Vec::new())
@@ -146,9 +150,11 @@ impl Stage {
     }
 
     /// Parses `log-ends NODE orders-0=EPOCH/OFFSET`, `strays NODE orders-0=EPOCH/OFFSET`, `adopt orders` and
-    /// `purge orders`. The id of a stray topic is derived from its name.
+    /// `purge orders`. Before a recovery, the id of a stray topic is derived from its name.
     fn log_command(&self, verb: &str, words: &Words<'_>) -> Command {
-        let stray_id = |name: &str| TopicId(text_id(name));
+        let existing =
+            |name: &str| self.world.image.topics().named(name).filter(|_| self.world.recovery.has_happened());
+        let stray_id = |name: &str| existing(name).map_or_else(|| TopicId(text_id(name)), |topic| topic.id);
         let logs = words.named.iter().map(|(partition, end)| {
             let (epoch, offset) = end.split_once('/').unwrap();
             let end = LogEnd { epoch: LeaderEpoch(epoch.parse().unwrap()), offset: Offset(offset.parse().unwrap()) };

@@ -3,7 +3,8 @@
 use super::promises::Promises;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ClusterIdentity, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId, Uuid,
+    BrokerEpoch, ClusterId, ClusterIdentity, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId,
+    RecoveryId, Uuid,
 };
 use crate::base::machine::Decision;
 use crate::config::Roles;
@@ -13,6 +14,7 @@ use crate::controller::{
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Registration;
 use crate::metadata::record::{FeatureLevel, Header};
+use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
 use crate::metadata::{Batch, Fact, Image, codec};
 
 pub const CLUSTER: ClusterId = ClusterId(Uuid([0x4d; 16]));
@@ -28,6 +30,7 @@ pub struct World {
     pub now: WallMillis,
     /// The time between two commands: so long that no node has registered only lately, unless a test wants that.
     pub pace_ms: i64,
+    pub recovery: RecoveryId,
     commands: u128,
 }
 
@@ -41,6 +44,7 @@ impl World {
             controllers: Vec::new(),
             now: WallMillis(1_000_000),
             pace_ms: 60_000,
+            recovery: RecoveryId::default(),
             commands: 0,
         }
     }
@@ -73,6 +77,13 @@ impl World {
         self.must(Command::Unfence(Unfence { node, epoch, applied }));
     }
 
+    /// Recovers the metadata as `dohle quorum recover` does, with these nodes lost.
+    pub fn recover(&mut self, lost: &[NodeId]) {
+        let next = RecoveryId::after(highest_leader_epoch(&self.image), 0, 0).unwrap();
+        self.image = recovered_image(&self.image, self.recovery, next, lost);
+        (self.recovery, self.index) = (next, self.image.applied());
+    }
+
     pub fn fence(&mut self, node: i32) {
         let node = NodeId(node);
         let epoch = self.epoch(node);
@@ -99,6 +110,7 @@ impl World {
             now: self.now,
             seed: self.commands.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835),
             defaults: Defaults { partitions: 1, replication_factor: 1 },
+            recovery: self.recovery,
             controllers: &self.controllers,
             hears: &|node| self.heard.contains(&node.id),
             check_config: &check_config,
@@ -114,7 +126,10 @@ impl World {
         let before = self.image.clone();
         self.image.apply_batch(at, &batch).expect("the entry was decided on this image");
         self.index = at;
-        self.promises.check(&before, &self.image, command);
+        // The model of which replicas are complete does not survive a rollback.
+        if !self.recovery.has_happened() {
+            self.promises.check(&before, &self.image, command);
+        }
         (batch.facts, reply)
     }
 

@@ -52,6 +52,8 @@ fn metrics_count_what_clients_write_and_read_and_how_long_they_wait() {
         ("kafka_server_replicamanager_partitioncount", 2.0),
         ("kafka_server_replicamanager_leadercount", 2.0),
         ("kafka_controller_kafkacontroller_activecontrollercount", 1.0),
+        ("dohle_stray_replicas", 0.0),
+        ("dohle_partitions_awaiting_recovery", 0.0),
         ("dohle_failovers_total{reason=\"session_timeout\"}", 0.0),
         ("kafka_server_raftmetrics_current_state{current_state=\"leader\"}", 1.0),
         ("kafka_server_socket_server_metrics_connection_count{listener=\"PLAINTEXT\"}", 1.0),

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
+use dohle::base::disk::Disk;
 use dohle::base::ids::{
-    BootstrapId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid,
+    BootstrapId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, RecoveryId, TopicId, Uuid,
 };
 use dohle::broker::{LogDirs, Partitions};
 use dohle::config::Resolved;
@@ -188,9 +189,9 @@ fn what_was_deleted_while_a_node_was_down_is_gone_after_its_next_start() {
     let image = node.image.clone();
     let node = Node::start(node.machine, image);
     node.partitions.apply_metadata(&node.image, &[(KEPT, PARTITION)]);
-    node.partitions.remove_strays(&known);
+    node.partitions.remove_strays(&known, RecoveryId::default());
     assert!(folders(&node).contains("deleted-0"), "it is not deleted yet");
-    node.partitions.remove_strays(&node.image);
+    node.partitions.remove_strays(&node.image, RecoveryId::default());
     assert!(node.folders.has_discarded());
     node.folders.remove_discarded();
     assert_eq!(folders(&node), ["kept-0".to_owned()].into());
@@ -206,7 +207,7 @@ fn a_replica_of_an_unknown_topic_is_set_aside_until_its_id_has_a_tombstone() {
     // The metadata is lost, and one of the two names is used again.
     let mut node = Node::start(node.machine, empty);
     node.create(NEW, NAME);
-    node.partitions.remove_strays(&node.image);
+    node.partitions.remove_strays(&node.image, RecoveryId::default());
     node.folders.remove_discarded();
     let ends_of_strays = |node: &Node| {
         node.folders.review_strays(&node.image);
@@ -217,6 +218,44 @@ fn a_replica_of_an_unknown_topic_is_set_aside_until_its_id_has_a_tombstone() {
 
     node.apply(&[Fact::TopicTombstones { topics: vec![OLD] }]);
     assert_eq!(ends_of_strays(&node), [(KEPT, Offset(60))]);
+}
+
+#[test]
+fn the_checkpoint_of_a_deleted_topic_does_not_make_a_namesake_look_lost() {
+    for (topic, is_lost) in [(OLD, true), (NEW, false)] {
+        let mut node = Node::new();
+        let mut image = node.image.clone();
+        let partition = node.create(OLD, NAME);
+        assert!(node.folders.checkpoint([&partition].into_iter()).is_empty());
+        // The files are gone, but a full disk has prevented the next checkpoint.
+        node.machine.disk.handle_of_next_process().remove_folder(&partition.folder).unwrap();
+
+        let state = PartitionState { isr: ReplicaSet::first(2), leader: Some(NodeId(2)), ..Default::default() };
+        let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
+        image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: NAME.into() });
+        image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic, first: PARTITION, partitions });
+        let node = Node::start(node.machine, image);
+        node.partitions.apply_metadata(&node.image, &[(topic, PARTITION)]);
+        assert_eq!(node.partitions.why_offline(topic, PARTITION).is_some(), is_lost);
+    }
+}
+
+#[test]
+fn a_log_that_is_newer_than_the_metadata_stays_offline() {
+    let mut node = Node::new();
+    let mut older = node.image.clone();
+    node.image = adopted_by(NodeId(1), older.clone());
+    assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 1);
+    let batch = BatchBuilder::new().record(WallMillis(1), Some(b"key"), None, &[]).build();
+    node.partitions.get(OLD, PARTITION).unwrap().append_in(LeaderEpoch(1), batch).unwrap();
+
+    let state = PartitionState { isr: ReplicaSet::at(1), leader: Some(NodeId(2)), ..Default::default() };
+    let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
+    older.apply(MetadataIndex(1), &Fact::TopicCreated { topic: OLD, name: "adopted".into() });
+    older.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
+    let node = Node::start(node.machine, older);
+    node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
+    assert!(node.partitions.why_offline(OLD, PARTITION).unwrap().contains("rolled back"));
 }
 
 /// Returns an image in which `OLD` was adopted by `node`, in leader epoch 1.
@@ -252,7 +291,7 @@ fn a_broker_that_joins_after_an_adoption_keeps_its_replica() {
     node.create(OLD, NAME);
 
     let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, image);
-    node.partitions.remove_strays(&node.image);
+    node.partitions.remove_strays(&node.image, RecoveryId::default());
     node.folders.remove_discarded();
     node.folders.review_strays(&node.image);
     let strays = node.folders.watch_strays().borrow().clone().unwrap();

@@ -140,6 +140,19 @@ pub fn swapped_replica(dice: &Dice, coming: usize, leaving: usize) -> Acts {
     ]
 }
 
+/// Slows down the disk of one node, or those of all nodes.
+pub fn slow_disks(dice: &Dice, at: usize, lasts: u64) -> Acts {
+    let (nodes, ms) = (if dice.chance(50) { at..at + 1 } else { 0..NAMES.len() }, dice.between(50, 500));
+    nodes.flat_map(|at| [(0, Act::SetSyncLatency(at, ms)), (lasts, Act::SetSyncLatency(at, 0))]).collect()
+}
+
+/// Raises the round trip between all nodes to up to 300 ms.
+pub fn slow_network(dice: &Dice, lasts: u64) -> Acts {
+    let ms = dice.between(50, 150);
+    let links = (0..NAMES.len()).map(|at| (NAMES[at], NAMES[(at + 1) % NAMES.len()]));
+    links.flat_map(|link| [(0, Act::Slow(link, ms)), (lasts, Act::Hurry(link))]).collect()
+}
+
 fn active(watch: &Watch) -> Option<usize> {
     watch.newest().cluster().controller.map(|controller| place_of(controller.node))
 }

@@ -56,6 +56,8 @@ pub enum Act {
     Hurry(Link),
     Pause(usize),
     Resume(usize),
+    /// Each sync of its disk takes this many milliseconds more.
+    SetSyncLatency(usize, u64),
     SetClock(usize, i64),
     /// Others are to lead what it leads.
     Drain(usize),
@@ -112,10 +114,16 @@ enum Kind {
     UncleanElection,
     LostLeader,
     SwappedReplica,
+    /// A process stops for longer than every timeout, while requests keep arriving in its socket buffers.
+    Freeze,
+    /// The disks of one node or of all nodes.
+    SlowDisks,
+    /// All links between nodes.
+    SlowNetwork,
 }
 
 /// How often each is chosen, of the sum of all; a seed may double that, or leave it out.
-const ODDS: [(u64, Kind); 28] = [
+const ODDS: [(u64, Kind); 31] = [
     (6, Kind::ProcessCrash),
     (6, Kind::MachineCrash),
     (3, Kind::Wipe),
@@ -144,6 +152,9 @@ const ODDS: [(u64, Kind); 28] = [
     (4, Kind::UncleanElection),
     (2, Kind::LostLeader),
     (4, Kind::SwappedReplica),
+    (3, Kind::Freeze),
+    (3, Kind::SlowDisks),
+    (2, Kind::SlowNetwork),
 ];
 
 /// What can be wrong with a link; each is mended by itself.
@@ -317,6 +328,9 @@ impl Faults {
             Kind::LateAcks => drills::late_acks(&self.dice, watch),
             Kind::UncleanElection => drills::unclean_election(&self.dice, watch),
             Kind::SwappedReplica => drills::swapped_replica(&self.dice, at, other),
+            Kind::Freeze => vec![(0, Act::Pause(at)), (lasts + 4_000, Act::Resume(at))],
+            Kind::SlowDisks => drills::slow_disks(&self.dice, at, lasts),
+            Kind::SlowNetwork => drills::slow_network(&self.dice, lasts),
             Kind::LostLeader => drills::lost_leader(&self.dice, watch),
         }
     }
@@ -364,6 +378,7 @@ impl Faults {
             }
             Act::Pause(at) => cluster.places[at].machine.gate.close(),
             Act::Resume(at) => cluster.places[at].machine.gate.open(),
+            Act::SetSyncLatency(at, ms) => cluster.places[at].machine.set_sync_latency(ms),
             Act::SetClock(at, ms) => cluster.places[at].machine.set_clock_by(ms),
             Act::TakeVote(at) => order(cluster, watch, Order::Vote { node: node_at(at), votes: false }),
             Act::GiveVote(at) => give_vote(cluster, watch, at),
@@ -476,6 +491,8 @@ impl Faults {
     fn count(&mut self, act: Act) {
         let name = match act {
             Act::Pause(_) => "pauses",
+            Act::SetSyncLatency(_, 1..) => "slow disks",
+            Act::Slow(..) => "slow links",
             Act::SetClock(..) => "clock jumps",
             Act::Hold(_) | Act::HoldOneWay(_) => "held links",
             Act::Drain(_) => "drains",
@@ -504,6 +521,7 @@ impl Act {
                 | Self::Release(_)
                 | Self::Hurry(_)
                 | Self::Resume(_)
+                | Self::SetSyncLatency(_, 0)
                 | Self::Undrain(_)
                 | Self::GiveVote(_)
         )

@@ -223,6 +223,8 @@ pub const WORTH: Worth = Worth {
         "wiped disks",
         "clock jumps",
         "pauses",
+        "slow disks",
+        "slow links",
         "held links",
         "drains",
         "votes taken",

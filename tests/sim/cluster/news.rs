@@ -70,8 +70,8 @@ impl News {
     }
 }
 
-/// The node, if nothing is wrong with its disk.
+/// The node, if it is running and nothing is wrong with its disk.
 fn healthy(place: &Place) -> Option<Inside> {
     let slot = place.slot();
-    slot.inside.clone().filter(|_| !slot.is_excused)
+    slot.inside.clone().filter(|_| !slot.is_excused && !place.machine.gate.is_closed())
 }

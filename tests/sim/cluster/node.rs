@@ -207,8 +207,10 @@ fn config(name: &str, plan: &Plan) -> NodeConfig {
     // Committed offsets are as safe as the workload's records, and their log is compacted while they are. Members that
     // fall silent are to be missed within a run.
     let durability = format!("dohle.durability={}", plan.durability());
+    let snapshots = format!("dohle.quorum.snapshot.entries={}", plan.snapshot_entries);
     for setting in [
         &durability,
+        &snapshots,
         "min.insync.replicas=2",
         "offsets.topic.num.partitions=1",
         "transaction.state.log.num.partitions=2",

@@ -34,6 +34,8 @@ pub struct Plan {
     pub group_protocol: GroupProtocol,
     /// Whether the members of a group process the input, or somebody alone each partition.
     pub is_shared: bool,
+    /// The number of metadata entries between two Raft snapshots.
+    pub snapshot_entries: u64,
 }
 
 impl Plan {
@@ -45,6 +47,7 @@ impl Plan {
             is_compacted: dice.chance(40),
             group_protocol: *dice.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer, GroupProtocol::Mixed]),
             is_shared: dice.chance(50),
+            snapshot_entries: *dice.pick(&[1, 3, 10_000]),
         }
     }
 

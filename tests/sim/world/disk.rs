@@ -51,6 +51,8 @@ struct State {
     is_layered: bool,
     /// The next call of these kinds fails.
     broken: BTreeSet<Call>,
+    /// The number of calls after which the current process dies.
+    calls_left: Option<u64>,
     names: Names,
     durable_names: Names,
     /// Changes of names that no sync has made durable yet, oldest first.
@@ -93,6 +95,7 @@ impl SimDisk {
             process: 0,
             capacity: u64::MAX,
             broken: BTreeSet::new(),
+            calls_left: None,
             names: root.clone(),
             durable_names: root,
             pending: Vec::new(),
@@ -106,6 +109,7 @@ impl SimDisk {
     pub fn handle_of_next_process(&self) -> Self {
         let mut state = self.lock();
         state.process += 1;
+        state.calls_left = None;
         state.broken.clear(); // a failure that was armed and not met is not the next process's
         state.capacity = u64::MAX;
         Self { state: Arc::clone(&self.state), process: state.process }
@@ -118,6 +122,24 @@ impl SimDisk {
         state.boot = state.dice.number();
         state.lose_unsynced_names();
         state.lose_unsynced_pages();
+    }
+
+    /// Makes everything durable, as the kernel does by itself after a while.
+    #[allow(dead_code, reason = "the tests of the disk itself do not use it")]
+    pub fn write_back(&self) {
+        let mut state = self.lock();
+        state.pending.clear();
+        state.durable_names = state.names.clone();
+        for content in state.files.values_mut() {
+            content.synced.clone_from(&content.now);
+            content.dirty_pages.clear();
+        }
+    }
+
+    /// Lets the current process make `calls` more calls. All later ones fail, as if it had been killed.
+    #[allow(dead_code, reason = "the tests of the disk itself do not use it")]
+    pub fn die_after(&self, calls: u64) {
+        self.lock().calls_left = Some(calls);
     }
 
     /// Another disk is put into the machine: an empty one.
@@ -169,10 +191,11 @@ impl SimDisk {
 
     /// The state, for a process that is still alive.
     fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = self.lock();
-        if state.process != self.process {
+        let mut state = self.lock();
+        if state.process != self.process || state.calls_left == Some(0) {
             return Err(io::Error::other("a dead process touched the disk"));
         }
+        state.calls_left = state.calls_left.map(|calls| calls - 1);
         Ok(state)
     }
 }

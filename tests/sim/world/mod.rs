@@ -14,7 +14,7 @@ pub mod store;
 pub mod trace;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use dohle::base::World;
 use dohle::base::executor::Failure;
@@ -30,6 +30,7 @@ pub struct Machine {
     /// Closed while its process does not run.
     pub gate: Gate,
     clock_set_by_ms: Arc<AtomicI64>,
+    sync_latency_ms: Arc<AtomicU64>,
     pace: Option<Arc<Dice>>,
     bytes_per_ms: Option<u64>,
     dice: Dice,
@@ -45,6 +46,7 @@ impl Machine {
             disk,
             gate,
             clock_set_by_ms,
+            sync_latency_ms: Arc::default(),
             pace: None,
             bytes_per_ms: None,
             dice: dice.fork(),
@@ -63,6 +65,11 @@ impl Machine {
         Self { bytes_per_ms: Some(bytes_per_ms), ..self }
     }
 
+    /// Sets the time that each sync of a log takes, in addition to the random stalls of a paced machine.
+    pub fn set_sync_latency(&self, ms: u64) {
+        self.sync_latency_ms.store(ms, Ordering::Relaxed);
+    }
+
     /// Sets the wall clock, forward or back.
     pub fn set_clock_by(&self, ms: i64) {
         self.clock_set_by_ms.fetch_add(ms, Ordering::Relaxed);
@@ -77,12 +84,14 @@ impl Machine {
                 host: self.name.clone(),
                 trace: self.trace.clone(),
                 bytes_per_ms: self.bytes_per_ms,
+                gate: self.gate.clone(),
             }),
             stores: Arc::new(store::JournalStores { disk: disk.clone() }),
             disk,
             executor: Arc::new(process::SimExecutor {
                 gate: self.gate.clone(),
                 pace: self.pace.clone(),
+                sync_latency_ms: Arc::clone(&self.sync_latency_ms),
                 failure: Failure::default(),
             }),
             clock: Arc::new(process::SimClock { set_by_ms: Arc::clone(&self.clock_set_by_ms) }),

@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use turmoil::net::{TcpListener, TcpStream};
 
+use super::pause::Gate;
 use super::trace::Trace;
 
 pub struct SimNetwork {
@@ -22,20 +23,23 @@ pub struct SimNetwork {
     pub trace: Trace,
     /// How fast each connection takes what is sent; as fast as it comes if nothing is said.
     pub bytes_per_ms: Option<u64>,
+    pub gate: Gate,
 }
 
 impl Network for SimNetwork {
     fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         let at = if at.starts_with(':') { format!("0.0.0.0{at}") } else { at.to_owned() };
-        let pace = self.bytes_per_ms;
-        Box::pin(async move { Ok(Box::new(SimListener(TcpListener::bind(at).await?, pace)) as Box<dyn Listener>) })
+        let (pace, gate) = (self.bytes_per_ms, self.gate.clone());
+        Box::pin(
+            async move { Ok(Box::new(SimListener(TcpListener::bind(at).await?, pace, gate)) as Box<dyn Listener>) },
+        )
     }
 
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
             let connected = TcpStream::connect(to).await;
             self.trace.event(format_args!("connect {to} {}", if connected.is_ok() { "ok" } else { "refused" }));
-            Ok(SimStream::over(connected?, self.bytes_per_ms))
+            Ok(SimStream::over(connected?, self.bytes_per_ms, &self.gate))
         })
     }
 
@@ -44,11 +48,11 @@ impl Network for SimNetwork {
     }
 }
 
-struct SimListener(TcpListener, Option<u64>);
+struct SimListener(TcpListener, Option<u64>, Gate);
 
 impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
-        Box::pin(async move { Ok(SimStream::over(self.0.accept().await?.0, self.1)) })
+        Box::pin(async move { Ok(SimStream::over(self.0.accept().await?.0, self.1, &self.2)) })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -56,12 +60,12 @@ impl Listener for SimListener {
     }
 }
 
-struct SimStream(TcpStream, Option<Thin>);
+struct SimStream(TcpStream, Option<Thin>, Gate);
 
 impl SimStream {
-    fn over(stream: TcpStream, bytes_per_ms: Option<u64>) -> Connection {
+    fn over(stream: TcpStream, bytes_per_ms: Option<u64>, gate: &Gate) -> Connection {
         let thin = |bytes_per_ms| Thin { bytes_per_ms, free_at: Instant::now(), wait: Box::pin(sleep(Duration::ZERO)) };
-        Box::new(Self(stream, bytes_per_ms.map(thin)))
+        Box::new(Self(stream, bytes_per_ms.map(thin), gate.clone()))
     }
 }
 
@@ -114,13 +118,15 @@ impl Detached for SimStream {
 
 impl AsyncRead for SimStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.2.poll_open(cx));
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for SimStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let Self(stream, thin) = &mut *self;
+        let Self(stream, thin, gate) = &mut *self;
+        ready!(gate.poll_open(cx));
         let Some(thin) = thin else { return Pin::new(stream).poll_write(cx, bytes) };
         ready!(thin.poll_room(cx));
         let sent = ready!(Pin::new(stream).poll_write(cx, &bytes[..bytes.len().min(SENT_AT_ONCE)]))?;

@@ -1,6 +1,6 @@
 //! Tasks, time and randomness of a simulated process.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use super::pause::Gate;
 pub struct SimExecutor {
     pub gate: Gate,
     pub pace: Option<Arc<Dice>>,
+    pub sync_latency_ms: Arc<AtomicU64>,
     pub failure: Failure,
 }
 
@@ -29,13 +30,14 @@ impl Executor for SimExecutor {
     }
 
     fn worker(&self, name: &'static str) -> Arc<dyn Worker> {
-        let stall_ms_max = match name {
-            "log-flush" => 300,
-            "raft-log" => 30,
+        // A write to the Raft log syncs the store and the hard state.
+        let (stall_ms_max, syncs) = match name {
+            "log-flush" => (300, 1),
+            "raft-log" => (30, 2),
             _ => return Arc::new(AtOnce),
         };
         match &self.pace {
-            Some(dice) => Arc::new(Slow::start(dice.fork(), stall_ms_max)),
+            Some(dice) => Arc::new(Slow::start(dice.fork(), stall_ms_max, syncs, Arc::clone(&self.sync_latency_ms))),
             None => Arc::new(AtOnce),
         }
     }
@@ -85,7 +87,7 @@ impl Worker for AtOnce {
 struct Slow(mpsc::Sender<Job>);
 
 impl Slow {
-    fn start(dice: Dice, stall_ms_max: u64) -> Self {
+    fn start(dice: Dice, stall_ms_max: u64, syncs: u64, sync_latency_ms: Arc<AtomicU64>) -> Self {
         let (jobs, mut taken) = mpsc::channel::<Job>(JOBS_MAX);
         tokio::spawn(async move {
             while let Some(job) = taken.recv().await {
@@ -94,6 +96,7 @@ impl Slow {
                     50..97 => dice.between(1, 3),
                     _ => dice.between(10, stall_ms_max),
                 };
+                let waits = waits + syncs * sync_latency_ms.load(Ordering::Relaxed);
                 if waits > 0 {
                     sleep(Duration::from_millis(waits)).await;
                 }

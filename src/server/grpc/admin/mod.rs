@@ -18,6 +18,7 @@ mod show;
 
 mod cluster;
 mod events;
+mod metadata;
 mod nodes;
 mod partitions;
 mod quorum;
@@ -40,8 +41,9 @@ use tonic::service::Routes;
 
 use super::health;
 use crate::base::World;
+use crate::base::clock::WallClock;
 use crate::base::executor::BoxFuture;
-use crate::base::ids::NodeId;
+use crate::base::ids::{ClusterIdentity, NodeId};
 use crate::base::network::Network;
 use crate::broker::Broker;
 use crate::metadata::Image;
@@ -56,6 +58,7 @@ pub use change_counts::ChangeCounts;
 use events::History;
 use proto::cluster_server::ClusterServer;
 use proto::events_server::EventsServer;
+use proto::metadata_server::MetadataServer;
 use proto::nodes_server::NodesServer;
 use proto::partitions_server::PartitionsServer;
 use proto::quorum_server::QuorumServer;
@@ -64,6 +67,7 @@ use proto::topics_server::TopicsServer;
 
 /// The services of the node that the admin services ask, available once it has found its cluster.
 pub struct NodeServices {
+    pub cluster: ClusterIdentity,
     pub node: NodeId,
     /// The metadata that this node acts on; on a node that is a controller only, what the controller has applied.
     pub images: watch::Receiver<Arc<Image>>,
@@ -74,6 +78,16 @@ pub struct NodeServices {
     /// What the Kafka port counts, where there is one.
     pub kafka: Option<PortFigures>,
     pub quorum: AskQuorum,
+}
+
+impl NodeServices {
+    /// Returns the voters as this node last knew them.
+    fn voters(&self) -> Vec<Member> {
+        match self.controller.get() {
+            Ok(controller) => controller.voters(),
+            Err(_) => self.broker.iter().flat_map(Broker::controllers).filter_map(|it| Member::read(&it)).collect(),
+        }
+    }
 }
 
 /// Asks the active controller for the state of the quorum; `None` if there is no active controller.
@@ -87,6 +101,7 @@ pub struct AdminServices(Arc<OnceLock<Behind>>);
 struct Behind {
     services: NodeServices,
     network: Arc<dyn Network>,
+    clock: Arc<dyn WallClock>,
     history: Arc<History>,
     changes: Arc<Mutex<ChangeCounts>>,
 }
@@ -106,7 +121,8 @@ impl AdminServices {
             clock: Arc::clone(&world.clock),
         };
         let recording = recorder.record(services.images.clone());
-        let is_first = self.0.set(Behind { services, network: Arc::clone(&world.network), history, changes }).is_ok();
+        let (network, clock) = (Arc::clone(&world.network), Arc::clone(&world.clock));
+        let is_first = self.0.set(Behind { services, network, clock, history, changes }).is_ok();
         assert!(is_first, "a node finds its cluster once");
         recording
     }
@@ -138,12 +154,7 @@ impl AdminServices {
         if let Some(state) = (services.quorum)().await {
             return Ok(show::quorum(&*self.image()?, &state));
         }
-        let voters = match (services.controller.get(), &services.broker) {
-            (Ok(controller), _) => controller.voters(),
-            (Err(_), broker) => {
-                broker.iter().flat_map(Broker::controllers).filter_map(|it| Member::read(&it)).collect()
-            }
-        };
+        let voters = services.voters();
         let image = self.image()?;
         let brokers = image.nodes().iter().map(|node| (node.id, node.registration.peer_address.clone()));
         let nodes: BTreeMap<_, _> = brokers.chain(voters.iter().map(|it| (it.node, it.address.clone()))).collect();
@@ -173,6 +184,7 @@ pub fn routes(admin: &AdminServices, health: Health) -> Router {
         .add_service(TopicsServer::new(admin.clone()))
         .add_service(PartitionsServer::new(admin.clone()))
         .add_service(StraysServer::new(admin.clone()))
+        .add_service(MetadataServer::new(admin.clone()))
         .add_service(EventsServer::new(admin.clone()))
         .add_service(health::service(health.clone(), &SERVICES));
     let reflection = || {
@@ -195,12 +207,13 @@ pub fn routes(admin: &AdminServices, health: Health) -> Router {
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 8] = [
     proto::cluster_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
     proto::quorum_server::SERVICE_NAME,
     proto::topics_server::SERVICE_NAME,
     proto::partitions_server::SERVICE_NAME,
     proto::strays_server::SERVICE_NAME,
+    proto::metadata_server::SERVICE_NAME,
     proto::events_server::SERVICE_NAME,
 ];

@@ -8,6 +8,7 @@ use tonic::{Request, Response, Status};
 use super::topics::{nonsense, origin};
 use super::{AdminServices, show, topics};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::limits::REBALANCE_SIZES_MAX;
 use crate::controller::{self, AlterReassignments, Command, PartitionOutcome, Reply};
 use crate::metadata::Image;
 use crate::rpc::admin::partitions_server::Partitions;
@@ -39,8 +40,12 @@ impl Partitions for AdminServices {
 
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<Self::PlanStream>, Status> {
         let image = self.image()?;
-        let emptied = request.into_inner().emptied.into_iter().map(NodeId).collect();
-        let planned: Vec<_> = controller::plan(&image, &emptied).into_iter().map(|it| planned(&image, it)).collect();
+        let PlanRequest { emptied, sizes } = request.into_inner();
+        let sizes = sizes.iter().take(REBALANCE_SIZES_MAX).filter_map(|size| {
+            Some(((image.topics().named(&size.topic)?.id, PartitionIndex(size.partition)), size.bytes))
+        });
+        let moves = controller::plan_with_sizes(&image, &emptied.into_iter().map(NodeId).collect(), &sizes.collect());
+        let planned: Vec<_> = moves.into_iter().map(|it| planned(&image, it)).collect();
         Ok(Response::new(stream::iter(planned.into_iter().map(Ok)).boxed()))
     }
 

@@ -3,6 +3,7 @@
 use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
 use crate::base::limits::VOTER_SILENCE_MS_MAX;
 use crate::broker::Offline;
+use crate::controller::awaited_brokers;
 use crate::controller::understood;
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, QUORUM_MEMBER};
@@ -29,7 +30,10 @@ pub(super) fn cluster(
     for node in nodes.iter_mut().filter(|node| quorum.unreachable.contains(&node.node_id)) {
         node.set_state(proto::NodeState::Unreachable);
     }
+    let awaiting = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.awaits_recovery()).count();
     proto::ClusterStatus {
+        partitions_awaiting_recovery: awaiting as u64,
+        brokers_awaited: awaited_brokers(image).filter(|_| awaiting > 0).map(|node| node.0).collect(),
         cluster_id: cluster.id.unwrap_or_default().to_string(),
         answered_by: answered_by.map(|node| node.0),
         applied: image.applied().0,

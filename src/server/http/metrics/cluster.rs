@@ -14,6 +14,9 @@ pub fn tell(services: &NodeServices, image: &Image, changes: &ChangeCounts, to: 
     if let Some(broker) = &services.broker {
         replicas(image, broker.node(), to);
         state(image, broker.node(), to);
+        let strays = image.nodes().get(broker.node()).into_iter().flat_map(|node| node.strays.values());
+        to.gauge("dohle_stray_replicas", "Replicas that this broker has set aside.")
+            .value(strays.map(|topic| topic.partitions.len()).sum::<usize>());
         let offline = broker.offline().len();
         to.gauge("kafka_server_replicamanager_offlinereplicacount", "Replicas here that cannot be used.")
             .value(offline);
@@ -144,6 +147,11 @@ fn controller(image: &Image, of_quorum: &Controller, to: &mut Exposition) {
         "kafka_controller_kafkacontroller_preferredreplicaimbalancecount",
         "Partitions that are not led by the first of their replicas.",
         partitions().filter(elsewhere).count(),
+    );
+    tell(
+        "dohle_partitions_awaiting_recovery",
+        "Partitions that have had no leader since the metadata was recovered.",
+        partitions().filter(|partition| partition.awaits_recovery()).count(),
     );
     tell("kafka_controller_kafkacontroller_globaltopiccount", "Topics.", image.topics().count());
     tell("kafka_controller_kafkacontroller_globalpartitioncount", "Partitions.", partitions().count());

@@ -1,0 +1,59 @@
+//! Resumes partitions after the metadata was recovered from a minority or restored from a backup.
+//!
+//! Such metadata may be older than the logs, so neither its ISRs nor its assignments can be trusted. No leader is
+//! elected until every registered broker is active, and has therefore reported its stray replicas. A broker that holds
+//! a stray replica of a partition is added to that partition. The most complete replica then leads (`elections.rs`).
+
+use super::draft::{Changes, Draft};
+use super::elections::{Election, Judge, Plan};
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::metadata::Image;
+use crate::metadata::partitions::{Partition, REPLICAS_MAX};
+
+/// Returns the brokers that must start, or be removed, before partitions resume.
+pub fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
+    image.nodes().iter().filter(|node| node.is_broker() && !node.is_active()).map(|node| node.id)
+}
+
+/// Continues the recovery of every waiting partition. Call this after a broker was unfenced or removed.
+pub(super) fn resume(draft: &mut Draft<'_>) {
+    if !draft.env.recovery.has_happened() || awaited_brokers(draft.image()).next().is_some() {
+        return;
+    }
+    let mut changes = Changes::default();
+    for topic in draft.image().topics().iter() {
+        let judge = Judge::of(draft, topic.id);
+        for (index, partition) in topic.partitions().filter(|(_, partition)| partition.awaits_recovery()) {
+            match with_stray_replicas(draft.image(), topic.id, index, partition) {
+                Some(extended) => changes.replace(topic.id, index, partition, extended),
+                None => judge.change(&mut changes, index, partition, &Plan::same(partition, Election::Keep)),
+            }
+        }
+    }
+    draft.record_changes(changes);
+}
+
+/// Adds the brokers to which the partition was moved in the lost history. Returns `None` if there are none.
+fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partition: &Partition) -> Option<Partition> {
+    let holders = image.nodes().iter().filter(|node| {
+        partition.place(node.id).is_none() && node.strays.get(&id).is_some_and(|it| it.partitions.contains_key(&index))
+    });
+    let replicas = partition.replicas.iter().copied().chain(holders.map(|node| node.id));
+    let replicas: Vec<NodeId> = replicas.take(REPLICAS_MAX).collect();
+    (replicas.len() > partition.replicas.len()).then(|| {
+        let mut extended = partition.rearranged(&replicas);
+        extended.state.partition_epoch = extended.state.partition_epoch.next();
+        extended
+    })
+}
+
+/// Starts partitions that are added to a topic above the recovery epoch. The lost history may have had partitions with
+/// the same numbers, and their records must not be mistaken for new ones.
+pub(super) fn skip_lost_epochs(draft: &Draft<'_>, partitions: &mut [Partition]) {
+    let first_epoch = draft.env.recovery.epoch().next();
+    for state in partitions.iter_mut().map(|partition| &mut partition.state) {
+        if draft.env.recovery.has_happened() && state.leader_epoch < first_epoch {
+            (state.leader_epoch, state.unclean_epoch) = (first_epoch, Some(first_epoch));
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Turns an image that may be out of date into the first image of a recovered cluster.
+//!
+//! The brokers' disks may reflect metadata changes that the image lacks. So every counter jumps past the values that
+//! such changes could have used, and every partition loses its leader until the logs have been compared
+//! (`controller/recovery.rs`).
+
+use super::Image;
+use super::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
+use super::record::{Fact, FeatureLevel};
+use super::snapshot;
+use super::topics::Topic;
+use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, ProducerId, RecoveryId};
+
+/// How far the log index and the producer ids advance for each step of the recovery epoch. Broker and controller epochs
+/// are log indexes. The results stay exact in JSON.
+const COUNTER_STRIDE: u64 = 1 << 20;
+
+/// Returns the highest leader epoch of any partition.
+pub fn highest_leader_epoch(image: &Image) -> LeaderEpoch {
+    let partitions = image.topics().iter().flat_map(Topic::partitions);
+    partitions.map(|(_, partition)| partition.state.leader_epoch).max().unwrap_or_default()
+}
+
+/// Builds the first image of recovery `next` from `image`, which was written after recovery `previous`. All brokers are
+/// fenced, and those in `lost` are removed.
+///
+/// # Panics
+/// If `next` is not later than `previous`.
+pub fn recovered_image(image: &Image, previous: RecoveryId, next: RecoveryId, lost: &[NodeId]) -> Image {
+    let steps = u64::try_from(next.epoch().0 - previous.epoch().0).expect("a recovery raises the epoch");
+    let jump = steps * COUNTER_STRIDE;
+    let kept = snapshot::facts(image).filter_map(|mut fact| {
+        match &mut fact {
+            Fact::NodeUnfenced { .. } | Fact::NodeShuttingDown { .. } => return None,
+            // The elections after a recovery compare log ends.
+            Fact::FeatureLevelSet { level } => *level = FeatureLevel::DATA_PROTECTION.max(*level),
+            Fact::PartitionsCreated { partitions, .. } => {
+                partitions.iter_mut().for_each(|partition| await_recovery(partition, next.epoch()));
+            }
+            _ => {}
+        }
+        Some(fact)
+    });
+    let removed = lost.iter().filter(|node| image.nodes().get(**node).is_some());
+    let next = ProducerId(image.cluster().next_producer_id.0 + jump.cast_signed());
+    let producer_ids = Fact::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next };
+
+    let applied = MetadataIndex(image.applied().0 + jump);
+    let mut recovered = Image { applied, ..Image::default() };
+    for fact in kept.chain(removed.map(|node| Fact::NodeRemoved { node: *node })).chain([producer_ids]) {
+        recovered.apply(applied, &fact);
+    }
+    recovered
+}
+
+/// Puts a partition into the state that [`Partition::awaits_recovery`] recognises. The ELR remembers which replicas
+/// were complete at the time of the image.
+fn await_recovery(partition: &mut Partition, epoch: LeaderEpoch) {
+    let old = partition.state;
+    partition.state = PartitionState {
+        isr: ReplicaSet::EMPTY,
+        elr: old.isr.with(old.elr),
+        leader: None,
+        last_known_leader: old.leader.or(old.last_known_leader),
+        leader_epoch: epoch,
+        unclean_epoch: Some(epoch),
+        recovery: Recovery::Recovered,
+        ..old
+    };
+}

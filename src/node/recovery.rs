@@ -1,0 +1,307 @@
+//! Disaster recovery: makes one stopped node the only voter, with its own metadata or with that of a backup.
+//!
+//! A recovery gives the cluster a new [`RecoveryId`]. The id is part of the identity that every peer call carries, so
+//! Raft groups from before and after a recovery never exchange votes or entries. Each of the other nodes finds the new
+//! id by probing its seeds and former controllers. It then leaves its old metadata store behind and joins as a broker.
+//!
+//! The new store is written next to the old one, and replacing `node.toml` commits the recovery. A crash at any point
+//! leaves the node either unchanged or recovered.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::control::ControlServices;
+use super::error::StartError;
+use super::identity::{Identity, IdentityError, Stage};
+use super::lock_data_directory;
+use crate::base::World;
+use crate::base::disk::Lock;
+use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, RecoveryId};
+use crate::base::limits::{QUORUM_STATUS_MS_MAX, SEEDS_ASKED_AGAIN_MS};
+use crate::broker::ControllerLink;
+use crate::config::LOG_FOLDER;
+use crate::controller::awaited_brokers;
+use crate::log::LogDir;
+use crate::metadata::Image;
+use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
+use crate::quorum::{Backup, Bootstrap, Member, Roster, StoredMetadata, create_store, find_recovery};
+use crate::telemetry::{Condition, Health};
+
+/// Why a recovery was not carried out. The data directory is still usable as before.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    #[error("{} is in use by a running node\nhint: stop the node first", .0.display())]
+    NodeIsRunning(PathBuf),
+    #[error(
+        "{} holds no metadata\nhint: use the data directory of a surviving controller, or run `dohle metadata restore`",
+        .0.display()
+    )]
+    NoMetadata(PathBuf),
+    #[error("failed to read or write {}: {cause}", .path.display())]
+    Io { path: PathBuf, cause: io::Error },
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("{} does not record a node id\nhint: add --node-id with the id that this node had", .0.display())]
+    UnknownNode(PathBuf),
+    #[error(
+        "the backup belongs to cluster {backup}, but the data directory to cluster {directory}\nhint: check both paths. \
+         If the cluster was bootstrapped again by accident, see docs/recovery.md"
+    )]
+    OtherCluster { backup: ClusterIdentity, directory: String },
+    #[error(
+        "the cluster still has a quorum, which node {0} leads\nhint: start this node normally, and it will rejoin. To \
+         roll the metadata back on purpose, stop all controllers first"
+    )]
+    QuorumIsAlive(NodeId),
+    #[error("node {0} is not one of the other voters\nhint: remove it from --wait-for. Brokers are always waited for")]
+    NotAVoter(NodeId),
+    #[error("the system clock is too far in the future to derive a leader epoch from it\nhint: correct the clock")]
+    ClockTooLate,
+}
+
+/// A recovery that is ready to be committed. It holds the lock on the data directory.
+pub struct Recovery {
+    data_dir: PathBuf,
+    identity: Identity,
+    image: Image,
+    pub summary: Summary,
+    _lock: Box<dyn Lock>,
+}
+
+/// What a recovery keeps, and what it may lose.
+#[derive(Serialize, Debug)]
+pub struct Summary {
+    pub cluster_id: String,
+    /// The node that becomes the only voter.
+    pub node_id: i32,
+    /// The last entry of the metadata log that is kept.
+    pub metadata_index: u64,
+    /// The time after which metadata changes are lost, in milliseconds since 1970.
+    pub metadata_time_ms: Option<i64>,
+    pub topics: usize,
+    /// Whether the data directory had a metadata store, which is no longer used.
+    pub replaces_metadata: bool,
+    /// The former voters whose replicas are not waited for.
+    pub lost_nodes: Vec<i32>,
+    /// The brokers that must start, or be removed, before any partition gets a leader.
+    pub awaited_brokers: Vec<i32>,
+    /// The partitions that resume without some of their replicas.
+    pub partitions_losing_replicas: Vec<String>,
+    /// The partitions whose in-sync replicas were all on lost nodes. They stay offline.
+    pub partitions_offline: Vec<String>,
+}
+
+impl Recovery {
+    /// Prepares a recovery from the node's own metadata. The other voters count as lost, except those in `wait_for`.
+    pub async fn from_survivor(world: &World, data_dir: &Path, wait_for: &[NodeId]) -> Result<Self, RecoveryError> {
+        let no_metadata = || RecoveryError::NoMetadata(data_dir.to_owned());
+        if !Identity::exists(&*world.disk, data_dir).map_err(io_error(data_dir))? {
+            return Err(no_metadata());
+        }
+        let lock = lock(world, data_dir)?;
+        let identity = Identity::read(&*world.disk, data_dir, None)?.ok_or_else(no_metadata)?;
+        if !identity.has_store(&*world.disk, data_dir).map_err(io_error(data_dir))? {
+            return Err(no_metadata());
+        }
+        let path = identity.store_path(data_dir);
+        let metadata = world.stores.open(&path).and_then(|store| StoredMetadata::read(&*store));
+        let metadata = metadata.map_err(io_error(&path))?;
+        if metadata.image.cluster().id != Some(identity.roster.cluster.id) {
+            return Err(no_metadata());
+        }
+        let others = metadata.voters.iter().map(|voter| voter.node).filter(|node| *node != identity.node);
+        let mut lost: BTreeSet<NodeId> = others.collect();
+        if let Some(unknown) = wait_for.iter().find(|node| !lost.contains(node)) {
+            return Err(RecoveryError::NotAVoter(*unknown));
+        }
+        lost.retain(|node| !wait_for.contains(node));
+        let source = Backup { cluster: identity.roster.cluster, metadata };
+        Self::prepare(world, (data_dir, lock), identity, &source, &Vec::from_iter(lost)).await
+    }
+
+    /// Prepares a recovery from a backup. `node` is needed only if the data directory does not record its node id.
+    pub async fn from_backup(
+        world: &World,
+        data_dir: &Path,
+        backup: &Backup,
+        node: Option<NodeId>,
+    ) -> Result<Self, RecoveryError> {
+        let lock = lock(world, data_dir)?;
+        let identity = match Identity::read(&*world.disk, data_dir, node) {
+            Ok(Some(identity)) => identity,
+            Ok(None) | Err(IdentityError::Lost { .. }) => new_identity(world, data_dir, backup, node)?,
+            Err(error) => return Err(error.into()),
+        };
+        if !identity.roster.cluster.has_same_origin(backup.cluster) {
+            let directory = identity.roster.cluster.to_string();
+            return Err(RecoveryError::OtherCluster { backup: backup.cluster, directory });
+        }
+        Self::prepare(world, (data_dir, lock), identity, backup, &[]).await
+    }
+
+    async fn prepare(
+        world: &World,
+        (data_dir, lock): (&Path, Box<dyn Lock>),
+        old: Identity,
+        source: &Backup,
+        lost: &[NodeId],
+    ) -> Result<Self, RecoveryError> {
+        let StoredMetadata { image, voters, .. } = &source.metadata;
+        let controllers = old.roster.controllers.iter().chain(voters).map(|it| (it.node, &it.address));
+        let brokers = image.nodes().iter().map(|node| (node.id, &node.registration.peer_address));
+        let peers: Vec<_> = controllers.chain(brokers).collect();
+        let recovery = old.roster.cluster.recovery.max(source.cluster.recovery);
+        let addresses = peers.iter().map(|(_, address)| (*address).clone()).collect();
+        let latest = check_quorum_is_lost(world, ClusterIdentity { recovery, ..source.cluster }, addresses).await?;
+
+        let highest_epoch = highest_leader_epoch(image).max(latest.epoch());
+        let recovery = RecoveryId::after(highest_epoch, world.clock.now().0, world.entropy.number() as u32);
+        let recovery = recovery.ok_or(RecoveryError::ClockTooLate)?;
+        let image = recovered_image(image, source.cluster.recovery, recovery, lost);
+        // The node corrects its address when it starts.
+        let address = peers.iter().find(|(node, _)| *node == old.node).map(|(_, address)| (*address).clone());
+        let me = Member { node: old.node, directory: old.directory, address: address.unwrap_or_default() };
+        let roster = Roster { cluster: ClusterIdentity { recovery, ..source.cluster }, controllers: vec![me] };
+
+        let replaces_metadata = old.has_store(&*world.disk, data_dir).map_err(io_error(data_dir))?;
+        let summary = Summary { replaces_metadata, ..Summary::new(source, &image, old.node, lost) };
+        let identity = Identity { stage: Stage::Formatted, roster, ..old };
+        Ok(Self { data_dir: data_dir.to_owned(), identity, image, summary, _lock: lock })
+    }
+
+    /// Writes the new metadata store and switches the node to it.
+    pub fn commit(&self, world: &World) -> Result<(), RecoveryError> {
+        let Self { data_dir, identity, image, .. } = self;
+        let commit = || {
+            let store = world.stores.open(&identity.create_store_directory(&*world.disk, data_dir)?)?;
+            create_store(&*store, image, &identity.roster.controllers[0])?;
+            identity.write(&*world.disk, data_dir)
+        };
+        commit().map_err(io_error(data_dir))
+    }
+}
+
+impl Summary {
+    fn new(source: &Backup, recovered: &Image, node: NodeId, lost: &[NodeId]) -> Self {
+        let (mut partitions_losing_replicas, mut partitions_offline) = (Vec::new(), Vec::new());
+        let is_lost = |node: NodeId| recovered.nodes().get(node).is_none();
+        for topic in recovered.topics().iter_by_name() {
+            for (index, partition) in topic.partitions().filter(|(_, it)| it.replicas.iter().copied().any(is_lost)) {
+                let is_offline = partition.elr().all(is_lost);
+                let list = if is_offline { &mut partitions_offline } else { &mut partitions_losing_replicas };
+                list.push(format!("{}-{index}", topic.name));
+            }
+        }
+        Self {
+            cluster_id: source.cluster.id.to_string(),
+            node_id: node.0,
+            metadata_index: source.metadata.image.applied().0,
+            metadata_time_ms: source.metadata.as_of.map(|time| time.0),
+            topics: recovered.topics().iter().count(),
+            replaces_metadata: false,
+            lost_nodes: lost.iter().map(|node| node.0).collect(),
+            awaited_brokers: awaited_brokers(recovered).map(|node| node.0).collect(),
+            partitions_losing_replicas,
+            partitions_offline,
+        }
+    }
+}
+
+/// Creates an identity for a data directory that has lost its `node.toml`.
+fn new_identity(world: &World, path: &Path, backup: &Backup, node: Option<NodeId>) -> Result<Identity, RecoveryError> {
+    // The data directory is either the first log dir, or its parent.
+    let read = |log_dir: &Path| LogDir::at(world.disk.clone(), log_dir).meta().transpose();
+    let meta = read(path).or_else(|| read(&path.join(LOG_FOLDER))).transpose();
+    let meta = meta.map_err(io::Error::other).map_err(io_error(path))?;
+    if let Some(meta) = meta.as_ref().filter(|meta| meta.cluster != backup.cluster.id.to_string()) {
+        return Err(RecoveryError::OtherCluster { backup: backup.cluster, directory: meta.cluster.clone() });
+    }
+    let node = match (meta.map(|meta| meta.node), node) {
+        (Some(stored), Some(asked)) if stored != asked => {
+            let (path, cluster) = (path.to_owned(), backup.cluster.id);
+            return Err(IdentityError::OtherNode { path, stored, asked, cluster }.into());
+        }
+        (stored, asked) => stored.or(asked).ok_or_else(|| RecoveryError::UnknownNode(path.to_owned()))?,
+    };
+    let roster = Roster { cluster: backup.cluster, controllers: Vec::new() };
+    Ok(Identity { stage: Stage::Formatted, node, directory: DirectoryId(world.entropy.uuid()), roster })
+}
+
+/// Fails if one of `addresses` leads to an active controller. Returns the latest recovery that any of them knows.
+async fn check_quorum_is_lost(
+    world: &World,
+    mut cluster: ClusterIdentity,
+    mut addresses: BTreeSet<String>,
+) -> Result<RecoveryId, RecoveryError> {
+    if let Some(later) = find_recovery(world, cluster, addresses.clone()).await {
+        cluster = later.cluster;
+        addresses = later.controllers.into_iter().map(|member| member.address).collect();
+    }
+    // Each address gets its own link, so that an unresponsive one cannot use up the timeout of the others.
+    let describe = async |address| {
+        let link = ControllerLink::new(world.clone(), cluster, vec![address]);
+        link.describe_quorum(Duration::from_millis(QUORUM_STATUS_MS_MAX)).await.ok()
+    };
+    match futures_util::future::join_all(addresses.into_iter().map(describe)).await.into_iter().flatten().next() {
+        Some(quorum) => Err(RecoveryError::QuorumIsAlive(NodeId(quorum.leader))),
+        None => Ok(cluster.recovery),
+    }
+}
+
+fn lock(world: &World, data_dir: &Path) -> Result<Box<dyn Lock>, RecoveryError> {
+    lock_data_directory(world, data_dir).map_err(|error| match error {
+        StartError::DataDirectory { path, cause } => RecoveryError::Io { path, cause },
+        _ => RecoveryError::NodeIsRunning(data_dir.to_owned()),
+    })
+}
+
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
+    |cause| RecoveryError::Io { path: path.to_owned(), cause }
+}
+
+/// Switches a starting node to a recovery that it has missed, if there is one. This runs before Raft starts, so that
+/// former voters do not elect a leader among themselves.
+pub(super) async fn rejoin(
+    world: &World,
+    data_dir: &Path,
+    bootstrap: &Bootstrap,
+    identity: Identity,
+) -> Result<Identity, StartError> {
+    let Some(roster) = bootstrap.find_missed_recovery(world, &identity.roster).await else { return Ok(identity) };
+    let (ours, theirs) = (identity.roster.cluster.recovery, roster.cluster.recovery);
+    if !theirs.supersedes(ours) {
+        return Err(StartError::ConflictingRecovery { ours, theirs, node: roster.controllers[0].node });
+    }
+    let identity = Identity { stage: Stage::Formatted, roster, ..identity };
+    let failed = |cause| StartError::DataDirectory { path: data_dir.to_owned(), cause };
+    identity.write(&*world.disk, data_dir).map_err(failed)?;
+    bootstrap.is_member(identity.roster.clone());
+    warn!(event = "node.recovery_joined", recovery_id = %theirs, "the metadata was recovered on another node, rejoining");
+    Ok(identity)
+}
+
+/// Stops a running node when it finds a recovery that it has missed. A healthy quorum is not probed.
+pub(super) async fn watch(world: World, health: Health, services: ControlServices) {
+    loop {
+        sleep(Duration::from_millis(SEEDS_ASKED_AGAIN_MS)).await;
+        let Some(ours) = services.bootstrap.roster().filter(|_| health.is_met(Condition::Cluster)) else { continue };
+        // A recovered node that is still the only voter has no other way to notice a competing recovery.
+        let is_recovered_alone = ours.cluster.recovery.has_happened() && ours.controllers.len() == 1;
+        let has_silent_voter = services.controller.get().is_ok_and(|controller| controller.has_silent_voter());
+        if (is_recovered_alone || has_silent_voter || !health.is_met(Condition::QuorumLeader))
+            && let Some(roster) = services.bootstrap.find_missed_recovery(&world, &ours).await
+        {
+            let recovery = roster.cluster.recovery;
+            world.executor.failure().tell(format!(
+                "the metadata was recovered on another node (recovery {recovery}). Restart this node to rejoin"
+            ));
+            return std::future::pending().await;
+        }
+    }
+}

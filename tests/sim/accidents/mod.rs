@@ -1,0 +1,288 @@
+//! Operator accidents, disasters and slow hardware.
+//!
+//! A seed selects a scenario and its details: the size of the cluster, the victims, and the order in which nodes return.
+//! Every scenario ends by reading back each acknowledged record.
+
+mod test_cluster;
+
+use std::time::Duration;
+
+use dohle::base::ids::{NodeId, PartitionIndex, TopicId};
+use dohle::client::ClientError;
+use dohle::controller::{
+    AdoptStrays, AlterReassignments, Command, CreatePartitions, ElectLeaders, ElectionKind, MorePartitions,
+    Reassignment,
+};
+use dohle::metadata::Image;
+use dohle::quorum::{Backup, StoredMetadata};
+use dohle::wire::ErrorCode;
+use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use tokio::time::sleep;
+
+use crate::hosts::NAMES;
+use crate::runner::{Report, Worth};
+use crate::world::dice::Dice;
+use crate::world::logs;
+use crate::world::trace::Trace;
+use test_cluster::{Outcome, TestCluster, VOTERS, node_at, partitions};
+
+const TOPIC: &str = "orders";
+const PARTITIONS: i32 = 3;
+/// The files that make up a node's identity and metadata.
+const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "session.toml"];
+
+type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
+
+const SCENARIOS: [(&str, Scenario); 8] = [
+    ("a majority is wiped", majority_is_wiped),
+    ("voters return after a recovery", voters_return_after_a_recovery),
+    ("an old backup is restored", old_backup_is_restored),
+    ("all metadata is lost", all_metadata_is_lost),
+    ("the only seed is wiped", only_seed_is_wiped),
+    ("all nodes lose power", all_nodes_lose_power),
+    ("the hardware is slow", hardware_is_slow),
+    ("a leader freezes", leader_freezes),
+];
+
+pub const COUNT: u64 = SCENARIOS.len() as u64;
+pub const WORTH: Worth = Worth { each: &[("acknowledged", 10)], somewhere: &[] };
+
+pub fn run(seed: u64, trace: Trace) -> Report {
+    let alarms = logs::listen(&trace);
+    let mut cluster = TestCluster::new(Dice::new(seed), &trace);
+    let (name, scenario) = SCENARIOS[((seed - 1) % COUNT) as usize];
+    let outcome = scenario(&mut cluster).and_then(|()| cluster.verify());
+    let mut violations = Vec::from_iter(outcome.err().map(|why| format!("{name}: {why}")));
+    violations.extend(alarms.take().into_iter().map(|(who, what)| format!("{who} logged: {what}")));
+    Report { figures: [("acknowledged".to_owned(), cluster.written)].into(), violations }
+}
+
+fn start_and_fill(cluster: &mut TestCluster<'_>, replication_factor: i16) -> Outcome {
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()?;
+    cluster.create_topic(TOPIC, PARTITIONS, replication_factor)
+}
+
+fn other_voters(voter: usize) -> impl Iterator<Item = usize> + Clone {
+    (0..VOTERS).filter(move |at| *at != voter)
+}
+
+fn wait_for_voters(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.hosts.until("three nodes vote", |all| {
+        all[..VOTERS].iter().all(|host| host.broker().is_some_and(|broker| broker.controllers().len() == VOTERS))
+    })
+}
+
+fn topic_id(image: &Image, name: &str) -> Outcome<TopicId> {
+    Ok(image.topics().named(name).ok_or_else(|| format!("topic {name} does not exist"))?.id)
+}
+
+/// Two voters lose their disks while the other brokers keep running. Empty nodes then take their places.
+fn majority_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.size += cluster.random_below(3);
+    start_and_fill(cluster, 3)?;
+    let (survivor, before) = (cluster.random_below(VOTERS), cluster.image());
+    (0..VOTERS).for_each(|at| cluster.hosts.kill(at));
+    other_voters(survivor).for_each(|at| cluster.hosts.all[at].machine.disk.wipe());
+    cluster.hosts.all[survivor].machine.disk.write_back();
+    cluster.recover(survivor, None)?;
+
+    let loses_power = cluster.rng.chance(30);
+    if loses_power {
+        cluster.hosts.all[survivor].machine.disk.crash_machine();
+    }
+    cluster.hosts.is_supervised = true;
+    cluster.start(survivor);
+    cluster.hosts.until("the survivor starts", |all| all[survivor].broker().is_some())?;
+    if loses_power {
+        // The survivor is no longer known to be complete, so the operator must accept the possible loss.
+        cluster.hosts.pass(Duration::from_secs(5))?;
+        cluster.submit(Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Unclean, partitions: None }))?;
+    }
+    cluster.write(TOPIC, PARTITIONS)?;
+    cluster.verify()?;
+    cluster.start_all(other_voters(survivor))?;
+    cluster.wait_until_healthy()?;
+    check_counters(&before, &cluster.image())?;
+    wait_for_voters(cluster)
+}
+
+/// The operator recovers from a voter that had fallen behind, and the others return with their disks intact.
+fn voters_return_after_a_recovery(cluster: &mut TestCluster<'_>) -> Outcome {
+    start_and_fill(cluster, 3)?;
+    let (survivor, early) = (cluster.random_below(VOTERS), cluster.acknowledged.clone());
+    cluster.hosts.kill(survivor);
+    cluster.write(TOPIC, PARTITIONS)?;
+    let (all, before) = (std::mem::replace(&mut cluster.acknowledged, early), cluster.image());
+
+    cluster.kill_all();
+    cluster.recover(survivor, None)?;
+    // Behind a network partition, the former voters do form a quorum. It must dissolve when the partition heals.
+    let is_partitioned = cluster.rng.chance(50);
+    if is_partitioned {
+        other_voters(survivor).for_each(|at| cluster.hosts.sim.partition(NAMES[at], NAMES[survivor]));
+    }
+    cluster.start(survivor);
+    cluster.wait_for("the survivor serves", |image| image.nodes().is_active(node_at(survivor)))?;
+    cluster.write(TOPIC, PARTITIONS)?;
+    let recovered = cluster.hosts.all[survivor].identity();
+    cluster.start_all(other_voters(survivor))?;
+    cluster.hosts.until("the former voters start", |all| all[..VOTERS].iter().all(|host| host.identity().is_some()))?;
+    if is_partitioned {
+        cluster.hosts.is_supervised = true;
+        other_voters(survivor).for_each(|at| cluster.hosts.sim.repair(NAMES[at], NAMES[survivor]));
+        cluster.hosts.until("they rejoin", |all| all[..VOTERS].iter().all(|host| host.identity() == recovered))?;
+    } else if cluster.hosts.all[..VOTERS].iter().any(|host| host.identity() != recovered) {
+        return Err("the former voters formed a second quorum".to_owned());
+    }
+    cluster.wait_until_healthy()?;
+    check_counters(&before, &cluster.image())?;
+    match all.values().flatten().find(|(_, value)| !cluster.is_on_disk(value)) {
+        Some((offset, _)) => Err(format!("the acknowledged record at offset {offset} is on no disk")),
+        None => Ok(()),
+    }
+}
+
+/// After the backup, a partition moves, partitions and a topic are added, and leaders change.
+fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.size = 4;
+    start_and_fill(cluster, cluster.rng.between(1, 2) as i16)?;
+    let (image, identity) = (cluster.image(), cluster.hosts.all[0].identity().ok_or("node 1 has stopped")?);
+    let metadata = StoredMetadata { image: Image::clone(&image), ..StoredMetadata::default() };
+    let backup = Backup { cluster: identity, metadata };
+
+    let old = partitions(&image).next().ok_or("there is no partition")?;
+    let new = (0..cluster.size).map(node_at).filter(|node| old.place(*node).is_none()).take(old.replicas.len());
+    let moved = Reassignment { topic: TOPIC.to_owned(), partition: PartitionIndex(0), replicas: Some(new.collect()) };
+    let reassignments = AlterReassignments { partitions: vec![moved], keeps_replication_factor: true };
+    cluster.submit(Command::AlterReassignments(reassignments))?;
+    let grown = MorePartitions { name: TOPIC.to_owned(), count: PARTITIONS + 1, assignments: None };
+    cluster.submit(Command::CreatePartitions(CreatePartitions { topics: vec![grown], validate_only: false }))?;
+    cluster.create_topic("later", 1, 2)?;
+    cluster.start(cluster.random_below(cluster.size));
+    cluster.write(TOPIC, PARTITIONS + 1)?;
+    cluster.wait_until_healthy()?;
+
+    let before = cluster.image();
+    cluster.kill_all();
+    let lost_files = &METADATA_FILES[..*cluster.rng.pick(&[1, 4])];
+    (0..VOTERS).for_each(|at| cluster.delete(at, lost_files));
+    cluster.recover(cluster.random_below(VOTERS), Some(&backup))?;
+    cluster.hosts.is_supervised = true;
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()?;
+    for name in [TOPIC, "later"] {
+        adopt(cluster, topic_id(&before, name)?)?;
+    }
+    check_counters(&before, &cluster.image())?;
+    cluster.write(TOPIC, PARTITIONS + 1)
+}
+
+fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId) -> Outcome {
+    cluster.submit(Command::AdoptStrays(AdoptStrays { topic, name: None, configs: Vec::new() }))?;
+    cluster.hosts.pass(Duration::from_millis(200))?;
+    cluster.wait_until_healthy()
+}
+
+/// Checks that no epoch or producer id from before a recovery is used again.
+fn check_counters(before: &Image, after: &Image) -> Outcome {
+    let broker_epochs = |image: &Image| Vec::from_iter(image.nodes().iter().map(|node| node.epoch.0));
+    let leader_epochs = |image: &Image| Vec::from_iter(partitions(image).map(|it| i64::from(it.state.leader_epoch.0)));
+    // Brokers have taken fewer than a hundred blocks of ids since the recovery.
+    let producer_ids = (before.cluster().next_producer_id.0, after.cluster().next_producer_id.0 - 100_000);
+    for (name, old, new) in [
+        ("broker epochs", broker_epochs(before), broker_epochs(after)),
+        ("leader epochs", leader_epochs(before), leader_epochs(after)),
+        ("producer ids", vec![producer_ids.0], vec![producer_ids.1]),
+    ] {
+        if new.iter().min() <= old.iter().max() {
+            return Err(format!("the {name} were {old:?} before the recovery, and are {new:?} after it"));
+        }
+    }
+    Ok(())
+}
+
+/// The nodes bootstrap again with the same cluster id, and the operator adopts the topic.
+fn all_metadata_is_lost(cluster: &mut TestCluster<'_>) -> Outcome {
+    start_and_fill(cluster, cluster.rng.between(1, 3) as i16)?;
+    let topic = topic_id(&cluster.image(), TOPIC)?;
+    cluster.kill_all();
+    (0..VOTERS).for_each(|at| cluster.delete(at, &METADATA_FILES));
+    cluster.start_all(0..VOTERS)?;
+    cluster.wait_until_healthy()?;
+    adopt(cluster, topic)?;
+    cluster.write(TOPIC, PARTITIONS)
+}
+
+/// The seed returns empty while the others are down, and bootstraps a second cluster with the same cluster id.
+fn only_seed_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
+    // Otherwise the seed may be the last replica in the ISR, and its partitions need an unclean election.
+    (cluster.seeds, cluster.min_insync_replicas) = ("n1:9093", 2);
+    start_and_fill(cluster, 3)?;
+    wait_for_voters(cluster)?;
+    cluster.hosts.pass(Duration::from_secs(1))?;
+    cluster.kill_all();
+    cluster.hosts.all[0].machine.disk.wipe();
+    cluster.start(0);
+    cluster.wait_for("the second cluster serves", |image| image.nodes().is_active(NodeId(1)))?;
+    cluster.start_all(1..VOTERS)?;
+    cluster.hosts.until("the second cluster stops", |all| all[0].ended().is_some())?;
+    cluster.hosts.until("the first cluster serves", |all| all[1..VOTERS].iter().all(|host| host.broker().is_some()))?;
+    cluster.write(TOPIC, PARTITIONS)
+}
+
+/// Only one machine has written its page cache back, so each of the others may have lost the end of its logs.
+fn all_nodes_lose_power(cluster: &mut TestCluster<'_>) -> Outcome {
+    start_and_fill(cluster, 3)?;
+    cluster.write(TOPIC, PARTITIONS)?;
+    cluster.kill_all();
+    cluster.hosts.all[cluster.random_below(VOTERS)].machine.disk.write_back();
+    (0..VOTERS).for_each(|at| cluster.hosts.all[at].machine.disk.crash_machine());
+    cluster.start_all(0..VOTERS)?;
+    cluster.wait_until_healthy()?;
+    cluster.write(TOPIC, PARTITIONS)
+}
+
+/// The cluster must form, accept writes and replace its active controller.
+fn hardware_is_slow(cluster: &mut TestCluster<'_>) -> Outcome {
+    let (sync_ms, link_ms) = *cluster.rng.pick(&[(500, 1), (500, 150), (75, 60), (0, 150)]);
+    for at in 0..VOTERS {
+        cluster.hosts.all[at].machine.set_sync_latency(sync_ms);
+        cluster.hosts.sim.set_link_latency(NAMES[at], NAMES[(at + 1) % VOTERS], Duration::from_millis(link_ms));
+    }
+    start_and_fill(cluster, 3)?;
+    let active = cluster.image().cluster().controller.ok_or("no controller is active")?.node;
+    cluster.hosts.kill(active.0 as usize - 1);
+    cluster.wait_for("the dead node is fenced", |image| !image.nodes().is_active(active))?;
+    cluster.write(TOPIC, PARTITIONS)
+}
+
+/// A fetch waits in the socket buffer of a frozen leader, for an offset that only its successor has.
+fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
+    start_and_fill(cluster, 3)?;
+    let image = cluster.image();
+    let leader = partitions(&image).next().and_then(|it| it.state.leader).ok_or("partition 0 has no leader")?;
+    let end = cluster.acknowledged[&(TOPIC, PartitionIndex(0))].len() as i64;
+    let wanted = FetchPartition { fetch_offset: end + 1, partition_max_bytes: 1_000, ..Default::default() };
+    let topic = FetchTopic { topic_id: topic_id(&image, TOPIC)?.0, partitions: vec![wanted], ..Default::default() };
+    let client = cluster.client();
+    let response = cluster.hosts.spawn(async move {
+        client.refresh(&[]).await?;
+        let connection = client.dial(leader).await?;
+        sleep(Duration::from_secs(1)).await;
+        let request = FetchRequest { max_bytes: 1_000, topics: vec![topic], ..Default::default() };
+        let response = connection.call(&request, Duration::from_secs(300)).await?;
+        Ok::<_, ClientError>(response.responses[0].partitions[0].error_code)
+    });
+    cluster.hosts.pass(Duration::from_millis(500))?;
+    let gate = cluster.hosts.all[leader.0 as usize - 1].machine.gate.clone();
+    gate.close();
+    cluster.write(TOPIC, PARTITIONS)?;
+    cluster.hosts.pass(Duration::from_secs(*cluster.rng.pick(&[0, 1, 60])))?;
+    gate.open();
+    cluster.hosts.until("the fetch is answered", |_| response.borrow().is_some())?;
+    match response.take() {
+        Some(Ok(ErrorCode::NotLeaderOrFollower)) => cluster.wait_until_healthy(),
+        other => Err(format!("the former leader answered a fetch of a valid offset with {other:?}")),
+    }
+}

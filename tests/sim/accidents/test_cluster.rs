@@ -1,0 +1,256 @@
+//! A simulated cluster with the tools of an operator, and a list of the records that it has acknowledged.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dohle::base::World;
+use dohle::base::disk::Disk;
+use dohle::base::ids::{NodeId, Offset, PartitionIndex};
+use dohle::broker::ControllerLink;
+use dohle::client::{ClientError, Cluster, Consumer, Producer, ProducerOptions, Seams, TopicPartition, TopicSpec};
+use dohle::controller::Command;
+use dohle::metadata::Image;
+use dohle::metadata::partitions::Partition;
+use dohle::metadata::record::Origin;
+use dohle::metadata::topics::Topic;
+use dohle::node::recovery::Recovery;
+use dohle::quorum::Backup;
+use dohle::wire::Text;
+use futures_util::future::try_join_all;
+
+use crate::hosts::{Hosts, NAMES, serve};
+use crate::world::Machine;
+use crate::world::dice::Dice;
+use crate::world::trace::Trace;
+
+pub const VOTERS: usize = 3;
+pub const DATA_DIR: &str = "/data";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+pub type Outcome<T = ()> = Result<T, String>;
+
+/// Acknowledged records by topic, partition and offset.
+pub type Records = BTreeMap<(&'static str, PartitionIndex), BTreeMap<Offset, Bytes>>;
+
+pub struct TestCluster<'a> {
+    pub hosts: Hosts<'a>,
+    pub rng: Dice,
+    /// The number of nodes. Those after the first three are only brokers.
+    pub size: usize,
+    pub seeds: &'static str,
+    pub min_insync_replicas: u8,
+    pub acknowledged: Records,
+    pub written: u64,
+    snapshot_entries: u64,
+    trace: Trace,
+}
+
+impl TestCluster<'_> {
+    pub fn new(rng: Dice, trace: &Trace) -> Self {
+        let mut hosts = Hosts::new(&rng, trace);
+        hosts.timeout = TIMEOUT + Duration::from_secs(1);
+        let (seeds, snapshot_entries) = ("n1:9093,n2:9093,n3:9093", *rng.pick(&[1, 5, 10_000]));
+        let (acknowledged, trace) = (Records::new(), trace.clone());
+        Self {
+            hosts,
+            rng,
+            size: VOTERS,
+            seeds,
+            min_insync_replicas: 1,
+            acknowledged,
+            written: 0,
+            snapshot_entries,
+            trace,
+        }
+    }
+
+    /// Starts a node with a fixed cluster id, as most compose files have.
+    pub fn start(&mut self, at: usize) {
+        let (roles, name) = (if at < VOTERS { "controller,broker" } else { "broker" }, NAMES[at]);
+        let flags = format!(
+            "--seeds {} --node-id {} --roles {roles} --advertise {name}:9092 \
+             --set dohle.cluster.id=4L6g3nShT-eMCtK--X86sw --set dohle.quorum.snapshot.entries={} \
+             --set replica.lag.time.max.ms=10000 --set min.insync.replicas={}",
+            self.seeds,
+            at + 1,
+            self.snapshot_entries,
+            self.min_insync_replicas,
+        );
+        self.hosts.start(at, &flags);
+    }
+
+    /// Starts these nodes in a random order and with random pauses.
+    pub fn start_all(&mut self, nodes: impl IntoIterator<Item = usize>) -> Outcome {
+        let mut nodes = Vec::from_iter(nodes);
+        while !nodes.is_empty() {
+            self.start(nodes.swap_remove(self.random_below(nodes.len())));
+            self.hosts.pass(Duration::from_millis(*self.rng.pick(&[0, 0, 50, 1_500])))?;
+        }
+        Ok(())
+    }
+
+    pub fn random_below(&self, end: usize) -> usize {
+        self.rng.below(end as u64) as usize
+    }
+
+    pub fn kill_all(&mut self) {
+        (0..self.size).for_each(|at| self.hosts.kill(at));
+    }
+
+    /// Deletes files and directories from the data directory of a stopped node.
+    pub fn delete(&self, at: usize, names: &[&str]) {
+        let disk = self.hosts.all[at].machine.disk.handle_of_next_process();
+        for path in names.iter().map(|name| Path::new(DATA_DIR).join(name)) {
+            drop(disk.remove_file(&path).or_else(|_| disk.remove_folder(&path)));
+        }
+    }
+
+    /// Returns the newest metadata of any running node.
+    pub fn image(&self) -> Arc<Image> {
+        self.hosts.all.iter().map(|host| host.image()).max_by_key(|image| image.applied()).unwrap_or_default()
+    }
+
+    /// Waits until the metadata of every running node satisfies `condition`.
+    pub fn wait_for(&mut self, what: &str, condition: impl Fn(&Image) -> bool) -> Outcome {
+        self.hosts.until(what, |all| {
+            let mut brokers = all.iter().filter_map(|host| host.broker()).peekable();
+            brokers.peek().is_some() && brokers.all(|broker| condition(&broker.image()))
+        })
+    }
+
+    /// Waits until all nodes serve and every replica is in sync.
+    pub fn wait_until_healthy(&mut self) -> Outcome {
+        let nodes: Vec<_> = (0..self.size).zip(1..).collect();
+        self.hosts.until("all nodes serve", |all| serve(all, &nodes))?;
+        let is_in_sync = |it: &Partition| it.state.isr == it.all() && !it.is_reassigned();
+        self.wait_for("all replicas are in sync", |image| partitions(image).all(is_in_sync))
+    }
+
+    pub fn new_world(&self) -> World {
+        Machine::new("client", &self.rng.fork(), &self.trace).boot_process()
+    }
+
+    pub fn client(&self) -> Cluster {
+        let running = NAMES.iter().zip(&self.hosts.all).filter(|(_, host)| host.broker().is_some());
+        Cluster::new(Seams::from(&self.new_world()), running.map(|(name, _)| format!("{name}:9092")).collect(), "test")
+    }
+
+    fn run_client<T: 'static>(
+        &mut self,
+        what: &str,
+        task: impl AsyncFnOnce(Cluster) -> Result<T, ClientError> + 'static,
+    ) -> Outcome<T> {
+        let client = self.client();
+        self.hosts.run(what, async move { task(client).await })?.map_err(|error| format!("failed to {what}: {error}"))
+    }
+
+    /// Sends a command to the active controller.
+    pub fn submit(&mut self, command: Command) -> Outcome {
+        let identity = self.hosts.all.iter().filter_map(|host| host.identity()).max_by_key(|it| it.recovery);
+        let (world, identity) = (self.new_world(), identity.ok_or("no node is running")?);
+        let submit = async move {
+            let addresses = NAMES[..VOTERS].iter().map(|name| format!("{name}:9093")).collect();
+            ControllerLink::new(world, identity, addresses).submit(&command, &Origin::default(), TIMEOUT).await
+        };
+        self.hosts.run("submit a command", submit)?.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Creates a topic and writes to all its partitions.
+    pub fn create_topic(&mut self, name: &'static str, partitions: i32, replication_factor: i16) -> Outcome {
+        let topic = TopicSpec { name: Text::from_static(name), partitions, replication_factor, configs: [].into() };
+        self.run_client("create a topic", async move |client| client.create_topic(&topic, TIMEOUT).await)?;
+        self.wait_until_healthy()?;
+        self.write(name, partitions)
+    }
+
+    /// Writes records to each partition with a new producer. Every record must be acknowledged at a new offset.
+    pub fn write(&mut self, topic: &'static str, partitions: i32) -> Outcome {
+        let count = u64::from(partitions.unsigned_abs()) * self.rng.between(5, 30);
+        let numbers = self.written..self.written + count;
+        self.written += count;
+        let delivered = self.run_client("write", async move |client| {
+            let options =
+                ProducerOptions { delivery_patience: TIMEOUT, request_patience: TIMEOUT / 6, batch_bytes: 2_000 };
+            let producer = Producer::new(&client, options);
+            let deliveries = numbers.zip((0..partitions).map(PartitionIndex).cycle()).map(|(number, index)| {
+                let value = Bytes::from(format!("{:<300}", format!("record {number:08}")));
+                let delivery = producer.send(&Text::from_static(topic), index, None, Some(value.clone()));
+                async move { Ok((index, delivery.await?, value)) }
+            });
+            try_join_all(deliveries).await
+        })?;
+        for (index, offset, value) in delivered {
+            if self.acknowledged.entry((topic, index)).or_default().insert(offset, value).is_some() {
+                return Err(format!("two records were acknowledged at offset {offset} of {topic}-{index}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that every acknowledged record can be read at its offset.
+    pub fn verify(&mut self) -> Outcome {
+        for ((topic, index), mut unread) in self.acknowledged.clone() {
+            let what = format!("read the acknowledged records of {topic}-{index}");
+            let changed = self.run_client(&what, async move |client| {
+                let partition = TopicPartition::new(&Text::from_static(topic), index);
+                let mut consumer = Consumer::assign(&client, [(partition, Offset(0))]);
+                while !unread.is_empty() {
+                    for record in consumer.next().await?.records {
+                        if unread.remove(&record.offset).is_some_and(|value| Some(value) != record.value) {
+                            return Ok(Some(record.offset));
+                        }
+                    }
+                }
+                Ok(None)
+            })?;
+            if let Some(offset) = changed {
+                return Err(format!("the acknowledged record at offset {offset} of {topic}-{index} was replaced"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether some file on some disk contains `value`.
+    pub fn is_on_disk(&self, value: &[u8]) -> bool {
+        let mut is_found = false;
+        for host in &self.hosts.all {
+            let contains = |bytes: &[u8]| bytes.windows(value.len()).any(|window| window == value);
+            host.machine.disk.look(Path::new(DATA_DIR), |_, bytes| is_found |= contains(bytes));
+        }
+        is_found
+    }
+
+    /// Runs `metadata restore` on a stopped node, or `quorum recover` if there is no backup. In half of the runs, the
+    /// command is first killed at a random point.
+    pub fn recover(&mut self, at: usize, backup: Option<&Backup>) -> Outcome {
+        if self.rng.chance(50) {
+            drop(self.run_recovery(at, backup.cloned(), self.rng.between(1, 40))?);
+        }
+        self.run_recovery(at, backup.cloned(), u64::MAX)?
+    }
+
+    fn run_recovery(&mut self, at: usize, backup: Option<Backup>, disk_calls: u64) -> Outcome<Outcome> {
+        let machine = &self.hosts.all[at].machine;
+        let (world, data_dir) = (machine.boot_process(), Path::new(DATA_DIR));
+        machine.disk.die_after(disk_calls);
+        let recover = async move {
+            let recovery = match &backup {
+                Some(backup) => Recovery::from_backup(&world, data_dir, backup, None).await,
+                None => Recovery::from_survivor(&world, data_dir, &[]).await,
+            };
+            recovery?.commit(&world)
+        };
+        Ok(self.hosts.run("recover", recover)?.map_err(|error| format!("the recovery failed: {error}")))
+    }
+}
+
+pub fn partitions(image: &Image) -> impl Iterator<Item = &Partition> {
+    image.topics().iter().flat_map(Topic::partitions).map(|(_, partition)| partition)
+}
+
+pub fn node_at(at: usize) -> NodeId {
+    NodeId(at as i32 + 1)
+}
