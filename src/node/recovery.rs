@@ -30,7 +30,8 @@ use crate::controller::awaited_brokers;
 use crate::log::LogDir;
 use crate::metadata::Image;
 use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
-use crate::quorum::{Backup, Bootstrap, Member, Roster, StoredMetadata, create_store, find_recovery};
+pub use crate::quorum::Backup;
+use crate::quorum::{Bootstrap, Member, Roster, StoredMetadata, create_store, find_recovery};
 use crate::telemetry::{Condition, Health};
 
 /// Why a recovery was not carried out. The data directory is still usable as before.
@@ -39,7 +40,7 @@ pub enum RecoveryError {
     #[error("{} is in use by a running node\nhint: stop the node first", .0.display())]
     NodeIsRunning(PathBuf),
     #[error(
-        "{} holds no metadata\nhint: use the data directory of a surviving controller, or run `dohle metadata restore`",
+        "{} holds no metadata\nhint: use the data directory of a surviving voter, or run `dohle metadata restore`",
         .0.display()
     )]
     NoMetadata(PathBuf),
@@ -282,7 +283,7 @@ pub(super) async fn rejoin(
     let failed = |cause| StartError::DataDirectory { path: data_dir.to_owned(), cause };
     identity.write(&*world.disk, data_dir).map_err(failed)?;
     bootstrap.is_member(identity.roster.clone());
-    warn!(event = "node.recovery_joined", recovery_id = %theirs, "the metadata was recovered on another node, rejoining");
+    warn!(event = "node.recovery_joined", recovery_id = %theirs, "rejoining after a recovery of the metadata");
     Ok(identity)
 }
 

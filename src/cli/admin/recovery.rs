@@ -15,8 +15,7 @@ use crate::base::limits::PARTITIONS_NAMED_MAX;
 use crate::cli::table::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::host;
-use crate::node::recovery::{Recovery, RecoveryError, Summary};
-use crate::quorum::Backup;
+use crate::node::recovery::{Backup, Recovery, RecoveryError, Summary};
 use crate::rpc::admin::BackupRequest;
 use crate::rpc::admin::metadata_client::MetadataClient;
 

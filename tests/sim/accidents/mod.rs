@@ -1,6 +1,6 @@
 //! Operator accidents, disasters and slow hardware.
 //!
-//! A seed selects a scenario and its details: the size of the cluster, the victims, and the order in which nodes return.
+//! A seed selects a scenario and its details: the cluster size, the victims, and the order in which nodes return.
 //! Every scenario ends by reading back each acknowledged record.
 
 mod test_cluster;
