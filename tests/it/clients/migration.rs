@@ -50,9 +50,10 @@ fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
         until_more_have_arrived(&observer);
         new.kill(id);
         if id == 2 {
-            let successor = Worker::start(&new, folder.path(), WORKER);
+            // The successor starts afterwards. Connect fails a task for good if the worker that leads the group dies
+            // while another one forwards a fencing request to it.
             worker.process.kill();
-            worker = successor;
+            worker = Worker::start(&new, folder.path(), WORKER);
         }
         new.restart(id);
     }
