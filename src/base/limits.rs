@@ -306,6 +306,8 @@ pub const FLUSH_INTERVAL_MS: u64 = 1_000;
 /// Threads that open logs, and recover them after a crash: one log waits for the disk while another's records are
 /// checked.
 pub const LOG_OPENERS: usize = 4;
+/// How long a broker delays new metadata so that the partitions which it creates are ready when clients learn of them.
+pub const DIRECTORY_WAIT_MS_MAX: u64 = 250;
 
 /// Threads that flush logs. A file system writes its journal once for all that ask at the same time.
 pub const FLUSHERS: usize = 4;

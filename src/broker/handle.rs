@@ -23,7 +23,9 @@ use super::settled::settled;
 use crate::base::World;
 use crate::base::executor::{Reactor, Worker};
 use crate::base::ids::{BrokerEpoch, ClusterId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
-use crate::base::limits::{HAND_OVER_MS_MAX, METADATA_UNSERVED_MS_MAX, PRODUCER_IDS_PATIENCE_MS};
+use crate::base::limits::{
+    DIRECTORY_WAIT_MS_MAX, HAND_OVER_MS_MAX, METADATA_UNSERVED_MS_MAX, PRODUCER_IDS_PATIENCE_MS,
+};
 use crate::config::Resolved;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::coordinator::group::Groups;
@@ -53,6 +55,8 @@ pub(super) struct Inner {
     pub(super) link: ControllerLink,
     /// What this node has applied and acts on.
     pub(super) image: watch::Sender<Arc<Image>>,
+    /// The image from which the partitions have their roles. It is locked while roles change, and published afterwards.
+    pub(super) applied: Mutex<Arc<Image>>,
     /// When the last completed [`Broker::refresh_metadata`] started, by [`BrokerContext::now`].
     pub(super) metadata_refreshed_at: AtomicU64,
     pub(super) recently_fenced: RecentlyFenced,
@@ -175,7 +179,14 @@ impl Broker {
     pub async fn submit(&self, command: &Command, origin: &Origin, patience: Duration) -> Result<Reply, SubmitError> {
         let (reply, index) = self.0.link.submit(command, origin, patience).await?;
         // The command is committed: it has succeeded even if this node does not act on it in time.
-        drop(timeout(patience, self.image_at(index)).await);
+        let applied = async {
+            self.image_at(index).await;
+            // A client that has created partitions should find them ready.
+            if matches!(command, Command::CreateTopics(_) | Command::CreatePartitions(_) | Command::AdoptStrays(_)) {
+                self.0.partitions.directories.wait_until_idle().await;
+            }
+        };
+        drop(timeout(patience, applied).await);
         Ok(reply)
     }
 
@@ -266,24 +277,39 @@ impl Broker {
                 true => (Arc::clone(&old), delta),
                 false => (Arc::default(), Delta::between(&Image::default(), &new)),
             };
-            self.reconcile(before, Arc::clone(&new), delta).await;
+            let directories = &self.0.partitions.directories;
+            let was_idle = directories.is_idle();
+            {
+                let mut applied = self.0.applied.lock().await;
+                *applied = Arc::clone(&new);
+                self.reconcile(before, Arc::clone(&new), delta).await;
+            }
+            directories.enable();
+            // New partitions are normally ready when clients learn of them. A backlog is not waited for again.
+            if was_idle {
+                drop(timeout(Duration::from_millis(DIRECTORY_WAIT_MS_MAX), directories.wait_until_idle()).await);
+            }
         }
-        self.0.groups.renew(&new, &self.0.partitions, &self.0.image);
-        self.0.transactions.renew(&new, &self.0.partitions, &self.0.image);
-        self.0.image.send_replace(new);
-        self.0.following.on_metadata();
-        self.0.groups.on_metadata(&topics);
-        self.0.transactions.on_metadata(&topics);
+        self.publish(Some(new), &topics);
     }
 
-    /// Tries again to open the partitions that found no room on the disk. Only between images, or a partition might be
-    /// opened twice at a time.
-    pub(super) async fn open_what_wants_room(&self) {
-        let wanting = self.0.partitions.wanting_room();
-        if !wanting.is_empty() {
-            let (broker, image) = (self.clone(), self.image());
-            self.0.openers[0].call(move || broker.0.partitions.apply_metadata(&image, &wanting)).await;
-            self.clean_log_dirs(self.image()).await;
+    /// Makes the open partitions and the `new` image, if there is one, visible to coordinators and replication.
+    pub(super) fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
+        let image = new.clone().unwrap_or_else(|| self.image());
+        self.0.groups.renew(&image, &self.0.partitions, &self.0.image);
+        self.0.transactions.renew(&image, &self.0.partitions, &self.0.image);
+        if let Some(new) = new {
+            self.0.image.send_replace(new);
+        }
+        self.0.following.on_metadata();
+        self.0.groups.on_metadata(topics);
+        self.0.transactions.on_metadata(topics);
+    }
+
+    /// Tries again to open the partitions that found no room on the disk.
+    pub(super) fn open_what_wants_room(&self) {
+        for key in self.0.partitions.wanting_room() {
+            self.0.partitions.directories.push_open(key);
         }
     }
 
@@ -330,7 +356,7 @@ impl Broker {
     }
 
     /// Deletes the files of removed partitions and reviews the stray replicas, both in the background.
-    async fn clean_log_dirs(&self, image: Arc<Image>) {
+    pub(super) async fn clean_log_dirs(&self, image: Arc<Image>) {
         if self.0.log_dirs.take_stray_review(&image) {
             let log_dirs = Arc::clone(&self.0.log_dirs);
             self.0.remover.submit(Box::new(move || log_dirs.review_strays(&image))).await;
@@ -466,7 +492,7 @@ impl Broker {
 
     pub(super) fn close_logs(&self) -> Option<BrokerEpoch> {
         // Logs that this run has not come to open are as the run before has left them, which may have crashed.
-        let all_opened = self.0.log_dirs.is_settled();
+        let all_opened = self.0.log_dirs.is_settled() && self.0.partitions.directories.is_idle();
         let partitions = self.0.partitions.all();
         let all_closed = partitions.iter().all(|partition| match partition.close() {
             Ok(()) => true,

@@ -1,7 +1,7 @@
 //! The partitions of this node, and how metadata makes them lead, follow or go.
 //!
-//! Invariants: a partition is in the table exactly while metadata says that this node has a replica of it and its log
-//! can be used, and among the offline ones otherwise; work is done for what changed, not for all there is.
+//! Invariants: each replica that the metadata assigns to this node is in the table, in the directory queue, or among
+//! the offline ones. The work is proportional to what has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 use tracing::{error, info};
 
+use super::directory_queue::DirectoryQueue;
 use super::emptied::check_not_emptied;
 use super::log_dirs::LogDirs;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, RecoveryId, TopicId};
@@ -34,6 +35,7 @@ pub struct Partitions {
     context: Arc<BrokerContext>,
     log_dirs: Arc<LogDirs>,
     node: Resolved,
+    pub(super) directories: DirectoryQueue,
     table: RwLock<BTreeMap<Key, Arc<Partition>>>,
     offline: watch::Sender<BTreeMap<Key, Offline>>,
     /// The partitions that had no leader when their role was last applied.
@@ -42,7 +44,14 @@ pub struct Partitions {
     traffic_of_deleted: Mutex<TrafficCounts>,
 }
 
-type Key = (TopicId, PartitionIndex);
+pub(super) type Key = (TopicId, PartitionIndex);
+
+/// The result of opening a log in the background.
+pub(super) struct Opened {
+    key: Key,
+    name: Arc<str>,
+    result: Result<Arc<Partition>, PartitionError>,
+}
 
 /// A replica that this node should have, and whose log cannot be used: its disk failed or is full, or it was damaged
 /// where it was durable. Its files are left as they are.
@@ -61,8 +70,8 @@ pub struct Offline {
 
 impl Partitions {
     pub fn new(context: Arc<BrokerContext>, log_dirs: Arc<LogDirs>, node: Resolved) -> Self {
-        let (table, offline, leaderless, traffic_of_deleted) = Default::default();
-        Self { context, log_dirs, node, table, offline, leaderless, traffic_of_deleted }
+        let (directories, table, offline, leaderless, traffic_of_deleted) = Default::default();
+        Self { context, log_dirs, node, directories, table, offline, leaderless, traffic_of_deleted }
     }
 
     pub fn get(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<Partition>> {
@@ -141,8 +150,8 @@ impl Partitions {
         }
     }
 
-    /// Third step: opens each of these partitions if need be, and applies its role. Returns how many are led here that
-    /// were not before.
+    /// Third step: applies the role of each of these partitions, or has its log opened first. Returns how many are led
+    /// here that were not before.
     pub fn apply_metadata(&self, image: &Image, changed: &[(TopicId, PartitionIndex)]) -> usize {
         let led = |partition: Arc<Partition>| partition.led_epoch().is_some();
         let mut taken_over = 0;
@@ -199,21 +208,48 @@ impl Partitions {
             TargetRole::Wait if is_replicated => self.leaderless().insert(key),
             _ => self.leaderless().remove(&key),
         };
-        let outcome = match self.opened(image, topic, index) {
-            Ok(partition) => partition.apply_role(&role),
-            // It may be tried again and again; only what is new is worth a line.
-            Err(error) if !self.note_offline(key, name, &error) => return,
-            Err(error) => Err(error),
+        let partition = match self.get(topic.id, index) {
+            None if self.directories.push_open(key) => return,
+            None => self.insert(key, name, self.open(image, topic, index)),
+            known => known,
         };
-        if let Err(error) = outcome {
+        if let Some(Err(error)) = partition.map(|partition| partition.apply_role(&role)) {
             tell_of_failure(name, index, &error);
         }
     }
 
-    fn opened(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> Result<Arc<Partition>, PartitionError> {
-        if let Some(partition) = self.get(topic.id, index) {
-            return Ok(partition);
+    /// Opens a queued log, unless it is open already or `image` no longer assigns it to this node.
+    pub(super) fn open_queued(&self, image: &Image, key: Key) -> Option<Opened> {
+        let topic = image.topics().get(key.0)?;
+        topic.partition(key.1)?.place(self.context.me)?;
+        // A partition that fails leaves the table and becomes offline in one step, so this order misses neither state.
+        if self.get(key.0, key.1).is_some() || self.offline.borrow().get(&key).is_some_and(|it| it.until_restart) {
+            return None;
         }
+        Some(Opened { key, name: Arc::clone(&topic.name), result: self.open(image, topic, key.1) })
+    }
+
+    /// Adds logs that were opened in the background to the table. `image` may be newer than the one they were opened by.
+    pub(super) fn install(&self, image: &Image, opened: Vec<Opened>) {
+        let me = self.context.me;
+        for Opened { key, name, result } in opened {
+            let role = image.topics().get(key.0).and_then(|topic| target_role(image, topic, key.1, me));
+            // If the replica was removed and then assigned again, it is opened again after the removal.
+            let Some(role) = role.filter(|_| !self.directories.has_removal(key)) else {
+                result.iter().for_each(|partition| partition.mark_removed());
+                self.directories.push_removal(key, &name);
+                continue;
+            };
+            let settings = TopicSettings::of(key.0, image, me, &self.node);
+            if let Some(Err(error)) = self.insert(key, &name, result).map(|it| it.configure(settings, &role)) {
+                tell_of_failure(&name, key.1, &error);
+            }
+        }
+        // The session reports the log ends of leaderless partitions when it is woken.
+        self.offline.send_modify(|_| {});
+    }
+
+    fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> Result<Arc<Partition>, PartitionError> {
         // A replica that a reassignment adds is copied from the leader. A stray would be truncated to match it.
         if let Some(assigned) = topic.partition(index).filter(|it| it.settled().any(|node| node == self.context.me)) {
             self.log_dirs.restore_stray((topic.id, &topic.name, index), assigned.state.leader_epoch)?;
@@ -231,14 +267,31 @@ impl Partitions {
                 assigned.state.leader_epoch
             )));
         }
-        self.table().insert((topic.id, index), Arc::clone(&partition));
-        self.offline.send_if_modified(|offline| offline.remove(&(topic.id, index)).is_some());
-        // Its log dir may have failed, and been emptied into the offline ones, before it was in the table.
-        if let Some(why) = self.log_dirs.why_failed(&partition) {
-            self.table().remove(&(topic.id, index));
-            return Err(PartitionError::Storage(why.to_string()));
-        }
         Ok(partition)
+    }
+
+    /// Adds an opened partition to the table and returns it, or records that it is offline.
+    fn insert(
+        &self,
+        key: Key,
+        name: &Arc<str>,
+        opened: Result<Arc<Partition>, PartitionError>,
+    ) -> Option<Arc<Partition>> {
+        let inserted = opened.and_then(|partition| {
+            self.table().insert(key, Arc::clone(&partition));
+            self.offline.send_if_modified(|offline| offline.remove(&key).is_some());
+            // Its log dir may have failed, and been emptied into the offline ones, before it was in the table.
+            let Some(why) = self.log_dirs.why_failed(&partition) else { return Ok(partition) };
+            self.table().remove(&key);
+            Err(PartitionError::Storage(why.to_string()))
+        });
+        // Opening may be retried many times, so only a new error is logged.
+        if let Err(error) = &inserted
+            && self.note_offline(key, name, error)
+        {
+            tell_of_failure(name, key.1, error);
+        }
+        inserted.ok()
     }
 
     /// Stops using the partitions of a log dir that has failed.
@@ -308,17 +361,23 @@ impl Partitions {
             // Clients that wait for it are refused as by a replica that does not lead, and look elsewhere.
             drop(partition.apply_role(&TargetRole::Wait));
             *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner) += partition.traffic.counts();
-            self.remove_files(partition.topic, &partition.name, partition.index);
+            self.remove_directory((partition.topic, partition.index), &partition.name);
         }
         let mut gone = Vec::new();
         self.offline.send_if_modified(|offline| {
             gone = offline.extract_if(keys, |_, _| true).collect();
             !gone.is_empty()
         });
-        gone.iter().for_each(|((topic, index), replica)| self.remove_files(*topic, &replica.topic, *index));
+        gone.iter().for_each(|(key, replica)| self.remove_directory(*key, &replica.topic));
     }
 
-    fn remove_files(&self, topic: TopicId, name: &str, index: PartitionIndex) {
+    fn remove_directory(&self, key: Key, name: &Arc<str>) {
+        if !self.directories.push_removal(key, name) {
+            self.remove_files(key, name);
+        }
+    }
+
+    pub(super) fn remove_files(&self, (topic, index): Key, name: &str) {
         match self.log_dirs.remove_partition(topic, name, index) {
             Ok(()) => info!(event = "partition.removed", topic = %name, partition = %index, "a replica was removed"),
             Err(error) => {

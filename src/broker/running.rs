@@ -11,7 +11,7 @@ use super::producer_ids::ProducerIds;
 use super::recently_fenced::RecentlyFenced;
 use super::transactions::{Endings, TransactionContext, transaction_settings};
 use super::view::View;
-use super::{runner, session, subscription, transactions};
+use super::{directory_queue, runner, session, subscription, transactions};
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
@@ -46,7 +46,7 @@ pub struct Identity {
 pub struct Running {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 5],
+    _tasks: [Task; 6],
 }
 
 impl Running {
@@ -79,6 +79,7 @@ impl Running {
             following: Following::new(Arc::clone(&context), home, incarnation),
             link: ControllerLink::new(world.clone(), identity.cluster, identity.controllers),
             image,
+            applied: Mutex::default(),
             metadata_refreshed_at: AtomicU64::default(),
             recently_fenced: RecentlyFenced::default(),
             peers: Peers::default(),
@@ -99,6 +100,7 @@ impl Running {
         let essential = |name, task| world.executor.spawn_essential(name, task);
         let tasks = [
             essential("broker.feed", Box::pin(subscription::follow(broker.clone()))),
+            essential("broker.directories", Box::pin(directory_queue::run(broker.clone()))),
             essential("broker.effects", Box::pin(runner::run(broker.clone()))),
             essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
             essential("broker.transactions", Box::pin(transactions::run(broker.clone(), endings))),

@@ -120,7 +120,7 @@ impl MetadataSubscriber {
                     self.broker.0.link.note_active(progress.active.map(|active| active.address));
                     self.broker.note_controllers(progress.controllers);
                 }
-                self.broker.open_what_wants_room().await;
+                self.broker.open_what_wants_room();
                 Ok(())
             }
             Frame::Batches(batches) => {

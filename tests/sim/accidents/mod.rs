@@ -10,8 +10,8 @@ use std::time::Duration;
 use dohle::base::ids::{NodeId, PartitionIndex, TopicId};
 use dohle::client::ClientError;
 use dohle::controller::{
-    AdoptStrays, AlterReassignments, Command, CreatePartitions, ElectLeaders, ElectionKind, MorePartitions,
-    Reassignment,
+    AdoptStrays, AlterReassignments, Command, CreatePartitions, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind,
+    MorePartitions, NewTopic, Reassignment, TopicName,
 };
 use dohle::metadata::Image;
 use dohle::quorum::{Backup, StoredMetadata};
@@ -33,7 +33,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 8] = [
+const SCENARIOS: [(&str, Scenario); 9] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -42,6 +42,7 @@ const SCENARIOS: [(&str, Scenario); 8] = [
     ("all nodes lose power", all_nodes_lose_power),
     ("the hardware is slow", hardware_is_slow),
     ("a leader freezes", leader_freezes),
+    ("directory operations hang", directory_operations_hang),
 ];
 
 pub const COUNT: u64 = SCENARIOS.len() as u64;
@@ -284,5 +285,37 @@ fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
     match response.take() {
         Some(Ok(ErrorCode::NotLeaderOrFollower)) => cluster.wait_until_healthy(),
         other => Err(format!("the former leader answered a fetch of a valid offset with {other:?}")),
+    }
+}
+
+/// A failover must not wait for topics that are being created and deleted, and those must catch up afterwards.
+fn directory_operations_hang(cluster: &mut TestCluster<'_>) -> Outcome {
+    const NAME: &str = "again";
+    cluster.min_insync_replicas = 2;
+    start_and_fill(cluster, 3)?;
+    cluster.create_topic(NAME, PARTITIONS, 3)?;
+    cluster.acknowledged.retain(|(topic, _), _| *topic != NAME);
+    let gates: Vec<_> = cluster.hosts.all.iter().map(|host| host.machine.directory_gate.clone()).collect();
+    for _ in 0..cluster.rng.between(1, 3) {
+        gates.iter().for_each(|gate| gate.close());
+        let topics = vec![TopicName::Name(NAME.to_owned())];
+        cluster.submit(Command::DeleteTopics(DeleteTopics { topics, validate_only: false }))?;
+        // One node gets a little further, so that it may be opening a log when the topic is deleted again.
+        gates[cluster.random_below(VOTERS)].open();
+        let topic =
+            NewTopic { name: NAME.to_owned(), partitions: PARTITIONS, replication_factor: 3, ..Default::default() };
+        cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }))?;
+    }
+    gates.iter().for_each(|gate| gate.close());
+    let victim = cluster.random_below(VOTERS);
+    cluster.hosts.kill(victim);
+    cluster.write(TOPIC, PARTITIONS)?;
+    gates.iter().for_each(|gate| gate.open());
+    cluster.start(victim);
+    cluster.write(NAME, PARTITIONS)?;
+    cluster.wait_until_healthy()?;
+    match cluster.image().nodes().iter().find(|node| !node.strays.is_empty()) {
+        Some(node) => Err(format!("node {} keeps replicas of a deleted topic", node.id)),
+        None => Ok(()),
     }
 }

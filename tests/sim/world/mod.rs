@@ -29,6 +29,8 @@ pub struct Machine {
     pub disk: SimDisk,
     /// Closed while its process does not run.
     pub gate: Gate,
+    /// Closed while the creation and removal of partition directories hangs.
+    pub directory_gate: Gate,
     clock_set_by_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,
     pace: Option<Arc<Dice>>,
@@ -45,6 +47,7 @@ impl Machine {
         Self {
             disk,
             gate,
+            directory_gate: Gate::default(),
             clock_set_by_ms,
             sync_latency_ms: Arc::default(),
             pace: None,
@@ -90,6 +93,7 @@ impl Machine {
             disk,
             executor: Arc::new(process::SimExecutor {
                 gate: self.gate.clone(),
+                directory_gate: self.directory_gate.clone(),
                 pace: self.pace.clone(),
                 sync_latency_ms: Arc::clone(&self.sync_latency_ms),
                 failure: Failure::default(),

@@ -19,6 +19,7 @@ use super::pause::Gate;
 /// machine those that wait for a sync take as long as the dice say.
 pub struct SimExecutor {
     pub gate: Gate,
+    pub directory_gate: Gate,
     pub pace: Option<Arc<Dice>>,
     pub sync_latency_ms: Arc<AtomicU64>,
     pub failure: Failure,
@@ -34,12 +35,12 @@ impl Executor for SimExecutor {
         let (stall_ms_max, syncs) = match name {
             "log-flush" => (300, 1),
             "raft-log" => (30, 2),
+            "log-directories" => (1_500, 1),
             _ => return Arc::new(AtOnce),
         };
-        match &self.pace {
-            Some(dice) => Arc::new(Slow::start(dice.fork(), stall_ms_max, syncs, Arc::clone(&self.sync_latency_ms))),
-            None => Arc::new(AtOnce),
-        }
+        let Some(dice) = &self.pace else { return Arc::new(AtOnce) };
+        let gate = if name == "log-directories" { self.directory_gate.clone() } else { Gate::default() };
+        Arc::new(Slow::start(dice.fork(), &gate, stall_ms_max, syncs, Arc::clone(&self.sync_latency_ms)))
     }
 
     fn cores(&self) -> usize {
@@ -87,9 +88,9 @@ impl Worker for AtOnce {
 struct Slow(mpsc::Sender<Job>);
 
 impl Slow {
-    fn start(dice: Dice, stall_ms_max: u64, syncs: u64, sync_latency_ms: Arc<AtomicU64>) -> Self {
+    fn start(dice: Dice, gate: &Gate, stall_ms_max: u64, syncs: u64, sync_latency_ms: Arc<AtomicU64>) -> Self {
         let (jobs, mut taken) = mpsc::channel::<Job>(JOBS_MAX);
-        tokio::spawn(async move {
+        let run = async move {
             while let Some(job) = taken.recv().await {
                 let waits = match dice.below(100) {
                     0..50 => 0,
@@ -102,7 +103,8 @@ impl Slow {
                 }
                 job();
             }
-        });
+        };
+        tokio::spawn(gate.behind(Box::pin(run)));
         Self(jobs)
     }
 }

@@ -1,0 +1,109 @@
+//! Creates and removes partition directories in the background, so that a slow disk does not delay new metadata.
+//!
+//! Applying metadata only changes the roles of open partitions, and queues the rest. This task works through the queue
+//! in batches. Each batch removes directories first, because a new topic may reuse their names. It then opens logs, and
+//! installs them with their roles from the latest metadata. Until then, clients get NOT_LEADER_OR_FOLLOWER.
+//!
+//! The queue is not used while the broker starts, because a fenced broker leads nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::Broker;
+use super::coordinators::ChangedTopics;
+use super::partitions::Key;
+
+/// Partitions become available in groups of this size while a large topic is being created.
+const OPENS_PER_BATCH: usize = 256;
+
+/// The directories that are waiting to be created or removed. It holds at most one entry of each kind per replica.
+#[derive(Default)]
+pub(super) struct DirectoryQueue(watch::Sender<Pending>);
+
+#[derive(Default)]
+struct Pending {
+    is_enabled: bool,
+    is_batch_running: bool,
+    /// The topic name of each partition to remove.
+    removals: BTreeMap<Key, Arc<str>>,
+    opens: BTreeSet<Key>,
+}
+
+impl Pending {
+    fn is_idle(&self) -> bool {
+        !self.is_batch_running && self.removals.is_empty() && self.opens.is_empty()
+    }
+}
+
+impl DirectoryQueue {
+    /// Queues the opening of a log. Returns false if the queue is not running, so that the caller must do it.
+    pub fn push_open(&self, key: Key) -> bool {
+        self.0.send_if_modified(|pending| pending.is_enabled && pending.opens.insert(key));
+        self.0.borrow().is_enabled
+    }
+
+    /// Queues the removal of a directory. Returns false if the queue is not running, so that the caller must do it.
+    pub fn push_removal(&self, key: Key, name: &Arc<str>) -> bool {
+        self.0.send_if_modified(|pending| pending.is_enabled && pending.removals.insert(key, name.clone()).is_none());
+        self.0.borrow().is_enabled
+    }
+
+    pub fn has_removal(&self, key: Key) -> bool {
+        self.0.borrow().removals.contains_key(&key)
+    }
+
+    pub fn enable(&self) {
+        self.0.send_if_modified(|pending| !std::mem::replace(&mut pending.is_enabled, true));
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.0.borrow().is_idle()
+    }
+
+    pub async fn wait_until_idle(&self) {
+        self.wait_for(Pending::is_idle).await;
+    }
+
+    async fn wait_for(&self, condition: impl FnMut(&Pending) -> bool) {
+        // This cannot fail, because `self` holds the sender.
+        drop(self.0.subscribe().wait_for(condition).await);
+    }
+
+    fn start_batch(&self) -> (BTreeMap<Key, Arc<str>>, Vec<Key>) {
+        let mut batch = Default::default();
+        self.0.send_modify(|pending| {
+            pending.is_batch_running = true;
+            let opens = std::iter::from_fn(|| pending.opens.pop_first()).take(OPENS_PER_BATCH).collect();
+            batch = (std::mem::take(&mut pending.removals), opens);
+        });
+        batch
+    }
+}
+
+/// Processes the queue for as long as the broker runs.
+pub(super) async fn run(broker: Broker) {
+    let (queue, worker) = (&broker.0.partitions.directories, broker.world().executor.worker("log-directories"));
+    loop {
+        queue.wait_for(|pending| !pending.is_idle()).await;
+        let (image, (removals, opens)) = {
+            let applied = broker.0.applied.lock().await;
+            (Arc::clone(&applied), queue.start_batch())
+        };
+        let partitions = Arc::clone(&broker.0.partitions);
+        let opened = worker.call(move || {
+            removals.iter().for_each(|(key, name)| partitions.remove_files(*key, name));
+            Vec::from_iter(opens.into_iter().filter_map(|key| partitions.open_queued(&image, key)))
+        });
+        let opened = opened.await;
+        {
+            let applied = broker.0.applied.lock().await;
+            let (partitions, image) = (Arc::clone(&broker.0.partitions), Arc::clone(&applied));
+            broker.0.openers[0].call(move || partitions.install(&image, opened)).await;
+        }
+        broker.publish(None, &ChangedTopics::default());
+        queue.0.send_modify(|pending| pending.is_batch_running = false);
+        broker.clean_log_dirs(broker.image()).await;
+    }
+}
