@@ -81,6 +81,8 @@ pub struct LogEnd {
 
 impl LogEnd {
     pub const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
+    /// Reported after a recovery of the metadata by a broker that has no directory for the replica.
+    pub const MISSING: Self = Self { epoch: LeaderEpoch(-2), offset: Offset(0) };
 }
 
 impl LeaderEpoch {
@@ -173,8 +175,12 @@ impl RecoveryId {
     ///
     /// The epochs of the lost history are unknown, and may include other recoveries from the same backup. The new epoch
     /// is therefore at least the number of seconds since 2026.
-    pub fn after(highest_known: LeaderEpoch, unix_millis: i64, random: u32) -> Option<Self> {
+    ///
+    /// If two nodes are recovered by mistake, their logs can be told apart only if they use different epochs. The epoch
+    /// therefore also depends on `node`.
+    pub fn after(highest_known: LeaderEpoch, unix_millis: i64, node: NodeId, random: u32) -> Option<Self> {
         let epoch = (i64::from(highest_known.0) + Self::EPOCH_GAP).max(unix_millis / 1000 - Self::CLOCK_ORIGIN);
+        let epoch = epoch + i64::from(node.0.rem_euclid(31)) * 1024;
         (epoch < i64::from(i32::MAX) / 2).then_some(Self(epoch.unsigned_abs() << 32 | u64::from(random)))
     }
 
@@ -373,11 +379,12 @@ mod tests {
     #[test]
     fn recoveries_have_rising_epochs_even_if_the_clock_is_wrong() {
         let day_one = (RecoveryId::CLOCK_ORIGIN + 86_400) * 1000;
-        let first = RecoveryId::after(LeaderEpoch(7), day_one, 9).unwrap();
+        let first = RecoveryId::after(LeaderEpoch(7), day_one, NodeId(0), 9).unwrap();
         assert_eq!(first.epoch(), LeaderEpoch(86_400));
-        assert!(RecoveryId::after(first.epoch(), 0, 1).unwrap().supersedes(first));
-        assert!(!RecoveryId::after(LeaderEpoch(7), day_one + 1000, 1).unwrap().supersedes(first));
-        assert_eq!(RecoveryId::after(LeaderEpoch(7), 10 * day_one, 1), None);
+        assert!(RecoveryId::after(first.epoch(), 0, NodeId(0), 1).unwrap().supersedes(first));
+        let competing = RecoveryId::after(LeaderEpoch(7), day_one, NodeId(1), 1).unwrap();
+        assert!(!competing.supersedes(first) && competing.epoch().0 - first.epoch().0 > 1_000);
+        assert_eq!(RecoveryId::after(LeaderEpoch(7), 10 * day_one, NodeId(0), 1), None);
 
         let recovered = ClusterIdentity { recovery: first, ..ClusterIdentity::default() };
         assert_eq!(ClusterIdentity::decode(&recovered.encode()), Some(recovered));

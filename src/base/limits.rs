@@ -370,6 +370,8 @@ pub const KAFKA_REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Bytes of answers to all Kafka connections together after which none gets a second one at a time, and reads are
 /// small.
 pub const KAFKA_ANSWER_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// The unsent response bytes that a connection may hold even when that budget is far exceeded.
+pub const KAFKA_UNREAD_BYTES_FREE: usize = 1 << 20;
 
 /// How long a Kafka connection may wait for a part of those bytes in the middle of a request. It holds some itself, so
 /// if all waited longer, none could go on.

@@ -1,7 +1,7 @@
 //! Creates and removes partition directories in the background, so that a slow disk does not delay new metadata.
 //!
-//! Applying metadata only changes the roles of open partitions, and queues the rest. This task works through the queue
-//! in batches. Each batch removes directories first, because a new topic may reuse their names. It then opens logs, and
+//! Applying metadata only changes the roles of open partitions, and queues the rest. A task works through the queue in
+//! batches. Each batch removes directories first, because a new topic may reuse their names. It then opens logs, and
 //! installs them with their roles from the latest metadata. Until then, clients get NOT_LEADER_OR_FOLLOWER.
 //!
 //! The queue is not used while the broker starts, because a fenced broker leads nothing.
@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::Broker;
-use super::coordinators::ChangedTopics;
-use super::partitions::Key;
+use crate::base::ids::{PartitionIndex, TopicId};
+
+pub(super) type Key = (TopicId, PartitionIndex);
 
 /// Partitions become available in groups of this size while a large topic is being created.
 const OPENS_PER_BATCH: usize = 256;
@@ -66,12 +66,17 @@ impl DirectoryQueue {
         self.wait_for(Pending::is_idle).await;
     }
 
+    pub async fn wait_for_work(&self) {
+        self.wait_for(|pending| !pending.is_idle()).await;
+    }
+
     async fn wait_for(&self, condition: impl FnMut(&Pending) -> bool) {
         // This cannot fail, because `self` holds the sender.
         drop(self.0.subscribe().wait_for(condition).await);
     }
 
-    fn start_batch(&self) -> (BTreeMap<Key, Arc<str>>, Vec<Key>) {
+    /// Takes all removals and some of the opens.
+    pub fn start_batch(&self) -> (BTreeMap<Key, Arc<str>>, Vec<Key>) {
         let mut batch = Default::default();
         self.0.send_modify(|pending| {
             pending.is_batch_running = true;
@@ -80,30 +85,8 @@ impl DirectoryQueue {
         });
         batch
     }
-}
 
-/// Processes the queue for as long as the broker runs.
-pub(super) async fn run(broker: Broker) {
-    let (queue, worker) = (&broker.0.partitions.directories, broker.world().executor.worker("log-directories"));
-    loop {
-        queue.wait_for(|pending| !pending.is_idle()).await;
-        let (image, (removals, opens)) = {
-            let applied = broker.0.applied.lock().await;
-            (Arc::clone(&applied), queue.start_batch())
-        };
-        let partitions = Arc::clone(&broker.0.partitions);
-        let opened = worker.call(move || {
-            removals.iter().for_each(|(key, name)| partitions.remove_files(*key, name));
-            Vec::from_iter(opens.into_iter().filter_map(|key| partitions.open_queued(&image, key)))
-        });
-        let opened = opened.await;
-        {
-            let applied = broker.0.applied.lock().await;
-            let (partitions, image) = (Arc::clone(&broker.0.partitions), Arc::clone(&applied));
-            broker.0.openers[0].call(move || partitions.install(&image, opened)).await;
-        }
-        broker.publish(None, &ChangedTopics::default());
-        queue.0.send_modify(|pending| pending.is_batch_running = false);
-        broker.clean_log_dirs(broker.image()).await;
+    pub fn finish_batch(&self) {
+        self.0.send_modify(|pending| pending.is_batch_running = false);
     }
 }

@@ -54,7 +54,7 @@ fn may_lead(partition: &Partition, me: NodeId) -> bool {
 fn is_doubtful(partition: &Partition) -> bool {
     let state = &partition.state;
     let is_vouched_for = !state.isr.with(state.elr).is_empty() && state.recovery == Recovery::Recovered;
-    partition.replicas.len() == 1 && !is_vouched_for
+    partition.replicas.len() == 1 && !is_vouched_for && !partition.awaits_recovery()
 }
 
 /// As many as a line can hold, and how many there are besides.

@@ -294,7 +294,7 @@ impl Broker {
     }
 
     /// Makes the open partitions and the `new` image, if there is one, visible to coordinators and replication.
-    pub(super) fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
+    fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
         let image = new.clone().unwrap_or_else(|| self.image());
         self.0.groups.renew(&image, &self.0.partitions, &self.0.image);
         self.0.transactions.renew(&image, &self.0.partitions, &self.0.image);
@@ -356,7 +356,7 @@ impl Broker {
     }
 
     /// Deletes the files of removed partitions and reviews the stray replicas, both in the background.
-    pub(super) async fn clean_log_dirs(&self, image: Arc<Image>) {
+    async fn clean_log_dirs(&self, image: Arc<Image>) {
         if self.0.log_dirs.take_stray_review(&image) {
             let log_dirs = Arc::clone(&self.0.log_dirs);
             self.0.remover.submit(Box::new(move || log_dirs.review_strays(&image))).await;
@@ -508,6 +508,32 @@ impl Broker {
         let epoch = self.epoch().filter(|_| all_opened && all_closed && is_whole)?;
         self.0.log_dirs.mark_clean_stop(epoch);
         Some(epoch)
+    }
+}
+
+/// Processes the directory queue for as long as the broker runs.
+pub(super) async fn process_directory_queue(broker: Broker) {
+    let (queue, worker) = (&broker.0.partitions.directories, broker.world().executor.worker("log-directories"));
+    loop {
+        queue.wait_for_work().await;
+        let (image, (removals, opens)) = {
+            let applied = broker.0.applied.lock().await;
+            (Arc::clone(&applied), queue.start_batch())
+        };
+        let partitions = Arc::clone(&broker.0.partitions);
+        let opened = worker.call(move || {
+            removals.iter().for_each(|(key, name)| partitions.remove_files(*key, name));
+            Vec::from_iter(opens.into_iter().filter_map(|key| partitions.open_queued(&image, key)))
+        });
+        let opened = opened.await;
+        {
+            let applied = broker.0.applied.lock().await;
+            let (partitions, image) = (Arc::clone(&broker.0.partitions), Arc::clone(&applied));
+            broker.0.openers[0].call(move || partitions.install(&image, opened)).await;
+        }
+        broker.publish(None, &ChangedTopics::default());
+        queue.finish_batch();
+        broker.clean_log_dirs(broker.image()).await;
     }
 }
 

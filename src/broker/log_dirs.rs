@@ -160,6 +160,11 @@ impl LogDirs {
         self.dirs.iter().any(|dir| dir.why_failed().is_some() || !is_gone(dir))
     }
 
+    /// Returns whether it is certain that no log dir holds a replica. Waits for the disk.
+    pub(super) fn lacks(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<bool, PartitionError> {
+        Ok(!self.any_failed() && self.dir_for_existing(topic, name, index)?.is_none())
+    }
+
     /// Whether a checkpoint tells of records in a folder that is gone. Waits for the disk.
     pub(super) fn has_lost(&self, topic: TopicId, name: &str, index: PartitionIndex) -> bool {
         let had_records =

@@ -3,7 +3,7 @@
 //! Invariants: each replica that the metadata assigns to this node is in the table, in the directory queue, or among
 //! the offline ones. The work is proportional to what has changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 use tracing::{error, info};
 
-use super::directory_queue::DirectoryQueue;
+use super::directory_queue::{DirectoryQueue, Key};
 use super::emptied::check_not_emptied;
 use super::log_dirs::LogDirs;
-use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, RecoveryId, TopicId};
+use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::config::Resolved;
 use crate::log::LogError;
@@ -30,6 +30,9 @@ use crate::replica::follower::Leadership;
 use crate::replica::isr::{Replica, Standing};
 use crate::replica::leader::Assignment;
 
+const NEWER_THAN_METADATA: &str =
+    "its leader epoch is higher than that of the metadata, which must have been rolled back: see docs/recovery.md";
+
 /// The table of partitions.
 pub struct Partitions {
     context: Arc<BrokerContext>,
@@ -38,20 +41,21 @@ pub struct Partitions {
     pub(super) directories: DirectoryQueue,
     table: RwLock<BTreeMap<Key, Arc<Partition>>>,
     offline: watch::Sender<BTreeMap<Key, Offline>>,
-    /// The partitions that had no leader when their role was last applied.
-    leaderless: Mutex<BTreeSet<Key>>,
+    /// The partitions that had no leader when their role was last applied, and whether their directory is missing.
+    leaderless: Mutex<BTreeMap<Key, bool>>,
     /// Of partitions that are no more, so that the sums over all never fall.
     traffic_of_deleted: Mutex<TrafficCounts>,
 }
-
-pub(super) type Key = (TopicId, PartitionIndex);
 
 /// The result of opening a log in the background.
 pub(super) struct Opened {
     key: Key,
     name: Arc<str>,
-    result: Result<Arc<Partition>, PartitionError>,
+    result: OpenResult,
 }
+
+/// An opened partition, or `None` if it has no directory and must not get one yet.
+type OpenResult = Result<Option<Arc<Partition>>, PartitionError>;
 
 /// A replica that this node should have, and whose log cannot be used: its disk failed or is full, or it was damaged
 /// where it was durable. Its files are left as they are.
@@ -176,15 +180,16 @@ impl Partitions {
 
     /// Returns the log ends of the replicated partitions that have no leader in `image`.
     pub(super) fn leaderless_log_ends(&self, image: &Image) -> LogEnds {
-        let log_end = |&(topic, index): &Key| {
+        let log_end = |(&(topic, index), &is_missing): (&Key, &bool)| {
             let assigned = image.topics().get(topic)?.partition(index).filter(|it| it.state.leader.is_none())?;
-            Some(((topic, index), (assigned.state.leader_epoch, self.get(topic, index)?.end_with_epoch())))
+            let end = self.get(topic, index).map(|it| it.end_with_epoch()).or(is_missing.then_some(LogEnd::MISSING))?;
+            Some(((topic, index), (assigned.state.leader_epoch, end)))
         };
         let leaderless = self.leaderless().clone();
         leaderless.iter().filter_map(log_end).collect()
     }
 
-    fn leaderless(&self) -> MutexGuard<'_, BTreeSet<Key>> {
+    fn leaderless(&self) -> MutexGuard<'_, BTreeMap<Key, bool>> {
         self.leaderless.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -203,9 +208,9 @@ impl Partitions {
         if self.offline.borrow().get(&key).is_some_and(|offline| offline.until_restart) {
             return;
         }
-        let is_replicated = topic.partition(index).is_some_and(|it| it.replicas.len() > 1);
+        let is_compared = topic.partition(index).is_some_and(|it| it.replicas.len() > 1 || it.awaits_recovery());
         match role {
-            TargetRole::Wait if is_replicated => self.leaderless().insert(key),
+            TargetRole::Wait if is_compared => self.leaderless().insert(key, false),
             _ => self.leaderless().remove(&key),
         };
         let partition = match self.get(topic.id, index) {
@@ -229,14 +234,14 @@ impl Partitions {
         Some(Opened { key, name: Arc::clone(&topic.name), result: self.open(image, topic, key.1) })
     }
 
-    /// Adds logs that were opened in the background to the table. `image` may be newer than the one they were opened by.
+    /// Adds logs that were opened in the background to the table. `image` may have changed in the meantime.
     pub(super) fn install(&self, image: &Image, opened: Vec<Opened>) {
         let me = self.context.me;
         for Opened { key, name, result } in opened {
             let role = image.topics().get(key.0).and_then(|topic| target_role(image, topic, key.1, me));
             // If the replica was removed and then assigned again, it is opened again after the removal.
             let Some(role) = role.filter(|_| !self.directories.has_removal(key)) else {
-                result.iter().for_each(|partition| partition.mark_removed());
+                result.iter().flatten().for_each(|partition| partition.mark_removed());
                 self.directories.push_removal(key, &name);
                 continue;
             };
@@ -249,34 +254,38 @@ impl Partitions {
         self.offline.send_modify(|_| {});
     }
 
-    fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> Result<Arc<Partition>, PartitionError> {
+    fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> OpenResult {
+        let Some(assigned) = topic.partition(index) else { return Ok(None) };
         // A replica that a reassignment adds is copied from the leader. A stray would be truncated to match it.
-        if let Some(assigned) = topic.partition(index).filter(|it| it.settled().any(|node| node == self.context.me)) {
+        if assigned.awaits_recovery() || assigned.settled().any(|node| node == self.context.me) {
             self.log_dirs.restore_stray((topic.id, &topic.name, index), assigned.state.leader_epoch)?;
+        }
+        // The replica was moved or deleted in the lost history. A new, empty log must not be mistaken for it.
+        if assigned.awaits_recovery() && self.log_dirs.lacks(topic.id, &topic.name, index)? {
+            return Ok(None);
         }
         check_not_emptied(topic, index, self.context.me, &self.log_dirs)?;
         let settings = TopicSettings::of(topic.id, image, self.context.me, &self.node);
         let key = (topic.id, Arc::clone(&topic.name), index);
-        let partition = self.log_dirs.open_partition(&self.context, key, settings)?;
+        let partition = self.log_dirs.open_partition(&self.context, key.clone(), settings)?;
         // Replication would truncate such a log, or append to it in epochs that were already used.
-        let log_epoch = partition.end_with_epoch().epoch;
-        if let Some(assigned) = topic.partition(index).filter(|it| it.state.leader_epoch < log_epoch) {
-            return Err(PartitionError::Storage(format!(
-                "the log has reached leader epoch {log_epoch}, but the metadata only epoch {}. The metadata was rolled \
-                 back: see docs/recovery.md",
-                assigned.state.leader_epoch
-            )));
+        if partition.end_with_epoch().epoch > assigned.state.leader_epoch {
+            return Err(PartitionError::Storage(NEWER_THAN_METADATA.to_owned()));
         }
-        Ok(partition)
+        if settings.keep.compact.is_some() && is_leftover(&partition, assigned, self.context.me) {
+            partition.mark_removed();
+            self.log_dirs.remove_partition(topic.id, &topic.name, index)?;
+            return self.log_dirs.open_partition(&self.context, key, settings).map(Some);
+        }
+        Ok(Some(partition))
     }
 
     /// Adds an opened partition to the table and returns it, or records that it is offline.
-    fn insert(
-        &self,
-        key: Key,
-        name: &Arc<str>,
-        opened: Result<Arc<Partition>, PartitionError>,
-    ) -> Option<Arc<Partition>> {
+    fn insert(&self, key: Key, name: &Arc<str>, opened: OpenResult) -> Option<Arc<Partition>> {
+        let Some(opened) = opened.transpose() else {
+            self.leaderless().entry(key).and_modify(|is_missing| *is_missing = true);
+            return None;
+        };
         let inserted = opened.and_then(|partition| {
             self.table().insert(key, Arc::clone(&partition));
             self.offline.send_if_modified(|offline| offline.remove(&key).is_some());
@@ -354,7 +363,7 @@ impl Partitions {
     }
 
     fn remove_all(&self, keys: RangeInclusive<Key>) {
-        self.leaderless().extract_if(keys.clone(), |_| true).for_each(drop);
+        self.leaderless().extract_if(keys.clone(), |_, _| true).for_each(drop);
         let gone: Vec<_> = self.table().extract_if(keys.clone(), |_, _| true).collect();
         for (_, partition) in gone {
             partition.mark_removed();
@@ -368,6 +377,8 @@ impl Partitions {
             gone = offline.extract_if(keys, |_, _| true).collect();
             !gone.is_empty()
         });
+        // The next start decides about a log that is newer than the metadata.
+        gone.retain(|(_, replica)| !replica.why.ends_with(NEWER_THAN_METADATA));
         gone.iter().for_each(|(key, replica)| self.remove_directory(*key, &replica.topic));
     }
 
@@ -397,6 +408,15 @@ impl Partitions {
             }
         }
     }
+}
+
+/// Returns whether a log may be left over from before its replica was reassigned away and back. In between, compaction
+/// may have removed a transaction marker or a tombstone that the log lacks, so it must be copied again.
+fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
+    let (state, end) = (&assigned.state, partition.end_with_epoch());
+    let is_being_added = assigned.only(me).is_subset_of(state.adding.without(state.isr).without(state.elr));
+    // Without a leader, or after an unclean election, the log may hold records that exist nowhere else.
+    is_being_added && end.offset.0 > 0 && state.leader.is_some() && state.unclean_epoch <= Some(end.epoch)
 }
 
 fn tell_of_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {

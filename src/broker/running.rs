@@ -1,7 +1,7 @@
 //! How a broker starts and stops.
 
 use super::coordinators::{self, Coordinators, GroupContext};
-use super::handle::{Broker, Inner};
+use super::handle::{Broker, Inner, process_directory_queue};
 use super::joining::Joining;
 use super::link::ControllerLink;
 use super::log_dirs::LogDirs;
@@ -11,7 +11,7 @@ use super::producer_ids::ProducerIds;
 use super::recently_fenced::RecentlyFenced;
 use super::transactions::{Endings, TransactionContext, transaction_settings};
 use super::view::View;
-use super::{directory_queue, runner, session, subscription, transactions};
+use super::{runner, session, subscription, transactions};
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
@@ -100,7 +100,7 @@ impl Running {
         let essential = |name, task| world.executor.spawn_essential(name, task);
         let tasks = [
             essential("broker.feed", Box::pin(subscription::follow(broker.clone()))),
-            essential("broker.directories", Box::pin(directory_queue::run(broker.clone()))),
+            essential("broker.directories", Box::pin(process_directory_queue(broker.clone()))),
             essential("broker.effects", Box::pin(runner::run(broker.clone()))),
             essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
             essential("broker.transactions", Box::pin(transactions::run(broker.clone(), endings))),

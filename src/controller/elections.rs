@@ -127,7 +127,11 @@ impl<'a> Judge<'a> {
         let mut new = PartitionState { isr: plan.isr, offline: plan.offline, recovery: plan.recovery, ..*old };
         new.elr = old.elr.without(plan.lost).without(plan.isr);
         let clean = self.elect(index, partition, &mut new, plan.election);
-        if plan.wiped && new.last_known_leader.is_some_and(|node| partition.only(node) == plan.lost) {
+        // After a recovery, the log ends show which replicas are missing.
+        if plan.wiped
+            && !partition.awaits_recovery()
+            && new.last_known_leader.is_some_and(|node| partition.only(node) == plan.lost)
+        {
             new.last_known_leader = None;
         }
         let min_isr = partition.effective_min_isr(self.min_insync_replicas);
@@ -227,8 +231,8 @@ impl<'a> Judge<'a> {
         of_settled.or_else(|| self.first(partition, able.active, able))
     }
 
-    /// Finds the first leader after a recovery of the metadata. Replicas on removed nodes are given up only if one of
-    /// the others was complete according to that metadata.
+    /// Finds the first leader after a recovery of the metadata. One replica that was complete according to that
+    /// metadata must still exist. Otherwise the records are on a lost disk, or on a broker that has yet to register.
     fn after_recovery(
         &self,
         index: PartitionIndex,
@@ -236,16 +240,23 @@ impl<'a> Judge<'a> {
         new: &PartitionState,
         able: &Able,
     ) -> Option<usize> {
-        let mut missing = partition.members(partition.all().without(able.active));
-        let may_give_up = self.unclean || !new.elr.and(able.active).is_empty();
+        let last_leader = new.last_known_leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
+        let has_log = |node| self.reported_end(node, index, partition).is_some_and(|end| end != LogEnd::MISSING);
         let is_ready = recovery::awaited_brokers(self.image).next().is_none()
-            && missing.all(|node| may_give_up && self.image.nodes().get(node).is_none());
-        match partition.replicas.len() {
-            _ if !is_ready => None,
-            // A sole replica does not report its log end.
-            1 => able.active.first_place(),
-            _ => self.most_complete(index, partition, Election::Keep, able),
-        }
+            && partition
+                .members(partition.all().without(able.active))
+                .all(|node| self.image.nodes().get(node).is_none());
+        // A last leader that has crashed is trusted only if it can be compared with all other replicas.
+        let trusted = if able.active == partition.all() { new.elr.with(last_leader) } else { new.elr };
+        let may_elect = self.unclean || partition.members(trusted.and(able.active)).any(has_log);
+        self.most_complete(index, partition, Election::Keep, able).filter(|_| is_ready && may_elect)
+    }
+
+    /// Returns the log end that a node has reported for a partition without a leader.
+    fn reported_end(&self, node: NodeId, index: PartitionIndex, partition: &Partition) -> Option<LogEnd> {
+        // Logs can still change while the partition has a leader, and losing the leader starts a new epoch.
+        let (leader_epoch, end) = self.image.nodes().get(node)?.log_ends.get(&(self.topic, index))?;
+        (partition.state.leader.is_none() && *leader_epoch == partition.state.leader_epoch).then_some(*end)
     }
 
     /// Finds the active replica with the most complete log. Returns `None` until every active replica has reported.
@@ -256,11 +267,7 @@ impl<'a> Judge<'a> {
         election: Election,
         able: &Able,
     ) -> Option<usize> {
-        // Logs can still change while the partition has a leader, and losing the leader starts a new epoch.
-        let reported_end = |node: NodeId| {
-            let (leader_epoch, end) = self.image.nodes().get(node)?.log_ends.get(&(self.topic, index))?;
-            (partition.state.leader.is_none() && *leader_epoch == partition.state.leader_epoch).then_some((node, *end))
-        };
+        let reported_end = |node: NodeId| Some((node, self.reported_end(node, index, partition)?));
         // A broker with a full disk may be unable to open its log. That must not block an operator's request.
         let is_full = |node| election == Election::Unclean && self.image.nodes().get(node).is_some_and(Node::is_full);
         let awaited = partition.members(able.active).filter(|node| !is_full(*node) || reported_end(*node).is_some());

@@ -76,6 +76,9 @@ fn takers(image: &Image) -> impl Iterator<Item = &Node> {
 /// The replicas that a plan starts from; none if the partition is to be left alone. One that moves is, unless it waits
 /// for a replica that is not there, which may be for ever.
 fn movable(image: &Image, topic: TopicId, partition: &Partition, emptied: &BTreeSet<NodeId>) -> Option<Vec<NodeId>> {
+    if partition.awaits_recovery() {
+        return None;
+    }
     let PartitionState { adding, offline, .. } = partition.state;
     let is_away = |node| !image.nodes().is_active(node) || partition.only(node).is_subset_of(offline);
     if partition.members(adding).any(is_away) {

@@ -52,6 +52,12 @@ pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterReassignments) -> Vec<
 
 fn reassign(draft: &mut Draft<'_>, wish: &Reassignment, keeps_replication_factor: bool) -> Result<(), Refused> {
     let (topic, partition) = draft.partition_named(&wish.topic, wish.partition)?;
+    // The only copy of the records may be on any of the replicas, including one that is being added.
+    if partition.awaits_recovery() {
+        let why =
+            "the partition is waiting for its first leader after a recovery of the metadata: see docs/recovery.md";
+        return Err(Refusal::InvalidReplicaAssignment.because(why));
+    }
     let settled: Vec<NodeId> = partition.settled().collect();
     let target = match &wish.replicas {
         Some(replicas) => {

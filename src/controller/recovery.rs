@@ -17,7 +17,7 @@ pub fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
 
 /// Continues the recovery of every waiting partition. Call this after a broker was unfenced or removed.
 pub(super) fn resume(draft: &mut Draft<'_>) {
-    if !draft.env.recovery.has_happened() || awaited_brokers(draft.image()).next().is_some() {
+    if !draft.env.recovery.has_happened() {
         return;
     }
     let mut changes = Changes::default();
@@ -33,15 +33,18 @@ pub(super) fn resume(draft: &mut Draft<'_>) {
     draft.record_changes(changes);
 }
 
-/// Adds the brokers to which the partition was moved in the lost history. Returns `None` if there are none.
+/// Adds the brokers to which the partition was moved in the lost history, as eligible leaders. Returns `None`
+/// if there are none.
 fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partition: &Partition) -> Option<Partition> {
     let holders = image.nodes().iter().filter(|node| {
-        partition.place(node.id).is_none() && node.strays.get(&id).is_some_and(|it| it.partitions.contains_key(&index))
+        let has_stray = node.strays.get(&id).is_some_and(|stray| stray.partitions.contains_key(&index));
+        has_stray && node.is_active() && partition.place(node.id).is_none()
     });
     let replicas = partition.replicas.iter().copied().chain(holders.map(|node| node.id));
     let replicas: Vec<NodeId> = replicas.take(REPLICAS_MAX).collect();
     (replicas.len() > partition.replicas.len()).then(|| {
         let mut extended = partition.rearranged(&replicas);
+        extended.state.elr = extended.state.elr.with(extended.all().without(partition.all()));
         extended.state.partition_epoch = extended.state.partition_epoch.next();
         extended
     })

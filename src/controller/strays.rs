@@ -15,7 +15,7 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::partitions::{Partition, PartitionState, REPLICAS_MAX, ReplicaSet};
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::reports::{StrayTopic, Strays};
-use crate::metadata::topics::Topic;
+use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
 use crate::metadata::{Fact, Image};
 
 /// The topic's settings were lost with the metadata, and the default retention could delete the adopted records.
@@ -86,6 +86,9 @@ fn create_topic(draft: &mut Draft<'_>, request: &AdoptStrays, name: String) -> R
     let topic = request.topic;
     topics::check_new_name(draft, &name)?;
     let mut configs: BTreeMap<&str, &str> = KEEP_EVERYTHING.into();
+    if INTERNAL_TOPICS.contains(&name.as_str()) {
+        configs.insert("cleanup.policy", "compact");
+    }
     configs.extend(request.configs.iter().map(|(key, value)| (key.as_str(), value.as_str())));
 
     draft.record(Fact::TopicCreated { topic, name });

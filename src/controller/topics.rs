@@ -9,9 +9,9 @@ use super::placement::{self, Assignment};
 use super::{Refusal, Refused};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::limits::PARTITIONS_PER_REQUEST_MAX;
-use crate::metadata::Fact;
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::topics::check_name;
+use crate::metadata::topics::{INTERNAL_TOPICS, check_name};
+use crate::metadata::{Fact, Image};
 use std::collections::BTreeMap;
 
 /// New topics.
@@ -102,6 +102,7 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreateTopics) -> Result<Ve
 
 fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicShape, Refused> {
     check_new_name(draft, &topic.name)?;
+    check_no_internal_strays(draft.image(), &topic.name)?;
     let shape = Shape::of(topic, draft.env.defaults)?;
     let id = draft.draw_topic_id();
     for (key, value) in &topic.configs {
@@ -120,6 +121,16 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicShape, Ref
     let partitions = assignment.partitions(draft.image(), id);
     draft.record(Fact::PartitionsCreated { topic: id, first: PartitionIndex(0), partitions });
     Ok(TopicShape { id, partitions: shape.partitions, replication_factor: shape.replication_factor })
+}
+
+/// An internal topic cannot be deleted, so a new one would make the offsets or transactions in its strays useless.
+fn check_no_internal_strays(image: &Image, name: &str) -> Result<(), Refused> {
+    let strays = image.nodes().iter().filter(|_| INTERNAL_TOPICS.contains(&name)).flat_map(|node| node.strays.iter());
+    match strays.filter(|(id, _)| !image.topics().was_deleted(**id)).find(|(_, stray)| stray.name == name) {
+        Some((id, _)) => Err(Refusal::PolicyViolation
+            .because(format!("brokers hold stray replicas of {name}: adopt or purge topic id {id} first"))),
+        None => Ok(()),
+    }
 }
 
 /// The assignments in the order of their partitions, if there are any.

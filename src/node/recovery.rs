@@ -31,8 +31,11 @@ use crate::log::LogDir;
 use crate::metadata::Image;
 use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
 pub use crate::quorum::Backup;
-use crate::quorum::{Bootstrap, Member, Roster, StoredMetadata, create_store, find_recovery};
+use crate::quorum::{Bootstrap, Controller, Member, Roster, StoredMetadata, create_store, find_recovery};
 use crate::telemetry::{Condition, Health};
+
+/// The leader of a healthy quorum probes its seeds this many times less often than a node without a quorum.
+const HEALTHY_PROBE_ROUNDS: u64 = 10;
 
 /// Why a recovery was not carried out. The data directory is still usable as before.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +43,7 @@ pub enum RecoveryError {
     #[error("{} is in use by a running node\nhint: stop the node first", .0.display())]
     NodeIsRunning(PathBuf),
     #[error(
-        "{} holds no metadata\nhint: use the data directory of a surviving voter, or run `dohle metadata restore`",
+        "{} holds no metadata\nhint: use the directory of a surviving voter, or run `dohle metadata restore`",
         .0.display()
     )]
     NoMetadata(PathBuf),
@@ -51,8 +54,8 @@ pub enum RecoveryError {
     #[error("{} does not record a node id\nhint: add --node-id with the id that this node had", .0.display())]
     UnknownNode(PathBuf),
     #[error(
-        "the backup belongs to cluster {backup}, but the data directory to cluster {directory}\nhint: check both paths. \
-         If the cluster was bootstrapped again by accident, see docs/recovery.md"
+        "the backup belongs to cluster {backup}, but the data directory to cluster {directory}\nhint: check both \
+         paths. If the cluster was bootstrapped again by accident, see docs/recovery.md"
     )]
     OtherCluster { backup: ClusterIdentity, directory: String },
     #[error(
@@ -162,7 +165,7 @@ impl Recovery {
         let latest = check_quorum_is_lost(world, ClusterIdentity { recovery, ..source.cluster }, addresses).await?;
 
         let highest_epoch = highest_leader_epoch(image).max(latest.epoch());
-        let recovery = RecoveryId::after(highest_epoch, world.clock.now().0, world.entropy.number() as u32);
+        let recovery = RecoveryId::after(highest_epoch, world.clock.now().0, old.node, world.entropy.number() as u32);
         let recovery = recovery.ok_or(RecoveryError::ClockTooLate)?;
         let image = recovered_image(image, source.cluster.recovery, recovery, lost);
         // The node corrects its address when it starts.
@@ -287,15 +290,15 @@ pub(super) async fn rejoin(
     Ok(identity)
 }
 
-/// Stops a running node when it finds a recovery that it has missed. A healthy quorum is not probed.
+/// Stops a running node when it finds a recovery that it has missed.
 pub(super) async fn watch(world: World, health: Health, services: ControlServices) {
-    loop {
+    for round in 1_u64.. {
         sleep(Duration::from_millis(SEEDS_ASKED_AGAIN_MS)).await;
         let Some(ours) = services.bootstrap.roster().filter(|_| health.is_met(Condition::Cluster)) else { continue };
-        // A recovered node that is still the only voter has no other way to notice a competing recovery.
-        let is_recovered_alone = ours.cluster.recovery.has_happened() && ours.controllers.len() == 1;
-        let has_silent_voter = services.controller.get().is_ok_and(|controller| controller.has_silent_voter());
-        if (is_recovered_alone || has_silent_voter || !health.is_met(Condition::QuorumLeader))
+        // Even a healthy quorum may be the former one, if it has replaced the recovered voter.
+        let is_due = |leader: &Controller| leader.has_silent_voter() || round.is_multiple_of(HEALTHY_PROBE_ROUNDS);
+        let leader = services.controller.get().ok().filter(|controller| controller.leader_term().is_ours);
+        if (leader.is_some_and(is_due) || !health.is_met(Condition::QuorumLeader))
             && let Some(roster) = services.bootstrap.find_missed_recovery(&world, &ours).await
         {
             let recovery = roster.cluster.recovery;

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use super::codec;
 use super::hard_state::{HardState, Promise};
+use super::timeouts::LATENCY_MAX;
 use super::types::Types;
 use crate::base::executor::Worker;
 use crate::base::ids::MetadataIndex;
@@ -65,6 +66,8 @@ struct Book {
     failure: Option<String>,
     /// How long the last write took, including its syncs.
     sync_latency: Duration,
+    /// Since when the current write has been queued or running.
+    writing_since: Option<Instant>,
 }
 
 /// What waits for a sync: an append of openraft's, or a caller.
@@ -106,7 +109,12 @@ impl RaftLog {
 
     /// Returns how long the last write took, including its syncs.
     pub(super) fn sync_latency(&self) -> Duration {
-        self.book().sync_latency
+        self.book().sync_latency.min(LATENCY_MAX)
+    }
+
+    /// Returns how long the current write has taken so far, if there is one.
+    pub(super) fn pending_write(&self) -> Option<Duration> {
+        self.book().writing_since.map(|since| since.elapsed())
     }
 
     fn book(&self) -> MutexGuard<'_, Book> {
@@ -121,6 +129,7 @@ impl RaftLog {
                 return Err(io::Error::other(failure.clone()));
             }
             change(&mut book);
+            book.writing_since.get_or_insert_with(Instant::now);
             std::mem::replace(&mut book.flush_is_due, true)
         };
         if !is_due {
@@ -154,6 +163,7 @@ impl RaftLog {
         let failure = {
             let mut book = self.book();
             book.sync_latency = started.elapsed();
+            book.writing_since = book.flush_is_due.then(Instant::now);
             match &result {
                 Ok(()) => book.tail.written(written_end),
                 Err(error) => book.failure = Some(format!("the metadata store failed for good: {error}")),

@@ -17,7 +17,7 @@ use crate::base::mutants::Mutant;
 const LATENCY_MEMORY: Duration = Duration::from_secs(10);
 
 /// Latencies above this value are treated as failures, and do not extend the timeouts any further.
-const LATENCY_MAX: Duration = Duration::from_secs(3);
+pub(super) const LATENCY_MAX: Duration = Duration::from_secs(3);
 
 /// The election timeout doubles at most this many times.
 const BACKOFF_STEPS_MAX: u32 = 3;
@@ -115,8 +115,7 @@ impl Timeouts {
             (None, _) if Mutant::FixedRaftTimeouts.lives() => self.election_min / 2,
             (None, 0) => self.election_min / 2,
             (None, elections) => {
-                self.election_min / 2 * 2_u32.pow((elections - 1).min(BACKOFF_STEPS_MAX))
-                    + 3 * sync_latency.min(LATENCY_MAX)
+                self.election_min / 2 * 2_u32.pow((elections - 1).min(BACKOFF_STEPS_MAX)) + 3 * sync_latency
             }
         };
         self.timer_start + (timeout + self.slack(now)).mul_f64(1.0 + jitter / 3.0)

@@ -52,6 +52,7 @@ impl Timers {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            self.observe_disk();
             let timeout = STEP_DOWN_TIMEOUTS * Duration::from_millis(self.tuning.election_ms) + quorum.slack();
             let timeout = timeout + 3 * quorum.log.sync_latency();
             if elected_at.elapsed() > timeout && !quorum.confirmed_since(Instant::now() - timeout) {
@@ -88,6 +89,7 @@ impl Timers {
                     if is_granted { granted.insert(voter) } else { granted.remove(&voter) };
                 }
             }
+            self.observe_disk();
             let now = Instant::now();
             let deadline = quorum.ways.timeouts.lock().election_deadline(quorum.log.sync_latency(), jitter, now);
             if now < deadline || !quorum.votes() {
@@ -98,8 +100,15 @@ impl Timers {
                 replies.extend(quorum.fellows().into_iter().map(|fellow| self.request_pre_vote(fellow)));
             }
         }
-        info!(event = "quorum.election_started", "this controller stood for election because it heard no leader");
+        info!(event = "quorum.election_started", "this controller stood for election after its election timeout");
         quorum.stand().await;
+    }
+
+    /// Extends the timeouts while a write is slow. Its end comes too late if the disk has just slowed down.
+    fn observe_disk(&self) {
+        if let Some(elapsed) = self.quorum.log.pending_write() {
+            self.quorum.ways.timeouts.lock().record_latency(elapsed, Instant::now());
+        }
     }
 
     async fn request_pre_vote(&self, voter: Fellow) -> (RaftId, bool) {

@@ -79,7 +79,7 @@ impl World {
 
     /// Recovers the metadata as `dohle quorum recover` does, with these nodes lost.
     pub fn recover(&mut self, lost: &[NodeId]) {
-        let next = RecoveryId::after(highest_leader_epoch(&self.image), 0, 0).unwrap();
+        let next = RecoveryId::after(highest_leader_epoch(&self.image), 0, NodeId(0), 0).unwrap();
         self.image = recovered_image(&self.image, self.recovery, next, lost);
         (self.recovery, self.index) = (next, self.image.applied());
     }
@@ -186,6 +186,6 @@ fn node_of(registration: &Registration) -> NodeId {
 /// An id that a person can recognise in a dump.
 pub fn text_id(text: &str) -> Uuid {
     let mut bytes = [b'.'; 16];
-    bytes[..text.len()].copy_from_slice(text.as_bytes());
+    bytes.iter_mut().zip(text.bytes()).for_each(|(byte, letter)| *byte = letter);
     Uuid(bytes)
 }

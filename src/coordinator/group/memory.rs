@@ -2,8 +2,8 @@
 //!
 //! A member outlives its connection by up to `group.max.session.timeout.ms`, and the client decides how large its
 //! metadata is. Each group is therefore charged for the data that its members have supplied, and a request that would
-//! exceed the budget fails with the retriable COORDINATOR_NOT_AVAILABLE. A request that needs no additional memory is
-//! always admitted, so existing members can rebalance and leave.
+//! exceed the budget fails with the retriable COORDINATOR_NOT_AVAILABLE. A rebalance makes the metadata of existing
+//! members grow a little, so they may use up to twice the budget. They can always leave.
 //!
 //! Groups that are loaded from the log are charged but never rejected, so usage can exceed the limit after a failover.
 
@@ -54,8 +54,16 @@ impl MemberBudget {
     /// The last quarter of the budget is reserved for small requests, so that clients with huge metadata do not lock
     /// out ordinary consumers.
     pub(super) fn admit(&self, old_bytes: usize, new_bytes: usize) -> Result<(), AppendError> {
-        let growth = new_bytes.saturating_sub(old_bytes);
-        let limit = if growth > GROUP_MEMBER_SMALL_BYTES_MAX { self.limit_bytes / 4 * 3 } else { self.limit_bytes };
+        self.admit_up_to(self.limit_bytes, new_bytes.saturating_sub(old_bytes))
+    }
+
+    /// Like [`Self::admit`], for members that are already in their group.
+    pub(super) fn admit_existing(&self, old_bytes: usize, new_bytes: usize) -> Result<(), AppendError> {
+        self.admit_up_to(self.limit_bytes.saturating_mul(2), new_bytes.saturating_sub(old_bytes))
+    }
+
+    fn admit_up_to(&self, small_limit: usize, growth: usize) -> Result<(), AppendError> {
+        let limit = if growth > GROUP_MEMBER_SMALL_BYTES_MAX { self.limit_bytes / 4 * 3 } else { small_limit };
         if growth == 0 || self.used_bytes() + growth <= limit {
             return Ok(());
         }

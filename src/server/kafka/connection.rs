@@ -157,6 +157,9 @@ impl<A: Answerer> Conversation<A> {
                 self.timeouts.moved();
             }
             self.note_answers();
+            if self.share.exceeds_response_limit() {
+                return Poll::Ready(Err(DisconnectReason::TooManyUnreadResponses));
+            }
             if self.received.has_next() && self.may_take() {
                 continue; // writing has freed capacity for the next request
             }

@@ -29,6 +29,8 @@ pub enum DisconnectReason {
     Slow { received: usize },
     #[error("there was no memory for a large request: too many others are on their way")]
     NoMemory,
+    #[error("its response is large, and clients that do not read theirs hold too much memory")]
+    TooManyUnreadResponses,
     #[error("max.connections was lowered, and others were used more recently")]
     NoPlace,
     #[error(transparent)]

@@ -7,7 +7,7 @@
 //!
 //! The bytes of answers are counted. While there are too many of them, no further request is taken from a connection
 //! that has an answer on its way, and fetches return as little as possible: clients that do not read cost one batch
-//! each.
+//! each. Other responses cannot shrink, so far above the budget a connection with a large one is closed.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,7 +17,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::base::limits::{KAFKA_ANSWER_BYTES_MAX, KAFKA_CONNECTION_BYTES_FREE};
+use crate::base::limits::{
+    KAFKA_ANSWER_BYTES_MAX, KAFKA_CONNECTION_BYTES_FREE, KAFKA_MESSAGE_BYTES_MAX, KAFKA_UNREAD_BYTES_FREE,
+};
 
 /// The budgets that all connections share.
 #[derive(Clone)]
@@ -107,6 +109,12 @@ impl Share {
         self.answer_bytes == 0 || self.memory.left_for_answers() > 0
     }
 
+    /// Returns whether this connection must be closed, because clients that do not read hold too much memory.
+    pub fn exceeds_response_limit(&self) -> bool {
+        self.answer_bytes > KAFKA_UNREAD_BYTES_FREE
+            && self.memory.answers.load(Ordering::Relaxed) > KAFKA_ANSWER_BYTES_MAX + KAFKA_MESSAGE_BYTES_MAX
+    }
+
     fn taken(&self) -> usize {
         self.taken.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
@@ -142,5 +150,16 @@ mod tests {
         assert!(modest.has_room_for_answer());
         modest.note_answers(0);
         assert_eq!(memory.left_for_answers(), KAFKA_ANSWER_BYTES_MAX);
+    }
+
+    #[test]
+    fn only_large_responses_far_above_the_budget_close_their_connection() {
+        let memory = Memory::new(1);
+        let (mut holder, mut large, mut small) = (memory.share(), memory.share(), memory.share());
+        holder.note_answers(KAFKA_ANSWER_BYTES_MAX);
+        large.note_answers(KAFKA_MESSAGE_BYTES_MAX);
+        assert!(!large.exceeds_response_limit());
+        small.note_answers(KAFKA_UNREAD_BYTES_FREE);
+        assert!(large.exceeds_response_limit() && !small.exceeds_response_limit());
     }
 }

@@ -13,6 +13,7 @@ use dohle::base::ids::{
 use dohle::broker::{LogDirs, Partitions};
 use dohle::config::Resolved;
 use dohle::log::{Compaction, CompactionRules, DirMeta, LastShutdown, LogOptions, Step};
+use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Delta, Fact, Image};
@@ -256,6 +257,28 @@ fn a_log_that_is_newer_than_the_metadata_stays_offline() {
     let node = Node::start(node.machine, older);
     node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
     assert!(node.partitions.why_offline(OLD, PARTITION).unwrap().contains("rolled back"));
+}
+
+#[test]
+fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back() {
+    let (me, none) = (ReplicaSet::at(0), ReplicaSet::EMPTY);
+    for (adding, unclean_epoch, kept) in [(me, None, 0), (none, None, 60), (me, Some(LeaderEpoch(1)), 60)] {
+        let mut node = Node::new();
+        let image = node.image.clone();
+        node.create(OLD, NAME);
+
+        let mut node = Node::start(node.machine, image);
+        let (isr, leader, leader_epoch) = (ReplicaSet::at(1), Some(NodeId(2)), LeaderEpoch(1));
+        let state = PartitionState { isr, leader, leader_epoch, adding, unclean_epoch, ..Default::default() };
+        let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
+        node.apply(&[
+            Fact::TopicCreated { topic: OLD, name: NAME.into() },
+            Fact::ConfigSet { scope: ConfigScope::Topic(OLD), key: "cleanup.policy".into(), value: "compact".into() },
+            Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
+        ]);
+        node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
+        assert_eq!(node.partitions.get(OLD, PARTITION).unwrap().log_ends().end, Offset(kept));
+    }
 }
 
 /// Returns an image in which `OLD` was adopted by `node`, in leader epoch 1.

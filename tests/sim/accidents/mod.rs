@@ -82,6 +82,10 @@ fn topic_id(image: &Image, name: &str) -> Outcome<TopicId> {
 fn majority_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.size += cluster.random_below(3);
     start_and_fill(cluster, 3)?;
+    // Partitions that were never written must resume as well.
+    let idle = NewTopic { name: "idle".to_owned(), partitions: 3, replication_factor: 3, ..NewTopic::default() };
+    cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![idle], validate_only: false }))?;
+    cluster.hosts.pass(Duration::from_secs(4))?;
     let (survivor, before) = (cluster.random_below(VOTERS), cluster.image());
     (0..VOTERS).for_each(|at| cluster.hosts.kill(at));
     other_voters(survivor).for_each(|at| cluster.hosts.all[at].machine.disk.wipe());
@@ -146,14 +150,18 @@ fn voters_return_after_a_recovery(cluster: &mut TestCluster<'_>) -> Outcome {
 
 /// After the backup, a partition moves, partitions and a topic are added, and leaders change.
 fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
-    cluster.size = 4;
+    // In half of the runs, the backup does not know the fourth broker.
+    cluster.size += cluster.random_below(2);
     start_and_fill(cluster, cluster.rng.between(1, 2) as i16)?;
     let (image, identity) = (cluster.image(), cluster.hosts.all[0].identity().ok_or("node 1 has stopped")?);
     let metadata = StoredMetadata { image: Image::clone(&image), ..StoredMetadata::default() };
     let backup = Backup { cluster: identity, metadata };
 
+    cluster.size = VOTERS + 1;
+    cluster.start(VOTERS);
+    cluster.wait_until_healthy()?;
     let old = partitions(&image).next().ok_or("there is no partition")?;
-    let new = (0..cluster.size).map(node_at).filter(|node| old.place(*node).is_none()).take(old.replicas.len());
+    let new = (0..cluster.size).rev().map(node_at).filter(|node| old.place(*node).is_none()).take(old.replicas.len());
     let moved = Reassignment { topic: TOPIC.to_owned(), partition: PartitionIndex(0), replicas: Some(new.collect()) };
     let reassignments = AlterReassignments { partitions: vec![moved], keeps_replication_factor: true };
     cluster.submit(Command::AlterReassignments(reassignments))?;

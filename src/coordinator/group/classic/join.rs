@@ -71,7 +71,7 @@ impl ClassicGroup {
         let (request, instance) = (join.request, join.request.group_instance_id.as_ref());
         let protocols = protocol_bytes(&request.protocols);
         if let Some(member) = self.members.get(&request.member_id) {
-            return env.member_budget.admit(protocol_bytes(&member.protocols), protocols);
+            return env.member_budget.admit_existing(protocol_bytes(&member.protocols), protocols);
         }
         let replaced = instance.filter(|_| request.member_id.is_empty()).and_then(|it| self.static_member(it));
         let replaced = replaced.map(|id| &self.members[id]);

@@ -51,7 +51,7 @@ impl ClassicGroup {
             |given: &SyncGroupRequestAssignment| (given.member_id.clone(), Bytes::copy_from_slice(&given.assignment));
         let mut given: BTreeMap<Text, Bytes> = assignments.iter().map(copied).collect();
         let old_bytes = self.members.values().map(|member| member.assignment.len()).sum();
-        env.member_budget.admit(old_bytes, given.values().map(Bytes::len).sum()).map_err(AppendError::code)?;
+        env.member_budget.admit_existing(old_bytes, given.values().map(Bytes::len).sum()).map_err(AppendError::code)?;
         let protocol = self.protocol.clone().unwrap_or_default();
         let members = self.members.iter();
         let members =

@@ -57,6 +57,16 @@ fn existing_members_rejoin_when_the_budget_is_exceeded_after_a_failover() {
 }
 
 #[test]
+fn existing_members_may_grow_in_a_rebalance_when_the_budget_is_full() {
+    let mut shard = limited_shard();
+    let member = shard.stable_group(1).remove(0);
+    shard.member_budget = MemberBudget::new(shard.member_budget.used_bytes());
+    shard.fail_over();
+    assert_eq!(rejection(&mut shard, &consumer()), Some(ErrorCode::CoordinatorNotAvailable));
+    assert_eq!(rejection(&mut shard, &Hello { member: member.member_id, owned: vec![0; 100], ..consumer() }), None);
+}
+
+#[test]
 fn assignments_are_charged() {
     let mut shard = limited_shard();
     let (member_id, _) = shard.join_with_id(&consumer());
