@@ -50,6 +50,8 @@ pub struct Watch {
     wiped_controllers: BTreeSet<RaftId>,
     leaders: BTreeMap<(PartitionIndex, LeaderEpoch), usize>,
     replicas: BTreeMap<(usize, PartitionIndex), Replica>,
+    /// The metadata entries that removed a replica, until its broker has applied them.
+    removals: BTreeSet<(usize, PartitionIndex, MetadataIndex)>,
     /// Where the log of a leader ended before its epoch began; or earlier.
     epoch_starts: BTreeMap<(PartitionIndex, LeaderEpoch), Offset>,
     /// Who was taken into an ISR just now, by the leader of that epoch.
@@ -206,6 +208,8 @@ impl Watch {
             for why in wrong_with(now, before, image) {
                 self.violated(format!("metadata at {}, partition {index}: {why}", image.applied()));
             }
+            let removed = before.iter().flat_map(|it| it.replicas.iter()).filter(|node| now.place(**node).is_none());
+            self.removals.extend(removed.map(|node| (place_of(*node), index, image.applied())));
             let epoch = now.state.leader_epoch;
             if let Some(before) = before.filter(|before| before.state.leader_epoch == epoch) {
                 let new = now.isr().filter(|node| !before.isr().any(|old| old == *node));
@@ -252,6 +256,11 @@ impl Watch {
     fn on_replica(&mut self, at: usize, node: &Inside, index: PartitionIndex) {
         let image = node.broker.image();
         let Some(topic) = image.topics().named(TOPIC) else { return };
+        // A broker that catches up may remove a replica and create it again within one step.
+        let applied = (at, index, MetadataIndex(0))..=(at, index, image.applied());
+        if self.removals.extract_if(applied, |_| true).count() > 0 {
+            self.replicas.remove(&(at, index));
+        }
         if topic.partition(index).is_some_and(|assigned| assigned.place(node.broker.node()).is_none()) {
             self.replicas.remove(&(at, index)); // it has moved away; if it comes back, it begins anew
             return;
