@@ -89,6 +89,12 @@ impl LogDir {
         Ok(target)
     }
 
+    /// Returns the highest leader epoch in the epoch files of this directory's replicas, as far as they can be read.
+    pub fn highest_leader_epoch(&self) -> Option<LeaderEpoch> {
+        let epochs = |replica: PartitionFolder| stored_epochs(&*self.disk, &replica.path).unwrap_or_default();
+        self.partitions().ok()?.into_iter().flat_map(epochs).map(|(epoch, _)| epoch).max()
+    }
+
     /// Lists the topics that have a stray directory.
     pub fn stray_topics(&self) -> Result<Vec<TopicId>, LogError> {
         let path = self.path().join(STRAY_DIR);
@@ -214,11 +220,15 @@ fn inspect(disk: &dyn Disk, log: &Path) -> io::Result<(LogEnd, u64)> {
     }
     let end = end.unwrap_or(LogEnd::EMPTY);
     // A new leader epoch must also exceed the epochs in which this replica led without appending anything.
-    let epochs = disk.read(&log.join(EPOCHS))?.unwrap_or_default();
-    let epochs = String::from_utf8_lossy(&epochs);
-    let begun = epochs.lines().filter_map(|line| {
+    let begun = stored_epochs(disk, log)?.into_iter().filter(|(_, start)| *start <= end.offset);
+    Ok((LogEnd { epoch: begun.map(|(epoch, _)| epoch).fold(end.epoch, Ord::max), ..end }, bytes))
+}
+
+/// Reads the epochs of a log that is not open, with their start offsets. Damaged lines are skipped.
+fn stored_epochs(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(LeaderEpoch, Offset)>> {
+    let parse = |line: &str| {
         let (epoch, start) = line.split_once(' ')?;
-        epoch.parse().ok().filter(|_| start.parse().is_ok_and(|start| Offset(start) <= end.offset))
-    });
-    Ok((LogEnd { epoch: LeaderEpoch(begun.fold(end.epoch.0, i32::max)), ..end }, bytes))
+        Some((LeaderEpoch(epoch.parse().ok()?), Offset(start.parse().ok()?)))
+    };
+    Ok(String::from_utf8_lossy(&disk.read(&log.join(EPOCHS))?.unwrap_or_default()).lines().filter_map(parse).collect())
 }

@@ -190,7 +190,7 @@ impl Start<'_> {
         match bootstrap.confirm(self.world, &identity.roster).await {
             Confirmed::Others { seed, cluster } => {
                 let path = self.config.data_dir.clone();
-                Err(StartError::SeedsOfOthers { path, ours, seed, theirs: cluster })
+                Err(StartError::SeedsOfOthers { path, ours, seed, theirs: Box::new(cluster) })
             }
             Confirmed::Rebootstrapped { seed } => {
                 warn!(

@@ -3,7 +3,7 @@
 //! Both lie in the first log dir, so that a node is kept by keeping its `log.dirs`. Nodes that began when they lay
 //! apart from it go on where they are.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
@@ -36,7 +36,9 @@ pub(super) fn settle(world: &World, config: &NodeConfig) -> Result<NodeConfig, S
         return Ok(config.with_data_dir(former));
     }
     refuse_foreign_log_dirs(world, config)?;
-    Ok(config.clone())
+    // A node that has lost `node.toml` can use its log dirs only under its former id.
+    let former_id = |path: &PathBuf| Some(LogDir::at(world.disk.clone(), path).meta().ok()??.node);
+    Ok(NodeConfig { node_id: config.node_id.or_else(|| config.log_dirs.iter().find_map(former_id)), ..config.clone() })
 }
 
 /// A node that founds a cluster can own no partitions yet. To find that out when it opens its log dirs is too late: the

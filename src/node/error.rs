@@ -49,7 +49,7 @@ pub enum StartError {
          directory (--data-dir); to go on in cluster {ours}, name nodes of it with --seeds",
         .path.display()
     )]
-    SeedsOfOthers { path: PathBuf, ours: ClusterIdentity, seed: String, theirs: ClusterIdentity },
+    SeedsOfOthers { path: PathBuf, ours: ClusterIdentity, seed: String, theirs: Box<ClusterIdentity> },
     #[error(
         "{} is a copy: node {node} runs at {address} with the same directory. Start another node with an empty \
          directory (--data-dir)",

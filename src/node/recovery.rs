@@ -43,7 +43,7 @@ pub enum RecoveryError {
     #[error("{} is in use by a running node\nhint: stop the node first", .0.display())]
     NodeIsRunning(PathBuf),
     #[error(
-        "{} holds no metadata\nhint: use the directory of a surviving voter, or run `dohle metadata restore`",
+        "{} holds no metadata\nhint: use the directory with a voter's node.toml, or run `dohle metadata restore`",
         .0.display()
     )]
     NoMetadata(PathBuf),
@@ -136,6 +136,8 @@ impl Recovery {
         backup: &Backup,
         node: Option<NodeId>,
     ) -> Result<Self, RecoveryError> {
+        // A mistyped path must not become a new data directory.
+        world.disk.list(data_dir).map_err(io_error(data_dir))?;
         let lock = lock(world, data_dir)?;
         let identity = match Identity::read(&*world.disk, data_dir, node) {
             Ok(Some(identity)) => identity,
@@ -164,7 +166,9 @@ impl Recovery {
         let addresses = peers.iter().map(|(_, address)| (*address).clone()).collect();
         let latest = check_quorum_is_lost(world, ClusterIdentity { recovery, ..source.cluster }, addresses).await?;
 
-        let highest_epoch = highest_leader_epoch(image).max(latest.epoch());
+        // If `node.toml` is lost, only the logs show that there was a later recovery.
+        let on_disk = log_dirs(world, data_dir).into_iter().filter_map(|log_dir| log_dir.highest_leader_epoch());
+        let highest_epoch = on_disk.fold(highest_leader_epoch(image).max(latest.epoch()), Ord::max);
         let recovery = RecoveryId::after(highest_epoch, world.clock.now().0, old.node, world.entropy.number() as u32);
         let recovery = recovery.ok_or(RecoveryError::ClockTooLate)?;
         let image = recovered_image(image, source.cluster.recovery, recovery, lost);
@@ -217,11 +221,14 @@ impl Summary {
     }
 }
 
+/// Returns the usual places of the first log dir. The offline commands do not read the node's configuration.
+fn log_dirs(world: &World, data_dir: &Path) -> [LogDir; 2] {
+    [data_dir, &data_dir.join(LOG_FOLDER)].map(|path| LogDir::at(world.disk.clone(), path))
+}
+
 /// Creates an identity for a data directory that has lost its `node.toml`.
 fn new_identity(world: &World, path: &Path, backup: &Backup, node: Option<NodeId>) -> Result<Identity, RecoveryError> {
-    // The data directory is either the first log dir, or its parent.
-    let read = |log_dir: &Path| LogDir::at(world.disk.clone(), log_dir).meta().transpose();
-    let meta = read(path).or_else(|| read(&path.join(LOG_FOLDER))).transpose();
+    let meta = log_dirs(world, path).iter().find_map(|log_dir| log_dir.meta().transpose()).transpose();
     let meta = meta.map_err(io::Error::other).map_err(io_error(path))?;
     if let Some(meta) = meta.as_ref().filter(|meta| meta.cluster != backup.cluster.id.to_string()) {
         return Err(RecoveryError::OtherCluster { backup: backup.cluster, directory: meta.cluster.clone() });

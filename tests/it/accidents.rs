@@ -212,6 +212,8 @@ fn a_backup_restores_topics_with_their_settings_and_later_records() {
     (1..=3).for_each(|id| fs::remove_dir_all(cluster.data_directory(id).join("metadata")).unwrap());
     assert_refused(offline(&cluster, 1, "quorum recover --yes"), 4, "metadata restore");
     assert_eq!(offline(&cluster, 1, &restore).0, Some(0));
+    // Node 2 has lost its identity too, and finds its id in its log directory.
+    ["node.toml", "hard_state"].iter().for_each(|it| fs::remove_file(cluster.data_directory(2).join(it)).unwrap());
     (1..=2).for_each(|id| cluster.restart(id));
     let status = json(&cluster, 1, "cluster status");
     assert!(

@@ -86,7 +86,8 @@ impl Dir {
             }
             Some(found) if found.cluster == meta.cluster && found.node == meta.node => found.directory,
             Some(_) => {
-                let what = "this log dir belongs to another node or cluster";
+                let what =
+                    "this log dir belongs to another node or cluster. If metadata was lost, see docs/recovery.md";
                 return Err(LogError::Malformed { path: path.join("meta.properties"), line: 1, what });
             }
         };

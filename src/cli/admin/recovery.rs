@@ -28,7 +28,10 @@ pub(in crate::cli) enum MetadataCommand {
 Examples:
   dohle metadata backup /var/backups/dohle.metadata"
     )]
-    Backup { file: PathBuf },
+    Backup {
+        /// The file to write
+        file: PathBuf,
+    },
     /// Make a stopped node the only voter, with the metadata of a backup
     #[command(
         after_help = "Use this when no controller has its metadata any more. Run it on one node only, as the user \
@@ -43,6 +46,7 @@ Examples:
 
 #[derive(Args)]
 pub(in crate::cli) struct RestoreArguments {
+    /// A file that `dohle metadata backup` wrote
     file: PathBuf,
     /// The data directory of the stopped node
     #[arg(long, value_name = "DIR")]
@@ -87,7 +91,8 @@ pub(super) async fn backup(file: &Path, node: &Node, world: &World, output: Outp
     let report = json!({
         "cluster_id": cluster.id.to_string(), "metadata_index": index.0, "topics": topics, "bytes": bytes.len(),
     });
-    let text = format!("wrote {}: {topics} topics, metadata index {index}, {} bytes\n", file.display(), bytes.len());
+    let text =
+        format!("wrote {}: metadata index {index}, topic count {topics}, {} bytes\n", file.display(), bytes.len());
     Ok(shown(&report, output, |_| text))
 }
 
@@ -135,8 +140,10 @@ fn finish(
     recovery.commit(world)?;
     if output == Output::Table {
         let node = recovery.summary.node_id;
-        console
-            .answer(&format!("\nNode {node} is now the only voter. Start it first, then restart the other nodes.\n"));
+        console.answer(&format!(
+            "\nNode {node} is now the only voter. Start it first, then start or restart the other nodes.\n\
+             Afterwards, check `dohle cluster status` and `dohle stray list`, and take a new backup.\n"
+        ));
     }
     Ok(())
 }
@@ -150,8 +157,8 @@ fn text(summary: &Summary) -> String {
     table.row(["metadata index".into(), summary.metadata_index.to_string()]);
     table.row(["metadata time".into(), time]);
     table.row(["topics".into(), summary.topics.to_string()]);
-    table.row(["lost nodes".into(), nodes(&summary.lost_nodes)]);
-    table.row(["brokers to wait for".into(), nodes(&summary.awaited_brokers)]);
+    table.row(["gives up nodes".into(), nodes(&summary.lost_nodes)]);
+    table.row(["waits for nodes".into(), nodes(&summary.awaited_brokers)]);
     let mut text = table.text();
     text += "\nLater changes to the metadata are lost, including topic settings such as retention.\n";
     for (partitions, consequence) in [
