@@ -242,7 +242,9 @@ impl Partitions {
             // If the replica was removed and then assigned again, it is opened again after the removal.
             let Some(role) = role.filter(|_| !self.directories.has_removal(key)) else {
                 result.iter().flatten().for_each(|partition| partition.mark_removed());
-                self.directories.push_removal(key, &name);
+                if !result.is_err_and(|error| error.to_string().ends_with(NEWER_THAN_METADATA)) {
+                    self.directories.push_removal(key, &name);
+                }
                 continue;
             };
             let settings = TopicSettings::of(key.0, image, me, &self.node);

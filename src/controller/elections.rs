@@ -248,7 +248,8 @@ impl<'a> Judge<'a> {
                 .all(|node| self.image.nodes().get(node).is_none());
         // A last leader that has crashed is trusted only if it can be compared with all other replicas.
         let trusted = if able.active == partition.all() { new.elr.with(last_leader) } else { new.elr };
-        let may_elect = self.unclean || partition.members(trusted.and(able.active)).any(has_log);
+        let may_elect =
+            partition.members(if self.unclean { able.active } else { trusted.and(able.active) }).any(has_log);
         self.most_complete(index, partition, Election::Keep, able).filter(|_| is_ready && may_elect)
     }
 

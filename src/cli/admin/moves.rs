@@ -159,7 +159,7 @@ pub(super) async fn carry_out(
     pace: Pace,
     progress: &mut Progress<'_>,
 ) -> Result<Moved, Failure> {
-    let mut begun = BTreeSet::new();
+    let (mut begun, mut has_failed) = (BTreeSet::new(), false);
     loop {
         let (moving, mut plan) = (moving(node).await?, planned(node, emptied, &Sizes::new()).await?);
         let moving: BTreeSet<_> = moving.into_iter().map(|it| (it.topic, it.partition)).collect();
@@ -176,9 +176,10 @@ pub(super) async fn carry_out(
         let next = next_moves(plan, &moving, pace);
         begun.extend(next.iter().map(|it| (it.topic.clone(), it.partition)));
         match begin(node, next).await {
-            // The cluster has changed since the first plan was made.
-            Err(_) if !first_plan.is_empty() => first_plan.clear(),
-            result => result?,
+            // The cluster may have changed since the plan was made, so a new plan gets one more chance.
+            Err(_) if !std::mem::replace(&mut has_failed, true) => first_plan.clear(),
+            Err(failure) => return Err(failure),
+            Ok(()) => has_failed = false,
         }
         sleep(LOOK_PAUSE).await;
     }

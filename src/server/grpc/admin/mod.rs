@@ -42,7 +42,7 @@ use tonic::service::Routes;
 use super::health;
 use crate::base::World;
 use crate::base::clock::WallClock;
-use crate::base::executor::BoxFuture;
+use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::{ClusterIdentity, NodeId};
 use crate::base::network::Network;
 use crate::broker::Broker;
@@ -102,6 +102,7 @@ struct Behind {
     services: NodeServices,
     network: Arc<dyn Network>,
     clock: Arc<dyn WallClock>,
+    worker: Arc<dyn Worker>,
     history: Arc<History>,
     changes: Arc<Mutex<ChangeCounts>>,
 }
@@ -122,7 +123,8 @@ impl AdminServices {
         };
         let recording = recorder.record(services.images.clone());
         let (network, clock) = (Arc::clone(&world.network), Arc::clone(&world.clock));
-        let is_first = self.0.set(Behind { services, network, clock, history, changes }).is_ok();
+        let worker = world.executor.worker("admin");
+        let is_first = self.0.set(Behind { services, network, clock, worker, history, changes }).is_ok();
         assert!(is_first, "a node finds its cluster once");
         recording
     }

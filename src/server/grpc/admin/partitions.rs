@@ -44,14 +44,21 @@ impl Partitions for AdminServices {
         let sizes = sizes.iter().take(REBALANCE_SIZES_MAX).filter_map(|size| {
             Some(((image.topics().named(&size.topic)?.id, PartitionIndex(size.partition)), size.bytes))
         });
-        let moves = controller::plan_with_sizes(&image, &emptied.into_iter().map(NodeId).collect(), &sizes.collect());
-        let planned: Vec<_> = moves.into_iter().map(|it| planned(&image, it)).collect();
+        let (emptied, sizes) = (emptied.into_iter().map(NodeId).collect(), sizes.collect());
+        // Planning for a large cluster must not delay Raft, which shares this thread.
+        let plan = move || {
+            let moves = controller::plan_with_sizes(&image, &emptied, &sizes);
+            Vec::from_iter(moves.into_iter().map(|it| planned(&image, it)))
+        };
+        let planned = self.behind()?.worker.call(plan).await;
         Ok(Response::new(stream::iter(planned.into_iter().map(Ok)).boxed()))
     }
 
     async fn reassign(&self, request: Request<ReassignRequest>) -> Result<Response<ReassignReply>, Status> {
         let origin = origin(&request, "Partitions/Reassign");
-        let partitions = request.into_inner().partitions.into_iter().map(|it| controller::Reassignment {
+        let (image, partitions) = (self.image()?, request.into_inner().partitions);
+        let (outdated, partitions): (Vec<_>, Vec<_>) = partitions.into_iter().partition(|it| is_outdated(&image, it));
+        let partitions = partitions.into_iter().map(|it| controller::Reassignment {
             topic: it.topic,
             partition: PartitionIndex(it.partition),
             replicas: Some(it.replicas.into_iter().map(NodeId).collect()),
@@ -61,8 +68,22 @@ impl Partitions for AdminServices {
             Reply::PartitionOutcomes(outcomes) => outcomes,
             other => return Err(nonsense(&other)),
         };
-        Ok(Response::new(ReassignReply { refused: outcomes.into_iter().filter_map(refused).collect() }))
+        let outdated = outdated.into_iter().map(|it| RefusedReassignment {
+            topic: it.topic,
+            partition: it.partition,
+            why: "its replicas have changed since the plan was made".to_owned(),
+        });
+        let refused = outdated.chain(outcomes.into_iter().filter_map(refused)).collect();
+        Ok(Response::new(ReassignReply { refused }))
     }
+}
+
+/// Returns whether a reassignment was planned for other replicas than the partition has now.
+fn is_outdated(image: &Image, planned: &Reassignment) -> bool {
+    let topic = image.topics().named(&planned.topic);
+    let partition = topic.and_then(|topic| topic.partition(PartitionIndex(planned.partition)));
+    let before = planned.before.iter().copied().map(NodeId);
+    !planned.before.is_empty() && partition.is_some_and(|it| !it.replicas.iter().copied().eq(before))
 }
 
 fn planned(image: &Image, it: controller::Reassignment) -> Reassignment {
@@ -79,4 +100,23 @@ fn planned(image: &Image, it: controller::Reassignment) -> Reassignment {
 fn refused(it: PartitionOutcome) -> Option<RefusedReassignment> {
     let why = it.outcome.err()?.to_string();
     Some(RefusedReassignment { topic: it.topic, partition: it.partition.0, why })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{MetadataIndex, Uuid};
+    use crate::metadata::{Fact, partitions};
+
+    #[test]
+    fn a_reassignment_is_outdated_if_it_names_other_current_replicas() {
+        let (mut image, topic) = (Image::default(), TopicId(Uuid([7; 16])));
+        let partition = partitions::Partition { replicas: [1, 2].map(NodeId).into(), state: Default::default() };
+        image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: "orders".into() });
+        let created = Fact::PartitionsCreated { topic, first: PartitionIndex(0), partitions: vec![partition] };
+        image.apply(MetadataIndex(1), &created);
+        let planned = |before| Reassignment { topic: "orders".into(), partition: 0, before, replicas: vec![3] };
+        assert!(is_outdated(&image, &planned(vec![1])));
+        assert!(!is_outdated(&image, &planned(vec![1, 2])) && !is_outdated(&image, &planned(Vec::new())));
+    }
 }
