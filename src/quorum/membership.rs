@@ -74,7 +74,9 @@ impl Wanted<'_> {
             let is_unwanted = (self.vote)(voter.id.node()) == Vote::Never;
             let is_free = is_unwanted || self.is_lost(voter);
             let itself = learners.iter().position(|id| id.node() == voter.id.node() && !self.is_heard(voter));
-            let heir = itself.or_else(|| (is_free && !learners.is_empty()).then_some(0));
+            // A node on a new disk replaces only its former self, or it would hold two of the votes.
+            let other = || learners.iter().position(|id| is_free && next.iter().all(|it| it.node() != id.node()));
+            let heir = itself.or_else(other);
             if heir.is_some() || is_unwanted && !self.awaits_heirs && next.len() > 1 {
                 next.remove(&voter.id);
                 next.extend(heir.map(|heir| learners.remove(heir)));
@@ -200,6 +202,13 @@ mod tests {
         assert_eq!(voters, [id(1, 1), id(2, 1), id(3, 2)].into());
         let twin = wanted(3, &|_| Vote::Auto).voters(&[voter(1), voter(2), voter(3), returned]);
         assert_eq!(twin, [id(1, 1), id(2, 1), id(3, 1)].into(), "who is alive is not replaced by a twin");
+    }
+
+    #[test]
+    fn a_node_on_a_new_disk_does_not_take_the_place_of_another() {
+        let members = [voter(1), voter(2), member(3, true, 2 * MISSED), Standing { id: id(3, 2), ..learner(3) }];
+        let vote = |node| if node == NodeId(2) { Vote::Never } else { Vote::Auto };
+        assert_eq!(wanted(3, &vote).voters(&members), [id(1, 1), id(3, 2)].into());
     }
 
     #[test]

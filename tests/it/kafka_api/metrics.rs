@@ -119,12 +119,13 @@ fn scrapes_that_were_given_up_are_not_gathered() {
         answered += 1;
     }
     let for_half = (ticks(&worker) - before) * (GIVEN_UP / 2) / answered;
-    let before = ticks(&worker);
     // All connect before the first asks, because a full backlog makes the next one wait for a second.
     let impatient: Vec<_> = (0..GIVEN_UP).map(|_| TcpStream::connect(cluster.admin(1)).unwrap()).collect();
     impatient.iter().for_each(|mut stream| stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap());
-    impatient[5].peek(&mut [0]).unwrap(); // by now the node has begun with all
+    // The node accepts connections in order, but does not serve their requests in order.
+    assert_eq!(http_text(cluster.admin(1), "/livez").unwrap().0, 200);
     drop(impatient);
+    let before = ticks(&worker);
     scrape();
     let spent = ticks(&worker) - before;
     assert!(spent < for_half, "{spent} ticks, and half as many scrapes take {for_half}");
