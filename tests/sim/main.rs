@@ -3,7 +3,7 @@
 //! Every run is a process of its own, because runs inside one process were seen to influence each other. Two runs of a
 //! seed must write the same trace, byte by byte. A set of runs counts only if enough happened in it.
 //!
-//!     cargo test --test sim            twenty clusters and a few quorums, as part of `cargo test`
+//!     cargo test --test sim            two dozen clusters and a few quorums, as part of `cargo test`
 //!     cargo sim --seeds 1000           more of them, in an optimised build; the first ten run twice
 //!     cargo sim --once …, --twice …    run every seed once, or every seed twice
 //!     cargo sim --from 7               one seed again

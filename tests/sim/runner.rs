@@ -366,11 +366,10 @@ fn difference(first: &[u8], second: &[u8]) -> String {
     format!("two runs differ, first at line {place:?}:\n  {}\n  {}", line(&first), line(&second))
 }
 
-/// Twenty clusters and a few with transactions, a few quorums, every way to become a cluster, and the proof that a seed
-/// decides everything.
+/// Runs enough seeds of each scene to cover every kind of fault, and checks that seeds replay exactly.
 fn everything() -> Vec<Failure> {
     let sets = [
-        Set::first(Scene::Cluster, 20, 2),
+        Set::first(Scene::Cluster, 24, 2),
         Set::first(Scene::Transactions, 4, 1),
         Set::first(Scene::Quorum, 2, 2),
         Set::first(Scene::Founding, founding::COUNT, 1),
