@@ -264,7 +264,10 @@ impl Broker {
     }
 
     /// Applies new metadata to this node's partitions, then publishes the image.
-    pub(super) async fn act_on(&self, image: Image, delta: Delta) {
+    ///
+    /// If `may_wait` is set, a change that creates or deletes partitions waits briefly for their directories, so that
+    /// new partitions are normally ready when clients learn of them. Waiting clears the flag.
+    pub(super) async fn act_on(&self, image: Image, delta: Delta, may_wait: &mut bool) {
         let old = self.image();
         let new = Arc::new(image);
         self.0.link.locate(&new);
@@ -285,8 +288,7 @@ impl Broker {
                 self.reconcile(before, Arc::clone(&new), delta).await;
             }
             directories.enable();
-            // New partitions are normally ready when clients learn of them. A backlog is not waited for again.
-            if was_idle {
+            if topics.any && was_idle && std::mem::take(may_wait) {
                 drop(timeout(Duration::from_millis(DIRECTORY_WAIT_MS_MAX), directories.wait_until_idle()).await);
             }
         }

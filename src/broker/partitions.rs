@@ -30,9 +30,6 @@ use crate::replica::follower::Leadership;
 use crate::replica::isr::{Replica, Standing};
 use crate::replica::leader::Assignment;
 
-const NEWER_THAN_METADATA: &str =
-    "its leader epoch is higher than that of the metadata, which must have been rolled back: see docs/recovery.md";
-
 /// The table of partitions.
 pub struct Partitions {
     context: Arc<BrokerContext>,
@@ -64,12 +61,19 @@ pub struct Offline {
     pub topic: Arc<str>,
     pub index: PartitionIndex,
     pub why: Arc<str>,
-    /// Its log dir was full. That may pass, so opening it is tried again, and it is not reported to the controller as
-    /// offline.
-    pub wants_room: bool,
-    /// Its log failed while it was in use. The next start recovers it, as after a crash; this run, which may have begun
-    /// after a clean stop, would open it as one that was closed. So it does not open it again.
-    pub until_restart: bool,
+    cause: OfflineCause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum OfflineCause {
+    /// The log dir is full. Opening is retried, and the replica is not reported to the controller.
+    NoSpace,
+    /// The log could not be opened, or its log dir has failed.
+    Unusable,
+    /// The log is newer than the metadata. It is kept even if the metadata removes the replica.
+    NewerThanMetadata,
+    /// The log failed while it was in use. Only the next start recovers it; this run would treat it as cleanly closed.
+    FailedInUse,
 }
 
 impl Partitions {
@@ -93,16 +97,20 @@ impl Partitions {
 
     /// Offline replicas that the controller must know of; not those that only want room.
     pub fn lost(&self) -> Vec<Key> {
-        self.offline_keys(|replica| !replica.wants_room)
+        self.offline_keys(|replica| replica.cause != OfflineCause::NoSpace)
     }
 
     /// Offline replicas that only want room: opening them is tried again.
     pub fn wanting_room(&self) -> Vec<Key> {
-        self.offline_keys(|replica| replica.wants_room)
+        self.offline_keys(|replica| replica.cause == OfflineCause::NoSpace)
     }
 
     fn offline_keys(&self, is_meant: impl Fn(&Offline) -> bool) -> Vec<Key> {
         self.offline.borrow().iter().filter(|(_, replica)| is_meant(replica)).map(|(key, _)| *key).collect()
+    }
+
+    fn needs_restart(&self, key: Key) -> bool {
+        self.offline.borrow().get(&key).is_some_and(|replica| replica.cause == OfflineCause::FailedInUse)
     }
 
     /// Notified whenever the set of offline replicas changes.
@@ -205,7 +213,7 @@ impl Partitions {
             return self.remove(topic.id, index);
         };
         let (key, name) = ((topic.id, index), &topic.name);
-        if self.offline.borrow().get(&key).is_some_and(|offline| offline.until_restart) {
+        if self.needs_restart(key) {
             return;
         }
         let is_compared = topic.partition(index).is_some_and(|it| it.replicas.len() > 1 || it.awaits_recovery());
@@ -228,7 +236,7 @@ impl Partitions {
         let topic = image.topics().get(key.0)?;
         topic.partition(key.1)?.place(self.context.me)?;
         // A partition that fails leaves the table and becomes offline in one step, so this order misses neither state.
-        if self.get(key.0, key.1).is_some() || self.offline.borrow().get(&key).is_some_and(|it| it.until_restart) {
+        if self.get(key.0, key.1).is_some() || self.needs_restart(key) {
             return None;
         }
         Some(Opened { key, name: Arc::clone(&topic.name), result: self.open(image, topic, key.1) })
@@ -242,7 +250,7 @@ impl Partitions {
             // If the replica was removed and then assigned again, it is opened again after the removal.
             let Some(role) = role.filter(|_| !self.directories.has_removal(key)) else {
                 result.iter().flatten().for_each(|partition| partition.mark_removed());
-                if !result.is_err_and(|error| error.to_string().ends_with(NEWER_THAN_METADATA)) {
+                if !matches!(result, Err(PartitionError::NewerThanMetadata)) {
                     self.directories.push_removal(key, &name);
                 }
                 continue;
@@ -272,7 +280,7 @@ impl Partitions {
         let partition = self.log_dirs.open_partition(&self.context, key.clone(), settings)?;
         // Replication would truncate such a log, or append to it in epochs that were already used.
         if partition.end_with_epoch().epoch > assigned.state.leader_epoch {
-            return Err(PartitionError::Storage(NEWER_THAN_METADATA.to_owned()));
+            return Err(PartitionError::NewerThanMetadata);
         }
         if settings.keep.compact.is_some() && is_leftover(&partition, assigned, self.context.me) {
             partition.mark_removed();
@@ -325,7 +333,7 @@ impl Partitions {
         drop(partition.apply_role(&TargetRole::Wait));
         partition.mark_removed();
         let (key, topic) = ((partition.topic, partition.index), Arc::clone(&partition.name));
-        let offline = Offline { topic, index: key.1, why: cause.into(), wants_room: false, until_restart: true };
+        let offline = Offline { topic, index: key.1, why: cause.into(), cause: OfflineCause::FailedInUse };
         {
             // At once: whoever does not find it in the table any more must find why, or would open it anew.
             let mut table = self.table();
@@ -344,14 +352,12 @@ impl Partitions {
 
     /// Returns whether that is new.
     fn note_offline(&self, key: Key, name: &Arc<str>, error: &PartitionError) -> bool {
-        let wants_room = *error == PartitionError::NoSpace;
-        let now = Offline {
-            topic: Arc::clone(name),
-            index: key.1,
-            why: error.to_string().into(),
-            wants_room,
-            until_restart: false,
+        let cause = match error {
+            PartitionError::NoSpace => OfflineCause::NoSpace,
+            PartitionError::NewerThanMetadata => OfflineCause::NewerThanMetadata,
+            _ => OfflineCause::Unusable,
         };
+        let now = Offline { topic: Arc::clone(name), index: key.1, why: error.to_string().into(), cause };
         self.offline.send_if_modified(|offline| offline.insert(key, now.clone()) != Some(now))
     }
 
@@ -380,7 +386,7 @@ impl Partitions {
             !gone.is_empty()
         });
         // The next start decides about a log that is newer than the metadata.
-        gone.retain(|(_, replica)| !replica.why.ends_with(NEWER_THAN_METADATA));
+        gone.retain(|(_, replica)| replica.cause != OfflineCause::NewerThanMetadata);
         gone.iter().for_each(|(key, replica)| self.remove_directory(*key, &replica.topic));
     }
 

@@ -9,9 +9,10 @@
 //! the node.
 
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, error};
 
@@ -27,7 +28,8 @@ use crate::rpc::controller as proto;
 
 /// Follows for ever, one controller after another.
 pub(super) async fn follow(broker: Broker) {
-    let mut following = MetadataSubscriber { broker, image: Image::default(), parts: Vec::new(), left: Vec::new() };
+    let (image, parts, left) = Default::default();
+    let mut following = MetadataSubscriber { broker, image, parts, left, may_wait: true };
     loop {
         match following.listen().await {
             End::Interrupted(_) if Mutant::FeedNotResumed.lives() => return pending().await,
@@ -69,6 +71,9 @@ struct MetadataSubscriber {
     parts: Vec<Fact>,
     /// The controllers that were left since one had news, in that order: none is tried again before all others were.
     left: Vec<String>,
+    /// Whether the next change may wait for partition directories. It is set only when the feed has nothing more to
+    /// read, so that the waits of many changes cannot add up and delay a failover.
+    may_wait: bool,
 }
 
 impl MetadataSubscriber {
@@ -98,7 +103,12 @@ impl MetadataSubscriber {
         })?;
         let begun = Instant::now();
         loop {
-            let frame = link.unless_doubted(address, timeout(silence, frames.message())).await?;
+            let next = poll_fn(|context| {
+                let next = frames.poll_next_unpin(context);
+                self.may_wait |= next.is_pending();
+                next.map(Option::transpose)
+            });
+            let frame = link.unless_doubted(address, timeout(silence, next)).await?;
             let frame = frame.map_err(|_| format!("{address} fell silent"))?;
             match frame.map_err(|status| status.to_string())?.and_then(|frame| frame.frame) {
                 Some(frame) if lacks_news(&frame) && begun.elapsed() >= Duration::from_millis(FEED_STAY_MS_MIN) => {
@@ -140,7 +150,7 @@ impl MetadataSubscriber {
         let mut image = self.image.clone();
         let delta = image.apply_batch(index, &decode(index, bytes)?)?;
         self.image = image;
-        self.broker.act_on(self.image.clone(), delta).await;
+        self.broker.act_on(self.image.clone(), delta, &mut self.may_wait).await;
         Ok(())
     }
 
@@ -151,7 +161,7 @@ impl MetadataSubscriber {
             let image = snapshot::rebuild(index, StateHash(part.state_hash), std::mem::take(&mut self.parts))?;
             let delta = Delta::between(&self.image, &image);
             self.image = image;
-            self.broker.act_on(self.image.clone(), delta).await;
+            self.broker.act_on(self.image.clone(), delta, &mut self.may_wait).await;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What brokers report about the logs on their disks, so that the controller can compare replicas.
+//! Reports from brokers about the logs on their disks, which the controller uses to compare replicas.
 //!
 //! A *stray* is a replica of a topic that the metadata does not know. The broker sets it aside until an operator adopts
 //! or purges it. *Log ends* are reported for partitions without a leader.

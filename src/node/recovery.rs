@@ -78,7 +78,7 @@ pub struct Recovery {
     _lock: Box<dyn Lock>,
 }
 
-/// What a recovery keeps, and what it may lose.
+/// A description of the state that a recovery keeps and the state that it may lose.
 #[derive(Serialize, Debug)]
 pub struct Summary {
     pub cluster_id: String,

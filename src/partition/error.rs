@@ -60,6 +60,8 @@ pub enum PartitionError {
     /// From the coordinator whose state the partition holds.
     #[error("the coordinator that keeps its state in this partition has refused")]
     ByCoordinator { code: ErrorCode },
+    #[error("the log's leader epoch is above that of the metadata, which was rolled back; see docs/recovery.md")]
+    NewerThanMetadata,
     #[error("the log of this partition failed: {0}")]
     Storage(String),
 }
@@ -161,7 +163,7 @@ impl PartitionError {
             Self::TooManyProducers => ErrorCode::NotEnoughReplicas,
             Self::Record(error) => record_code(error),
             Self::ByCoordinator { code } => *code,
-            Self::NoSpace | Self::Storage(_) => ErrorCode::KafkaStorageError,
+            Self::NoSpace | Self::NewerThanMetadata | Self::Storage(_) => ErrorCode::KafkaStorageError,
         }
     }
 }

@@ -31,7 +31,7 @@ pub struct Reader {
     end: usize,
     flexible: bool,
     string_bytes_max: usize,
-    /// What is left of the budget for array elements and tagged fields.
+    /// The remaining budget for array elements and tagged fields.
     budget_bytes: usize,
     /// Length of the strings read so far in the enclosing array elements. `None` outside of arrays.
     enclosing_bytes: Option<usize>,

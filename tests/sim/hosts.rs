@@ -24,7 +24,7 @@ use crate::world::trace::Trace;
 
 pub const NAMES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];
 
-/// Whether these hosts run these nodes, all in one cluster in which all of them are active.
+/// Returns whether each host runs the given node, and all those nodes are active in the same cluster.
 pub fn serve(all: &[Arc<Host>], nodes: &[(usize, i32)]) -> bool {
     let cluster = all[nodes[0].0].cluster();
     nodes.iter().all(|(at, node)| {
@@ -75,7 +75,7 @@ impl Host {
         self.broker().map(|broker| broker.image()).unwrap_or_default()
     }
 
-    /// What its directory says of itself.
+    /// Returns the state that the node has recorded in its `node.toml`.
     pub fn stage(&self) -> Option<String> {
         let mut stage = None;
         self.machine.disk.look(Path::new("/data/node.toml"), |_, bytes| {
@@ -96,7 +96,7 @@ impl Host {
         pending().await
     }
 
-    /// Runs a node, and says why it could not go on.
+    /// Runs a node until it fails, and returns the error.
     async fn live(&self, world: &World, flags: &str) -> String {
         let (config, topic) = config(flags);
         let node = match Node::start(world, &config).await {
@@ -121,7 +121,7 @@ async fn create(broker: &Broker, topic: &str) {
     }
 }
 
-/// As the command line would make it; `--topic` is ours.
+/// Parses `flags` like the command line does. The extra flag `--topic` names a topic to create.
 fn config(flags: &str) -> (NodeConfig, Option<String>) {
     let mut given = vec![Given::flag("--data-dir", "/data")];
     given.push(Given::set("replica.lag.time.max.ms=1000").expect("it has a key and a value"));

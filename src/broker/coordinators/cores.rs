@@ -74,7 +74,7 @@ pub struct Step<'a, C: Core> {
     pub answers: &'a mut Vec<Answer<C::Response>>,
 }
 
-/// What the group coordinators of a broker share.
+/// The resources that all group coordinators of a broker share.
 pub struct GroupContext {
     settings: GroupSettings,
     member_budget: MemberBudget,

@@ -254,9 +254,13 @@ fn a_log_that_is_newer_than_the_metadata_stays_offline() {
     let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
     older.apply(MetadataIndex(1), &Fact::TopicCreated { topic: OLD, name: "adopted".into() });
     older.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
-    let node = Node::start(node.machine, older);
+    let mut node = Node::start(node.machine, older);
     node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
     assert!(node.partitions.why_offline(OLD, PARTITION).unwrap().contains("rolled back"));
+
+    let files = node.files();
+    node.delete(OLD);
+    assert!(node.files() == files, "older metadata must not delete a newer log");
 }
 
 #[test]

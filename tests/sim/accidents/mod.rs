@@ -33,7 +33,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 9] = [
+const SCENARIOS: [(&str, Scenario); 10] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -43,6 +43,7 @@ const SCENARIOS: [(&str, Scenario); 9] = [
     ("the hardware is slow", hardware_is_slow),
     ("a leader freezes", leader_freezes),
     ("directory operations hang", directory_operations_hang),
+    ("many topics are created on a slow disk", many_topics_are_created_on_a_slow_disk),
 ];
 
 pub const COUNT: u64 = SCENARIOS.len() as u64;
@@ -289,10 +290,10 @@ fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.write(TOPIC, PARTITIONS)?;
     cluster.hosts.pass(Duration::from_secs(*cluster.rng.pick(&[0, 1, 60])))?;
     gate.open();
-    cluster.hosts.until("the fetch is answered", |_| response.borrow().is_some())?;
+    cluster.hosts.until("the fetch gets a response", |_| response.borrow().is_some())?;
     match response.take() {
         Some(Ok(ErrorCode::NotLeaderOrFollower)) => cluster.wait_until_healthy(),
-        other => Err(format!("the former leader answered a fetch of a valid offset with {other:?}")),
+        other => Err(format!("the former leader returned {other:?} for a fetch of a valid offset")),
     }
 }
 
@@ -326,4 +327,18 @@ fn directory_operations_hang(cluster: &mut TestCluster<'_>) -> Outcome {
         Some(node) => Err(format!("node {} keeps replicas of a deleted topic", node.id)),
         None => Ok(()),
     }
+}
+
+/// A broker that needs a long time for each new directory must not fall behind the metadata log.
+fn many_topics_are_created_on_a_slow_disk(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.size += 1;
+    start_and_fill(cluster, 3)?;
+    cluster.hosts.all[VOTERS].machine.set_sync_latency(200);
+    for name in (0..40).map(|number| format!("topic-{number}")) {
+        let topic = NewTopic { name, partitions: 1, replication_factor: 4, ..Default::default() };
+        cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }))?;
+    }
+    cluster.hosts.pass(Duration::from_millis(600))?;
+    topic_id(&cluster.hosts.all[VOTERS].image(), "topic-39").map_err(|why| format!("on the slow broker, {why}"))?;
+    cluster.wait_until_healthy()
 }

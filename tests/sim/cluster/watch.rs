@@ -82,7 +82,7 @@ pub struct Replica {
     flushed_end: Offset,
     pub high_watermark: Offset,
     pub led_epoch: Option<LeaderEpoch>,
-    /// The epoch of the partition in the metadata that this node has read.
+    /// The newest leader epoch that this node knows. A replica takes its role before the metadata is published.
     known_epoch: Option<LeaderEpoch>,
     /// Whether the ISR was large enough to commit anything, to the knowledge of anybody who counts.
     may_commit: bool,
@@ -277,6 +277,7 @@ impl Watch {
             topic.is_some_and(|partition| partition.state.isr.len() >= MIN_INSYNC)
         };
         let ends = partition.log_ends();
+        let published_epoch = topic.partition(index).map(|partition| partition.state.leader_epoch);
         let now = Replica {
             run: node.run,
             seen_at: self.now,
@@ -284,7 +285,7 @@ impl Watch {
             flushed_end: ends.flushed_end,
             high_watermark: partition.checkpoint()[0],
             led_epoch: partition.led_epoch(),
-            known_epoch: topic.partition(index).map(|partition| partition.state.leader_epoch),
+            known_epoch: published_epoch.max(partition.leader().map(|(_, epoch)| epoch)),
             may_commit: may_commit(&image) || may_commit(&self.newest),
         };
         let committed = self.committed.entry(index).or_default();

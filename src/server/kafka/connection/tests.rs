@@ -10,7 +10,10 @@ use tokio::time::{Instant, advance, timeout};
 
 use super::*;
 use crate::base::executor::{BoxFuture, Job};
-use crate::base::limits::{KAFKA_CONNECTION_BYTES_FREE, KAFKA_FRAME_PATIENCE_MS, KAFKA_MEMORY_WAIT_MS_MAX};
+use crate::base::limits::{
+    KAFKA_ANSWER_BYTES_MAX, KAFKA_CONNECTION_BYTES_FREE, KAFKA_FRAME_PATIENCE_MS, KAFKA_MEMORY_WAIT_MS_MAX,
+    KAFKA_MESSAGE_BYTES_MAX, KAFKA_UNREAD_BYTES_FREE,
+};
 use crate::base::network::{Detached, Stream};
 use crate::server::kafka::answers::Answer;
 use crate::server::kafka::memory::Memory;
@@ -184,6 +187,10 @@ impl Answerer for Closing {
 
 /// A frame that can be told from others by its correlation id.
 fn numbered(number: u8) -> Frame {
+    response_frame(number, &ApiVersionsResponse::default())
+}
+
+fn response_frame(number: u8, response: &ApiVersionsResponse) -> Frame {
     let header = RequestHeader {
         api: ApiKey::ApiVersions,
         version: 0,
@@ -191,7 +198,7 @@ fn numbered(number: u8) -> Frame {
         client_id: None,
         tagged_fields: Default::default(),
     };
-    Frame::response(&mut Writer::new(), &header, &ApiVersionsResponse::default()).expect("it is small")
+    Frame::response(&mut Writer::new(), &header, response).expect("it is small")
 }
 
 fn request(number: u8) -> [u8; 5] {
@@ -406,4 +413,22 @@ async fn who_asks_too_much_at_once_is_not_read_from() {
     .await;
     assert_eq!(conversation.answers.len(), KAFKA_REQUESTS_IN_FLIGHT_MAX);
     drop(tell);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_unread_response_closes_its_connection_only_far_above_the_budget() {
+    for (held_by_others, is_closed) in [(0, false), (KAFKA_ANSWER_BYTES_MAX + KAFKA_MESSAGE_BYTES_MAX, true)] {
+        let memory = Memory::new(1 << 20);
+        let mut others = memory.share();
+        others.note_answers(held_by_others);
+        let (_client, server) = duplex(1_000);
+        let (stream, handler) = (Box::new(Pipe(server)), Waiter::default());
+        let mut connection =
+            Conversation::new(stream, handler, memory.share(), TERMS, LastUse::now(), Arc::new(AtOnce));
+        let api_keys = vec![Default::default(); KAFKA_UNREAD_BYTES_FREE / 4];
+        let response = response_frame(1, &ApiVersionsResponse { api_keys, ..Default::default() });
+        connection.answers.push(Answer::Ready(response));
+        let outcome = poll_fn(|cx| Poll::Ready(connection.poll(cx))).await;
+        assert_eq!(matches!(outcome, Poll::Ready(Err(DisconnectReason::TooManyUnreadResponses))), is_closed);
+    }
 }
