@@ -276,16 +276,14 @@ impl Partitions {
         }
         check_not_emptied(topic, index, self.context.me, &self.log_dirs)?;
         let settings = TopicSettings::of(topic.id, image, self.context.me, &self.node);
-        let key = (topic.id, Arc::clone(&topic.name), index);
-        let partition = self.log_dirs.open_partition(&self.context, key.clone(), settings)?;
+        let partition =
+            self.log_dirs.open_partition(&self.context, (topic.id, Arc::clone(&topic.name), index), settings)?;
         // Replication would truncate such a log, or append to it in epochs that were already used.
         if partition.end_with_epoch().epoch > assigned.state.leader_epoch {
             return Err(PartitionError::NewerThanMetadata);
         }
         if settings.keep.compact.is_some() && is_leftover(&partition, assigned, self.context.me) {
-            partition.mark_removed();
-            self.log_dirs.remove_partition(topic.id, &topic.name, index)?;
-            return self.log_dirs.open_partition(&self.context, key, settings).map(Some);
+            partition.require_fresh_copy();
         }
         Ok(Some(partition))
     }
@@ -421,10 +419,9 @@ impl Partitions {
 /// Returns whether a log may be left over from before its replica was reassigned away and back. In between, compaction
 /// may have removed a transaction marker or a tombstone that the log lacks, so it must be copied again.
 fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
-    let (state, end) = (&assigned.state, partition.end_with_epoch());
+    let state = &assigned.state;
     let is_being_added = assigned.only(me).is_subset_of(state.adding.without(state.isr).without(state.elr));
-    // Without a leader, or after an unclean election, the log may hold records that exist nowhere else.
-    is_being_added && end.offset.0 > 0 && state.leader.is_some() && state.unclean_epoch <= Some(end.epoch)
+    is_being_added && partition.log_ends().end.0 > 0
 }
 
 fn tell_of_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {

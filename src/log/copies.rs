@@ -51,7 +51,6 @@ fn compact(log: &mut Log) {
 
 /// Opens a stream and copies some batches, or all.
 fn copy(leader: &mut Log, follower: &mut Log, reads: usize) {
-    follower.forget_empty_epochs().expect("sound");
     follower.expect_epochs(leader.epochs_from(follower.log_end()));
     for _ in 0..reads {
         let (from, until) = (follower.log_end(), leader.log_end());
@@ -95,9 +94,25 @@ fn a_copy_of_a_compacted_log_has_the_epochs_of_its_leader() {
         }
         copy(&mut leader, &mut follower, usize::MAX);
         assert_eq!(follower.log_end(), leader.log_end());
-        let with_records = leader.epochs().iter().filter(|entry| entry.start < leader.log_end());
-        assert!(with_records.eq(follower.epochs()), "seed {seed}: {:?}, not {:?}", follower.epochs(), leader.epochs());
+        assert_eq!(follower.epochs(), leader.epochs(), "seed {seed}");
         missing += usize::from(leader.size() < 40 * 80 && epoch > 5);
     }
     assert!(missing > 50, "hardly any log has lost the records of an epoch");
+}
+
+#[test]
+fn a_follower_without_records_still_has_its_leaders_epoch() {
+    let [mut leader, mut follower] = [0; 2].map(|_| empty());
+    let batch = BatchBuilder::new().record(NOW, Some(b"key"), None, &[]).build();
+    leader.append(&mut [batch], LeaderEpoch(0), NOW).expect("the disk has room");
+    copy(&mut leader, &mut follower, usize::MAX);
+    for log in [&mut leader, &mut follower] {
+        log.advance_log_start(log.log_end()).expect("the offset is in the log");
+    }
+    for epoch in [1, 2].map(LeaderEpoch) {
+        leader.begin_epoch(epoch).expect("it is a later epoch");
+        copy(&mut leader, &mut follower, usize::MAX);
+        assert_eq!(follower.end_with_epoch().epoch, epoch);
+        assert_eq!(follower.epochs().len(), 1, "epochs without records must not accumulate");
+    }
 }

@@ -1,6 +1,9 @@
 //! Which leader epoch began at which offset: what replicas find their common past by (KIP-101, KIP-279).
 //!
-//! Invariants: epochs ascend, offsets do not descend; an epoch that wrote nothing keeps its entry.
+//! Invariants: epochs ascend, offsets do not descend; an epoch without records may have an entry.
+//!
+//! An entry at the log end shows that the log has everything that this epoch's leader started with. That leader can
+//! commit older records without writing any itself, so elections rank the log by this epoch (Raft's "figure 8").
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -74,6 +77,14 @@ impl Epochs {
             self.begin(entry.epoch, last.map_or(entry.start, |last| last.start.max(entry.start)));
         }
         self.begin(epoch, base);
+    }
+
+    /// Adds the expected epochs that begin at `log_end`.
+    pub(super) fn reach_end(&mut self, log_end: Offset) {
+        let first = self.expected.partition_point(|entry| entry.start < log_end);
+        for at in first..self.expected.partition_point(|entry| entry.start <= log_end) {
+            self.begin(self.expected[at].epoch, log_end);
+        }
     }
 
     /// See [`super::Log::epoch_end`].

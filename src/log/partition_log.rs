@@ -207,7 +207,10 @@ impl Log {
         if let Some(first) = first {
             self.move_begin(first.base_offset, now)?;
         }
-        self.write(batches, now)
+        let appended = self.write(batches, now)?;
+        self.epochs.reach_end(self.log_end);
+        self.store_epochs();
+        Ok(appended)
     }
 
     fn begins_inside(&self, batch: &BatchHeader) -> bool {
@@ -296,26 +299,37 @@ impl Log {
         self.epochs.from(offset).to_vec()
     }
 
-    /// The leader has told in which epochs the records are that come next.
+    /// Prepares to copy from a leader whose epochs, from the end of this log on, are `epochs`. They replace the epochs
+    /// without records at the end of this log, because the next record may belong to an earlier one.
     pub fn expect_epochs(&mut self, epochs: Vec<EpochStart>) {
+        self.epochs.truncate_end(self.log_end);
         self.epochs.set_expected(epochs);
+        self.epochs.reach_end(self.log_end);
     }
 
-    /// A leader begins its epoch here, before its first record. Nothing is written for it yet.
+    /// Starts a leader epoch at the log end, in memory only. It replaces earlier epochs that have no records.
     pub fn begin_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), LogError> {
         self.check()?;
         self.check_epoch(epoch)?;
-        self.epochs.set_expected(Vec::new());
+        self.expect_epochs(Vec::new());
         self.epochs.begin(epoch, self.log_end);
         Ok(())
     }
 
-    /// Forgets the epochs that begin at the end of the log: nothing was written in them, and what comes next may be of
-    /// an earlier one.
-    pub fn forget_empty_epochs(&mut self) -> Result<(), LogError> {
-        self.check()?;
-        self.epochs.truncate_end(self.log_end);
-        self.guard(|log| log.epochs.store(&log.folder))
+    /// Writes a new epoch to disk if an election after a power loss may need it: if it can commit the records above
+    /// `high_watermark`, or if a truncation may have removed the epoch that committed the last record. Idle partitions
+    /// therefore write nothing in a failover.
+    pub fn store_epochs_if_needed(&mut self, high_watermark: Offset) {
+        if high_watermark < self.log_end || self.generation > 0 {
+            self.store_epochs();
+        }
+    }
+
+    /// An error fails the log, unless the disk is full. The next append or flush then tries again.
+    fn store_epochs(&mut self) {
+        if self.check().is_ok() {
+            drop(self.guard(|log| log.epochs.store(&log.folder)));
+        }
     }
 
     /// The last epoch not after this one, and the offset after its last record; none for an epoch later than all here.

@@ -21,6 +21,11 @@ impl Partition {
         state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)))
     }
 
+    /// Makes this replica discard its log and copy it again, once a leader has confirmed that it has all of it.
+    pub fn require_fresh_copy(&self) {
+        self.lock().follower().core.require_fresh_copy();
+    }
+
     /// There is a connection to the leader: returns the Open to send on it, if any.
     pub fn open(self: &Arc<Self>, stream: StreamId) -> Option<Open> {
         self.within(|state, _| match &mut state.role {
@@ -33,9 +38,11 @@ impl Partition {
     pub fn on_opened(self: &Arc<Self>, stream: StreamId, opened: Opened, epochs: Vec<EpochStart>) {
         self.within(|state, _| {
             if let Role::Following(follower) = &mut state.role {
+                let high_watermark = follower.core.high_watermark();
                 follower.core.on_opened(stream, opened, &Epochs(&state.log), &mut follower.effects);
                 if follower.core.copies_on(stream) {
                     state.log.expect_epochs(epochs);
+                    state.log.store_epochs_if_needed(high_watermark);
                 }
             }
         });
@@ -186,7 +193,6 @@ impl State {
                 records = high_watermark.0 - from.0, %from, %diverged_at, %high_watermark,
                 "truncating committed records after an unclean leader election"
             ),
-            FollowerEffect::ForgetEmptyEpochs => self.forget_empty_epochs(),
             FollowerEffect::Ack(ack) => after.effect(PartitionEffect::Acknowledge(Arc::clone(partition), ack)),
             // Producers may still wait here for appends of when this replica led. Consumers read from the leader, but a
             // coordinator that stands by replays what is committed here.
@@ -200,14 +206,6 @@ impl State {
                 }
             }
             FollowerEffect::Fault(fault) => after.effect(PartitionEffect::Fault(Arc::clone(partition), fault)),
-        }
-    }
-
-    fn forget_empty_epochs(&mut self) {
-        if let Err(error) = self.log.forget_empty_epochs()
-            && !error.is_retriable()
-        {
-            tracing::error!(event = "log.failed", %error, "a log's epochs could not be written");
         }
     }
 

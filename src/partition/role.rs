@@ -186,6 +186,7 @@ impl State {
         }
         // R14: the epoch begins where the log ends, before anything is taken in it.
         self.log.begin_epoch(assignment.leader_epoch)?;
+        self.log.store_epochs_if_needed(self.role.high_watermark());
         let Role::Following(follower) = std::mem::replace(&mut self.role, Role::Changing) else {
             unreachable!("a replica that does not lead follows")
         };

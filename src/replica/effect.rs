@@ -34,9 +34,6 @@ pub enum FollowerEffect {
     /// Log a warning: the `Truncate` or `RestartAt` that follows removes committed records, from `from` up to the high
     /// watermark. Those before `diverged_at` will be copied again; the others were lost in an unclean election.
     WarnCommittedTruncated { from: Offset, diverged_at: Offset, high_watermark: Offset },
-    /// Forget the leader epochs that begin at the log's end: this replica led them without taking a record, and the
-    /// next record there may be of an earlier one. Kept, they would tell others that the earlier epoch ends too soon.
-    ForgetEmptyEpochs,
     /// Tell the leader how far this log reaches; several may be sent as the last one.
     Ack(Ack),
     /// The local high watermark is now here.

@@ -80,6 +80,8 @@ pub struct Follower {
     phase: Phase,
     /// How often in a row the present leader has refused an Open.
     refusals: u32,
+    /// The log must be copied again from the start before this replica joins the ISR.
+    needs_fresh_copy: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,7 +103,8 @@ impl Follower {
     /// A replica as its log was found, or as a leader left it.
     pub fn new(log: LogEnds, high_watermark: Offset) -> Self {
         assert!(high_watermark <= log.end, "the log ends at {}, below its high watermark {high_watermark}", log.end);
-        Self { log, high_watermark, leadership: None, agreed_in: None, phase: Phase::Detached, refusals: 0 }
+        let (leadership, agreed_in, phase) = (None, None, Phase::Detached);
+        Self { log, high_watermark, leadership, agreed_in, phase, refusals: 0, needs_fresh_copy: false }
     }
 
     /// A replica that has led until now, in this epoch.
@@ -109,9 +112,15 @@ impl Follower {
         Self { agreed_in: Some(leader_epoch), ..Self::new(log, high_watermark) }
     }
 
+    /// Discards the log once a leader confirms that it has the same records. Until then, this may be the only copy.
+    pub fn require_fresh_copy(&mut self) {
+        self.needs_fresh_copy = true;
+    }
+
     /// Metadata names a leader. A later epoch than the one followed ends the stream.
     pub fn follow(&mut self, leadership: Leadership, effects: &mut FollowerEffects) {
         let known = self.leadership.replace(leadership);
+        self.needs_fresh_copy &= leadership.is_being_added;
         if known.is_none_or(|known| known.leader_epoch < leadership.leader_epoch) {
             if Mutant::TruncateToHighWatermark.lives() && self.high_watermark < self.log.end {
                 self.phase = Phase::Cutting(self.high_watermark);
@@ -168,13 +177,14 @@ impl Follower {
             return;
         }
         match opened {
+            Opened::Ok { log_start, .. } if self.needs_fresh_copy => {
+                self.phase = Phase::Restarting(log_start);
+                effects.push(FollowerEffect::RestartAt { log_start });
+            }
             Opened::Ok { high_watermark, log_start } => {
                 self.refusals = 0;
                 self.phase = Phase::Streaming(stream);
                 self.agreed_in = self.leadership.map(|leadership| leadership.leader_epoch);
-                if has_empty_epochs(epochs) {
-                    effects.push(FollowerEffect::ForgetEmptyEpochs);
-                }
                 self.learn(Marks { high_watermark, log_start }, effects);
                 self.acknowledge(effects); // the Open did not say how much is flushed
             }
@@ -278,6 +288,7 @@ impl Follower {
     pub fn on_restarted(&mut self, log_start: Offset, effects: &mut FollowerEffects) {
         self.log = LogEnds { log_start, end: log_start, flushed_end: log_start };
         self.high_watermark = log_start;
+        self.needs_fresh_copy = false;
         self.reopen(0, effects);
     }
 
@@ -387,10 +398,4 @@ impl Follower {
 fn truncation_point(theirs: EpochEnd, log: LogEnds, epochs: &dyn EpochLookup) -> Offset {
     let ours = epochs.end_offset_for(theirs.epoch).map_or(log.log_start, |ours| ours.end);
     theirs.end.min(ours).min(log.end)
-}
-
-/// Whether the latest leader epoch that this replica knows has no records.
-fn has_empty_epochs(epochs: &dyn EpochLookup) -> bool {
-    let latest = epochs.end_offset_for(LeaderEpoch(i32::MAX)).map(|latest| latest.epoch);
-    latest != epochs.last_epoch()
 }

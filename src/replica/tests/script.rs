@@ -601,7 +601,6 @@ fn follower_text(effect: &FollowerEffect) -> String {
         FollowerEffect::WarnCommittedTruncated { from, high_watermark, .. } => {
             format!("warn of {} committed records", high_watermark.0 - from.0)
         }
-        FollowerEffect::ForgetEmptyEpochs => "forget empty epochs".to_owned(),
         FollowerEffect::RestartAt { log_start } => format!("restart at {log_start}"),
         FollowerEffect::HighWatermark(offset) => format!("high watermark {offset}"),
         FollowerEffect::LogStart(offset) => format!("log start {offset}"),

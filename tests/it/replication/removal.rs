@@ -12,13 +12,15 @@ use dohle::base::ids::{
 };
 use dohle::broker::{LogDirs, Partitions};
 use dohle::config::Resolved;
-use dohle::log::{Compaction, CompactionRules, DirMeta, LastShutdown, LogOptions, Step};
+use dohle::log::{Compaction, CompactionRules, DirMeta, EpochStart, LastShutdown, LogOptions, Step};
 use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Delta, Fact, Image};
 use dohle::partition::{BrokerContext, Keep, Partition, PartitionEffect, TargetRole, TopicSettings};
 use dohle::record::BatchBuilder;
+use dohle::replica::StreamId;
+use dohle::replica::effect::Opened;
 use dohle::replica::leader::Acks;
 use futures_util::FutureExt;
 
@@ -266,14 +268,14 @@ fn a_log_that_is_newer_than_the_metadata_stays_offline() {
 #[test]
 fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back() {
     let (me, none) = (ReplicaSet::at(0), ReplicaSet::EMPTY);
-    for (adding, unclean_epoch, kept) in [(me, None, 0), (none, None, 60), (me, Some(LeaderEpoch(1)), 60)] {
+    for (adding, is_copied_again) in [(me, true), (none, false)] {
         let mut node = Node::new();
         let image = node.image.clone();
         node.create(OLD, NAME);
 
         let mut node = Node::start(node.machine, image);
         let (isr, leader, leader_epoch) = (ReplicaSet::at(1), Some(NodeId(2)), LeaderEpoch(1));
-        let state = PartitionState { isr, leader, leader_epoch, adding, unclean_epoch, ..Default::default() };
+        let state = PartitionState { isr, leader, leader_epoch, adding, ..Default::default() };
         let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
         node.apply(&[
             Fact::TopicCreated { topic: OLD, name: NAME.into() },
@@ -281,7 +283,48 @@ fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back()
             Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
         ]);
         node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
-        assert_eq!(node.partitions.get(OLD, PARTITION).unwrap().log_ends().end, Offset(kept));
+        let partition = node.partitions.get(OLD, PARTITION).unwrap();
+        assert_eq!(partition.log_ends().end, Offset(60), "the leader may be dead, so this may be the only copy");
+
+        partition.open(StreamId(1)).unwrap();
+        partition.on_opened(StreamId(1), Opened::Ok { high_watermark: Offset(60), log_start: Offset(0) }, Vec::new());
+        let effects = node.around.effects.next().now_or_never().unwrap();
+        let has = |is_meant: fn(&PartitionEffect) -> bool| effects.iter().any(is_meant);
+        assert_eq!(has(|it| matches!(it, PartitionEffect::StartOver(_, Offset(0), _))), is_copied_again);
+        assert_eq!(has(|it| matches!(it, PartitionEffect::Acknowledge(..))), !is_copied_again);
+    }
+}
+
+/// A replica that was away must not outrank the replicas that committed older records in a later epoch.
+#[test]
+fn an_epoch_that_commits_older_records_survives_a_crash() {
+    for leader in [NodeId(1), NodeId(2)] {
+        let mut node = Node::new();
+        let image = node.image.clone();
+        let assign = |leader, leader_epoch| {
+            let (isr, leader_epoch) = (ReplicaSet::first(2), LeaderEpoch(leader_epoch));
+            let state = PartitionState { isr, leader, leader_epoch, ..Default::default() };
+            let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
+            let mut image = image.clone();
+            image.apply(MetadataIndex(1), &Fact::TopicCreated { topic: OLD, name: NAME.into() });
+            image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
+            image
+        };
+        node.partitions.apply_metadata(&assign(Some(NodeId(1)), 0), &[(OLD, PARTITION)]);
+        let partition = node.partitions.get(OLD, PARTITION).unwrap();
+        let batch = BatchBuilder::new().record(WallMillis(1), Some(b"key"), None, &[]).build();
+        partition.append_in(LeaderEpoch(0), batch).unwrap();
+
+        node.partitions.apply_metadata(&assign(Some(leader), 4), &[(OLD, PARTITION)]);
+        if partition.open(StreamId(1)).is_some() {
+            let epochs = vec![EpochStart { epoch: LeaderEpoch(4), start: Offset(1) }];
+            partition.on_opened(StreamId(1), Opened::Ok { high_watermark: Offset(1), log_start: Offset(0) }, epochs);
+        }
+
+        node = Node::start(node.machine, assign(None, 5));
+        node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
+        let end = node.partitions.get(OLD, PARTITION).unwrap().end_with_epoch();
+        assert_eq!((end.epoch, end.offset), (LeaderEpoch(4), Offset(1)), "node {leader} was the leader");
     }
 }
 

@@ -86,6 +86,8 @@ pub struct Replica {
     known_epoch: Option<LeaderEpoch>,
     /// Whether the ISR was large enough to commit anything, to the knowledge of anybody who counts.
     may_commit: bool,
+    /// A reassignment is adding this replica, and its log is unchanged in this run. It may start its copy again.
+    may_start_over: bool,
 }
 
 impl Watch {
@@ -278,7 +280,12 @@ impl Watch {
         };
         let ends = partition.log_ends();
         let published_epoch = topic.partition(index).map(|partition| partition.state.leader_epoch);
+        let is_being_added = topic.partition(index).is_some_and(|it| {
+            it.only(node.broker.node()).is_subset_of(it.state.adding.without(it.state.isr).without(it.state.elr))
+        });
+        let last = self.replica(at, index).filter(|last| last.run == node.run);
         let now = Replica {
+            may_start_over: is_being_added && last.is_none_or(|last| last.may_start_over && last.end == ends.end),
             run: node.run,
             seen_at: self.now,
             end: ends.end,
@@ -301,6 +308,9 @@ impl Watch {
         let Some(before) = before else { return };
         self.truncations += usize::from(now.end < before.end);
         let name = NAMES[at];
+        if before.may_start_over && now.high_watermark < before.high_watermark {
+            return;
+        }
         if now.end < before.high_watermark {
             self.violated(format!("{name} cut {index} at {}, committed up to {}", now.end, before.high_watermark));
         } else if now.high_watermark < before.high_watermark {

@@ -125,7 +125,12 @@ impl World {
         };
         let mut effects = Vec::new();
         match message {
-            ToFollower::Opened(opened) => follower.on_opened(id, opened, &broker.log, &mut effects),
+            ToFollower::Opened(opened) => {
+                follower.on_opened(id, opened, &broker.log, &mut effects);
+                if follower.copies_on(id) {
+                    broker.log.truncate(broker.log.end()); // removes the epochs that have no records
+                }
+            }
             ToFollower::Marks(marks) => follower.on_marks(id, marks, &mut effects),
             ToFollower::Closed => follower.on_stream_closed(id, &mut effects),
             ToFollower::Data { data, entries, marks } => {

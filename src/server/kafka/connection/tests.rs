@@ -427,6 +427,7 @@ async fn a_large_unread_response_closes_its_connection_only_far_above_the_budget
             Conversation::new(stream, handler, memory.share(), TERMS, LastUse::now(), Arc::new(AtOnce));
         let api_keys = vec![Default::default(); KAFKA_UNREAD_BYTES_FREE / 4];
         let response = response_frame(1, &ApiVersionsResponse { api_keys, ..Default::default() });
+        connection.answers.open(0, 0, Instant::now());
         connection.answers.push(Answer::Ready(response));
         let outcome = poll_fn(|cx| Poll::Ready(connection.poll(cx))).await;
         assert_eq!(matches!(outcome, Poll::Ready(Err(DisconnectReason::TooManyUnreadResponses))), is_closed);
