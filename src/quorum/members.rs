@@ -3,13 +3,14 @@
 //! Raft's membership is the only truth about who is a controller. What nodes keep on their disks, and what brokers are
 //! told, are copies of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
 
 use super::handle::{ProposeError, Quorum};
 use super::membership::Standing;
@@ -119,15 +120,18 @@ impl Quorum {
         membership.nodes().map(of).collect()
     }
 
-    /// The members as `membership` judges them, by a leader that has led for so long.
-    pub(super) fn standings(&self, led_for: Duration) -> Vec<Standing> {
+    /// Returns the state of each member. A member that has never responded counts as silent since its time in
+    /// `known_since`, which this function keeps up to date.
+    pub(super) fn standings(&self, known_since: &mut BTreeMap<RaftId, Instant>) -> Vec<Standing> {
         let progress = self.progress();
+        let since = |id| (id, known_since.get(&id).copied().unwrap_or_else(Instant::now));
+        *known_since = progress.iter().map(|it| since(it.member.raft_id())).collect();
         let end = progress.iter().filter_map(|member| member.last).max().unwrap_or_default();
         let standing = |member: Progress| Standing {
             id: member.member.raft_id(),
             is_voter: member.is_voter,
             is_caught_up: member.last.is_some_and(|last| last.0 + LEARNER_LAG_MAX >= end.0),
-            silence: member.heard.unwrap_or(led_for),
+            silence: member.heard.unwrap_or_else(|| known_since[&member.member.raft_id()].elapsed()),
         };
         progress.into_iter().map(standing).collect()
     }

@@ -37,8 +37,8 @@ pub(super) struct Voters {
 /// What is known between two reviews.
 #[derive(Default)]
 struct Seen {
-    /// Since when this controller leads: whom it has not heard since then has been silent for as long.
-    led_since: Option<Instant>,
+    /// When this controller first saw each member in its current term as leader.
+    known_since: BTreeMap<RaftId, Instant>,
     /// Nodes that run Raft and ask to be let in.
     applicants: BTreeMap<RaftId, Member>,
     /// Since when there is a voter that is not to vote any more.
@@ -69,12 +69,11 @@ impl Voters {
 
     /// This controller begins to lead.
     pub fn begin(&self) {
-        self.seen().led_since = Some(Instant::now());
+        self.seen().known_since.clear();
     }
 
     fn members(&self) -> Vec<Standing> {
-        let led_for = self.seen().led_since.map_or(Duration::ZERO, |since| since.elapsed());
-        self.quorum.standings(led_for)
+        self.quorum.standings(&mut self.seen().known_since)
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
