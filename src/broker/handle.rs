@@ -150,6 +150,11 @@ impl Broker {
         node.registration.incarnation == self.0.joining.registration.incarnation
     }
 
+    /// Returns the registration of this run, if `image` contains it.
+    pub(super) fn registration_in<'a>(&self, image: &'a Image) -> Option<&'a Node> {
+        image.nodes().get(self.node()).filter(|me| self.is_this_run(me))
+    }
+
     /// Whether clients are told of a broker: it serves, or did a moment ago.
     pub fn tells_of(&self, node: &Node) -> bool {
         self.0.recently_fenced.tells_of(node, self.0.context.now())
@@ -272,7 +277,7 @@ impl Broker {
         let new = Arc::new(image);
         self.0.link.locate(&new);
         self.0.recently_fenced.on_metadata(&old, &new, &delta, self.0.context.now());
-        let is_ours = |image: &Image| image.nodes().get(self.node()).is_some_and(|me| self.is_this_run(me));
+        let is_ours = |image: &Image| self.registration_in(image).is_some();
         let topics = changed_topics(&old, &new, &delta);
         if is_ours(&new) {
             // What came before this run was registered has not been acted on yet: now all of it is.
@@ -390,7 +395,17 @@ impl Broker {
         self.0.partitions.all().iter().filter(|partition| partition.led_epoch().is_some()).count()
     }
 
+    /// Records this run in every log dir. Waits for the disk.
+    pub(super) fn record_run(&self, epoch: BrokerEpoch, stopped_cleanly: bool) {
+        self.0.log_dirs.note_run(epoch, None, stopped_cleanly);
+        self.write_checkpoints_of(std::iter::empty());
+    }
+
     pub(super) fn write_checkpoints(&self) {
+        let image = self.image();
+        if let Some(me) = self.registration_in(&image) {
+            self.0.log_dirs.note_run(me.epoch, Some(&image), false);
+        }
         self.write_checkpoints_of(self.0.partitions.all().iter());
     }
 
@@ -508,6 +523,7 @@ impl Broker {
         // Offline replicas were not closed: while there are any, the next start must recover the logs.
         let is_whole = !self.0.log_dirs.any_failed() && self.offline().is_empty();
         let epoch = self.epoch().filter(|_| all_opened && all_closed && is_whole)?;
+        self.record_run(epoch, true);
         self.0.log_dirs.mark_clean_stop(epoch);
         Some(epoch)
     }

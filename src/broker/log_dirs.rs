@@ -12,13 +12,14 @@
 //! Calls wait for the disk: for workers, and for the start of a node.
 
 mod dir;
+mod last_run;
 mod noted_ids;
 mod strays;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -45,6 +46,7 @@ pub struct LogDirs {
     are_strays_changed: AtomicBool,
     /// False if no log dir had a stray replica at any time in this run.
     may_have_strays: AtomicBool,
+    last_run: Mutex<last_run::LastRun>,
 }
 
 /// A log dir as it is found.
@@ -78,8 +80,17 @@ impl LogDirs {
         let (strays, are_strays_changed) = (watch::Sender::new(None), AtomicBool::new(true));
         let may_have_strays = dirs.iter().any(|dir| !dir.files.stray_topics().is_ok_and(|topics| topics.is_empty()));
         let (world, may_have_strays) = (world.clone(), AtomicBool::new(may_have_strays));
-        let log_dirs =
-            Self { world, dirs, after, is_settled, has_discarded, strays, are_strays_changed, may_have_strays };
+        let log_dirs = Self {
+            world,
+            dirs,
+            after,
+            is_settled,
+            has_discarded,
+            strays,
+            are_strays_changed,
+            may_have_strays,
+            last_run: Mutex::default(),
+        };
         match first_failure {
             Some(error) if log_dirs.all_failed() => Err(error),
             _ => Ok(log_dirs),

@@ -37,6 +37,8 @@ pub struct Identity {
     pub data_dir: PathBuf,
     pub log_dirs: Vec<PathBuf>,
     pub last_run: LastShutdown,
+    /// The epoch of the last run that should be recorded in the log dirs, and whether it stopped cleanly.
+    pub run_in_log_dirs: Option<(BrokerEpoch, bool)>,
     /// Peer addresses of the controllers it knows at first.
     pub controllers: Vec<String>,
     pub joining: Joining,
@@ -60,8 +62,13 @@ impl Running {
         let context = Arc::new(BrokerContext::new(identity.node, world.clone()).on(reactors));
         let dirs = &identity.log_dirs;
         let log_dirs = LogDirs::open(world, dirs, &identity.directory, identity.last_run)?;
-        let log_dirs = Arc::new(log_dirs.with_ids_noted_in(&identity.data_dir));
-        let joining = identity.joining.with_disks(log_dirs.ids());
+        let mut log_dirs = log_dirs.with_ids_noted_in(&identity.data_dir);
+        let mut joining = identity.joining.with_disks(log_dirs.ids());
+        if log_dirs.load_last_run(identity.cluster, identity.run_in_log_dirs) {
+            // The controller then no longer assumes that this broker's replicas are complete.
+            joining.previous_epoch = None;
+        }
+        let log_dirs = Arc::new(log_dirs);
         let partitions = Arc::new(Partitions::new(Arc::clone(&context), Arc::clone(&log_dirs), node.clone()));
         let image = watch::Sender::new(Arc::new(Image::default()));
         let home: Arc<dyn BrokerView> =

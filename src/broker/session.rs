@@ -33,8 +33,13 @@ use proto::session_up::Message;
 /// Registers, then keeps the broker unfenced until it stops; ends when every controller has heard its goodbye.
 pub(super) async fn keep(broker: Broker, joining: Joining) {
     let epoch = register(&broker, &joining).await;
-    let note = Arc::clone(&joining.note);
-    if let Err(error) = broker.0.openers[0].call(move || note(epoch)).await {
+    let (note, recorder) = (Arc::clone(&joining.note), broker.clone());
+    let note = move || {
+        // The log dirs come first, or a crash in between would make them look outdated.
+        recorder.record_run(epoch, false);
+        note(epoch)
+    };
+    if let Err(error) = broker.0.openers[0].call(note).await {
         // The next run will be unable to say how this one ended, and count as a crash of the machine: safe, but slow.
         warn!(event = "broker.not_noted", %error, "this registration could not be noted on the disk");
     }

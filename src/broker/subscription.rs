@@ -6,7 +6,7 @@
 //! Invariants: entries are applied in order, each once; the image that others see is one this node already acts on;
 //! nothing is acted on before this run's own registration (a restarted leader that took up its old leadership would
 //! have others cut what was committed without it); a snapshot is the parts of one feed. What cannot be understood ends
-//! the node.
+//! the node, and so does metadata that was rolled back without a recovery.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
@@ -29,11 +29,20 @@ use crate::rpc::controller as proto;
 /// Follows for ever, one controller after another.
 pub(super) async fn follow(broker: Broker) {
     let (image, parts, left) = Default::default();
-    let mut following = MetadataSubscriber { broker, image, parts, left, may_wait: true };
+    let unverified = broker.0.log_dirs.metadata_position();
+    let mut following = MetadataSubscriber { broker, image, parts, left, may_wait: true, unverified };
     loop {
         match following.listen().await {
             End::Interrupted(_) if Mutant::FeedNotResumed.lives() => return pending().await,
             End::Interrupted(why) => debug!(event = "feed.interrupted", why, "the metadata feed is taken up elsewhere"),
+            End::RolledBack(index) => {
+                following.broker.end(&format!(
+                    "the controllers' metadata lacks changes that this broker has applied (up to index {index}), \
+                     probably because their data directories were restored from an old copy. No log was changed\n\
+                     hint: stop all voters, and run `dohle quorum recover` on one of them. See docs/recovery.md"
+                ));
+                return pending().await;
+            }
             End::Misunderstood(why) => {
                 error!(event = "feed.misunderstood", %why, "this node cannot read the metadata log any further");
                 following.broker.world().executor.failure().tell(why.to_string());
@@ -49,6 +58,8 @@ enum End {
     Interrupted(String),
     /// Metadata of a later version, or damaged: going on without it would be going astray.
     Misunderstood(MetadataError),
+    /// The metadata log does not contain the entry that the last run applied at this index.
+    RolledBack(MetadataIndex),
 }
 
 impl From<String> for End {
@@ -74,6 +85,8 @@ struct MetadataSubscriber {
     /// Whether the next change may wait for partition directories. It is set only when the feed has nothing more to
     /// read, so that the waits of many changes cannot add up and delay a failover.
     may_wait: bool,
+    /// The position that the last run had reached, until the metadata log is known to continue from it.
+    unverified: Option<(MetadataIndex, StateHash)>,
 }
 
 impl MetadataSubscriber {
@@ -115,13 +128,13 @@ impl MetadataSubscriber {
                     link.forget_active(address);
                     return Err(format!("{address} has lost the quorum").into());
                 }
-                Some(frame) => self.take(frame).await?,
+                Some(frame) => self.take(frame, peer).await?,
                 None => return Err(format!("{address} ended the feed").into()),
             }
         }
     }
 
-    async fn take(&mut self, frame: proto::feed_frame::Frame) -> Result<(), MetadataError> {
+    async fn take(&mut self, frame: proto::feed_frame::Frame, peer: &Peer) -> Result<(), End> {
         use proto::feed_frame::Frame;
         match frame {
             Frame::Progress(progress) => {
@@ -135,35 +148,64 @@ impl MetadataSubscriber {
             }
             Frame::Batches(batches) => {
                 for entry in batches.entries {
-                    self.apply(MetadataIndex(entry.index), entry.batch).await?;
+                    self.apply(MetadataIndex(entry.index), entry.batch, peer).await?;
                 }
                 Ok(())
             }
-            Frame::Snapshot(part) => self.take_snapshot(part).await,
+            Frame::Snapshot(part) => self.take_snapshot(part, peer).await,
         }
     }
 
-    async fn apply(&mut self, index: MetadataIndex, bytes: bytes::Bytes) -> Result<(), MetadataError> {
+    async fn apply(&mut self, index: MetadataIndex, bytes: bytes::Bytes, peer: &Peer) -> Result<(), End> {
         if index <= self.image.applied() {
             return Ok(());
         }
         let mut image = self.image.clone();
         let delta = image.apply_batch(index, &decode(index, bytes)?)?;
-        self.image = image;
-        self.broker.act_on(self.image.clone(), delta, &mut self.may_wait).await;
-        Ok(())
+        self.advance(image, delta, peer).await
     }
 
-    async fn take_snapshot(&mut self, part: proto::Snapshot) -> Result<(), MetadataError> {
+    async fn take_snapshot(&mut self, part: proto::Snapshot, peer: &Peer) -> Result<(), End> {
         let index = MetadataIndex(part.index);
         self.parts.extend(decode_chunk(index, part.chunk)?);
         if part.is_last {
             let image = snapshot::rebuild(index, StateHash(part.state_hash), std::mem::take(&mut self.parts))?;
             let delta = Delta::between(&self.image, &image);
-            self.image = image;
-            self.broker.act_on(self.image.clone(), delta, &mut self.may_wait).await;
+            self.advance(image, delta, peer).await?;
         }
         Ok(())
+    }
+
+    async fn advance(&mut self, image: Image, delta: Delta, peer: &Peer) -> Result<(), End> {
+        // The broker opens and deletes logs as soon as it sees its registration.
+        if let Some(((index, hash), me)) = self.unverified.zip(self.broker.registration_in(&image)) {
+            // A broker epoch is the index of the registration, which must follow everything that the last run saw.
+            if me.epoch.0 as u64 <= index.0 || self.hash_at(index, peer).await?.is_some_and(|found| found != hash) {
+                return Err(End::RolledBack(index));
+            }
+            self.unverified = None;
+        }
+        self.image = image;
+        self.broker.act_on(self.image.clone(), delta, &mut self.may_wait).await;
+        Ok(())
+    }
+
+    /// Reads the hash of the metadata at `index` from the next entry. Returns `None` if that entry is too old.
+    async fn hash_at(&self, index: MetadataIndex, peer: &Peer) -> Result<Option<StateHash>, End> {
+        let request = proto::FeedRequest { cluster_id: self.broker.0.link.cluster().encode(), next_index: index.0 + 1 };
+        let first_frame = |channel| async move {
+            let mut frames = client(channel).feed(request).await?.into_inner();
+            frames.message().await.map(tonic::Response::new)
+        };
+        let frame = peer.call(Duration::from_millis(FEED_SILENCE_MS_MAX), first_frame).await;
+        match frame.map_err(|error| error.to_string())?.and_then(|frame| frame.frame) {
+            Some(proto::feed_frame::Frame::Batches(proto::Batches { mut entries })) if !entries.is_empty() => {
+                let next = entries.swap_remove(0);
+                Ok(Some(decode(MetadataIndex(next.index), next.batch)?.header.state_hash))
+            }
+            Some(proto::feed_frame::Frame::Snapshot(_)) => Ok(None),
+            _ => Err(format!("the controller did not send the entry after index {index}").into()),
+        }
     }
 }
 

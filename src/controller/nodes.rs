@@ -88,7 +88,7 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
         draft.record(Fact::NodeIdAllocated { node: *node, directory });
     }
     if let Some(before) = &before {
-        replace(draft, before, &registration);
+        replace(draft, before, &registration, *previous_epoch < Some(before.epoch));
     }
     let index = BrokerEpoch(draft.env.index.0 as i64);
     let epoch = before.map_or(index, |before| index.max(BrokerEpoch(before.epoch.0 + 1)));
@@ -155,8 +155,9 @@ fn is_alive(draft: &Draft<'_>, node: &Node) -> bool {
     !node.is_fenced() || (draft.env.hears)(node)
 }
 
-/// The run before is over: it is fenced, and what the new run has lost no longer counts.
-fn replace(draft: &mut Draft<'_>, before: &Node, registration: &Registration) {
+/// The run before is over: it is fenced, and what the new run has lost no longer counts. A disk that
+/// `is_outdated` may have been restored from a copy, so it may lack even the records that were flushed.
+fn replace(draft: &mut Draft<'_>, before: &Node, registration: &Registration, is_outdated: bool) {
     let node = before.id;
     if !before.is_fenced() {
         draft.record(Fact::NodeFenced { node, epoch: before.epoch });
@@ -166,7 +167,7 @@ fn replace(draft: &mut Draft<'_>, before: &Node, registration: &Registration) {
     let crashed = registration.boot == Boot::MachineCrash;
     settle_hosted(draft, node, |_, _, partition| {
         let own = partition.only(node);
-        let lost = wiped || crashed && !own.is_subset_of(partition.state.flushed);
+        let lost = wiped || is_outdated || crashed && !own.is_subset_of(partition.state.flushed);
         let lost = if lost { own } else { ReplicaSet::EMPTY };
         let isr = partition.state.isr.without(own);
         let offline = partition.state.offline.without(own);

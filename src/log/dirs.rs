@@ -16,6 +16,7 @@ const DISCARDED: &str = "-delete";
 /// How long a name may be, on most file systems.
 const NAME_BYTES_MAX: usize = 255;
 const CLEAN_STOP: &str = ".kafka_cleanshutdown";
+const LAST_RUN: &str = "last-run.json";
 const SPARE: &str = ".spare";
 
 /// What is held back of a disk: a checkpoint of twenty thousand partitions.
@@ -197,6 +198,15 @@ impl LogDir {
     /// Replaces a checkpoint, durably.
     pub fn write_offsets(&self, which: Offsets, offsets: &PartitionOffsets) -> Result<(), LogError> {
         self.write(which.file(), &offsets.encode())
+    }
+
+    /// Returns the broker's record of the last run that used this directory.
+    pub fn last_run(&self) -> Result<Option<Vec<u8>>, LogError> {
+        self.read(LAST_RUN)
+    }
+
+    pub fn write_last_run(&self, text: &str) -> Result<(), LogError> {
+        self.write(LAST_RUN, text)
     }
 
     /// Says that every log here was closed and flushed, in the broker's run of this epoch.

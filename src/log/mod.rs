@@ -8,6 +8,7 @@
 //!    log-start-offset-checkpoint        where each log begins, when records before it were deleted
 //!    cleaner-offset-checkpoint          up to where each log has been compacted
 //!    .kafka_cleanshutdown               there only after a clean stop
+//!    last-run.json                      the last run of the broker, by which old copies are detected
 //!    stray/<topic id>/                  replicas of topics that the metadata does not know
 //!    <topic>-<partition>/
 //!      partition.metadata               the topic's id

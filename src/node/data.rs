@@ -194,9 +194,11 @@ fn identity(
         log_dirs: config.log_dirs.clone(),
         last_run: match place.before.boot {
             // A clean stop leaves its mark in each log dir; where that is missing, this dir was not part of it.
-            Boot::Clean | Boot::ProcessCrash => LastShutdown::ProcessCrash,
-            Boot::MachineCrash => LastShutdown::MachineCrash,
+            Boot::Clean | Boot::ProcessCrash if place.before.epoch.is_some() => LastShutdown::ProcessCrash,
+            _ => LastShutdown::MachineCrash,
         },
+        run_in_log_dirs: (place.before.epoch.filter(|_| place.before.is_in_log_dirs))
+            .map(|epoch| (epoch, place.before.boot == Boot::Clean)),
         controllers: place.controllers.iter().map(|member| member.address.clone()).collect(),
         joining: Joining {
             registration,

@@ -24,6 +24,9 @@ struct Record {
     boot_id: String,
     /// Everything was flushed, and nothing was written afterwards.
     clean: bool,
+    /// The run has also recorded itself in its log dirs. Older releases do not, and omit this field.
+    #[serde(default)]
+    in_log_dirs: bool,
 }
 
 /// What a new run can say about the one before it.
@@ -31,14 +34,17 @@ struct Record {
 pub struct RunBefore {
     pub boot: Boot,
     pub epoch: Option<BrokerEpoch>,
+    /// The run has also recorded itself in its log dirs.
+    pub is_in_log_dirs: bool,
 }
 
 impl RunBefore {
     /// Reads what the last run left. A directory that no run has registered has nothing to lose.
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Self> {
-        let Some(bytes) = disk.read(&data_dir.join(FILE))? else { return Ok(Self { boot: Boot::Clean, epoch: None }) };
+        let unknown = |boot| Ok(Self { boot, epoch: None, is_in_log_dirs: false });
+        let Some(bytes) = disk.read(&data_dir.join(FILE))? else { return unknown(Boot::Clean) };
         let record = std::str::from_utf8(&bytes).ok().and_then(|text| toml::from_str::<Record>(text).ok());
-        let Some(record) = record else { return Ok(Self { boot: Boot::MachineCrash, epoch: None }) };
+        let Some(record) = record else { return unknown(Boot::MachineCrash) };
         let boot = if record.clean {
             Boot::Clean
         } else if record.boot_id == disk.boot()?.0.to_string() || Mutant::MachineCrashUnnoticed.lives() {
@@ -46,7 +52,7 @@ impl RunBefore {
         } else {
             Boot::MachineCrash
         };
-        Ok(Self { boot, epoch: Some(BrokerEpoch(record.broker_epoch)) })
+        Ok(Self { boot, epoch: Some(BrokerEpoch(record.broker_epoch)), is_in_log_dirs: record.in_log_dirs })
     }
 }
 
@@ -85,7 +91,8 @@ fn note(
     clean: bool,
 ) -> io::Result<()> {
     let boot_id = boot.map_or_else(String::new, |boot| boot.0.to_string());
-    let record = Record { broker_epoch: epoch.0, incarnation_id: incarnation.to_string(), boot_id, clean };
+    let record =
+        Record { broker_epoch: epoch.0, incarnation_id: incarnation.to_string(), boot_id, clean, in_log_dirs: true };
     let text = toml::to_string(&record).map_err(io::Error::other)?;
     disk.replace(&data_dir.join(FILE), text.as_bytes())
 }

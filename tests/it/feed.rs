@@ -177,6 +177,7 @@ fn identity(folder: &TempDir, controllers: Vec<String>) -> Identity {
         data_dir: folder.path().to_owned(),
         log_dirs: vec![folder.path().to_owned()],
         last_run: LastShutdown::ProcessCrash,
+        run_in_log_dirs: None,
         controllers,
         joining: Joining {
             registration,

@@ -31,6 +31,8 @@ pub(super) struct Dir {
     /// The topic fingerprints must be written with the next checkpoint.
     are_topics_behind: AtomicBool,
     writing: Mutex<()>,
+    /// The record of this run, if it has changed since it was written.
+    unwritten_run: Mutex<Option<String>>,
     /// What the checkpoints said, or were told last, of each partition here.
     marks: Mutex<BTreeMap<Name, Marks>>,
     /// Removed partitions that the checkpoint files may still list.
@@ -149,6 +151,7 @@ impl Dir {
             is_behind: AtomicBool::new(false),
             are_topics_behind: AtomicBool::new(false),
             writing: Mutex::new(()),
+            unwritten_run: Mutex::default(),
             marks: Mutex::new(marks),
             forgotten: Mutex::default(),
             failed: OnceLock::new(),
@@ -239,19 +242,35 @@ impl Dir {
         if let Some(cause) = self.failed.get() {
             return Err(LogError::Failed { folder: self.files.path().into(), cause: Arc::clone(cause) });
         }
-        if !self.is_behind.swap(false, Ordering::Relaxed) {
-            return Ok(());
+        if self.is_behind.swap(false, Ordering::Relaxed) {
+            let written = self.write_with_spare(|| self.write());
+            self.is_behind.fetch_or(written.is_err(), Ordering::Relaxed);
+            written?;
         }
-        let written = match self.write() {
+        let Some(run) = self.unwritten_run().take() else { return Ok(()) };
+        let written = self.write_with_spare(|| self.files.write_last_run(&run));
+        written.inspect_err(|_| _ = self.unwritten_run().get_or_insert(run))
+    }
+
+    /// Sets the record of this run, which the next checkpoint writes.
+    pub fn note_last_run(&self, text: String) {
+        *self.unwritten_run() = Some(text);
+    }
+
+    fn unwritten_run(&self) -> MutexGuard<'_, Option<String>> {
+        self.unwritten_run.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `write`, and repeats it with the reserved space if the disk is full.
+    fn write_with_spare(&self, write: impl Fn() -> Result<(), LogError>) -> Result<(), LogError> {
+        match write() {
             Err(LogError::NoSpace { .. }) if self.files.release_spare() => {
-                let written = self.write();
+                let written = write();
                 self.files.hold_spare();
                 written
             }
             written => written,
-        };
-        self.is_behind.fetch_or(written.is_err(), Ordering::Relaxed);
-        written
+        }
     }
 
     fn write(&self) -> Result<(), LogError> {

@@ -39,11 +39,11 @@ impl LogDirs {
                 // A directory without a readable topic id may be anything, so it is left for an operator.
                 let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &folder.path) else { continue };
                 let path = folder.path.display();
-                // A recovered assignment may be older than the move that brought the replica here.
+                // An assignment that was rolled back may be older than the move that brought the replica here.
                 let may_be_newer = |assigned: &Partition| {
                     let leader_epoch = assigned.state.leader_epoch;
                     let is_newer = |log_epoch| log_epoch > leader_epoch || recovery.separates(log_epoch, leader_epoch);
-                    recovery.has_happened() && dir.files.inspect(&folder.path).map_or(true, |it| is_newer(it.0.epoch))
+                    dir.files.inspect(&folder.path).map_or(recovery.has_happened(), |it| is_newer(it.0.epoch))
                 };
                 let result = match image.topics().get(topic).and_then(|topic| topic.partition(index)) {
                     Some(assigned) if assigned.place(me).is_some() => continue,

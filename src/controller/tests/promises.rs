@@ -89,11 +89,12 @@ impl Promises {
         let own = old.only(request.node);
         let wiped = was.registration.directories.iter().any(|it| !is.registration.directories.contains(it));
         let unproven = request.previous_epoch != Some(was.epoch);
+        let is_outdated = request.previous_epoch < Some(was.epoch);
         let crashed = is.epoch != was.epoch && (unproven || request.registration.boot == Boot::MachineCrash);
         if wiped {
             let wiped = self.wiped.entry(key).or_default();
             *wiped = wiped.with(own);
-        } else if !crashed || own.is_subset_of(self.on_disk[&key]) {
+        } else if !crashed || !is_outdated && own.is_subset_of(self.on_disk[&key]) {
             return none;
         }
         self.forget(key, own)

@@ -5,6 +5,7 @@
 
 mod test_cluster;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{NodeId, PartitionIndex, TopicId};
@@ -19,7 +20,7 @@ use dohle::wire::ErrorCode;
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use tokio::time::sleep;
 
-use crate::hosts::NAMES;
+use crate::hosts::{Host, NAMES};
 use crate::runner::{Report, Worth};
 use crate::world::dice::Dice;
 use crate::world::logs;
@@ -33,7 +34,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 10] = [
+const SCENARIOS: [(&str, Scenario); 13] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -44,6 +45,9 @@ const SCENARIOS: [(&str, Scenario); 10] = [
     ("a leader freezes", leader_freezes),
     ("directory operations hang", directory_operations_hang),
     ("many topics are created on a slow disk", many_topics_are_created_on_a_slow_disk),
+    ("the voters are restored from old copies", voters_are_restored_from_old_copies),
+    ("a broker is restored from an old copy", broker_is_restored_from_an_old_copy),
+    ("a wiped voter returns over a slow link", wiped_voter_returns_over_a_slow_link),
 ];
 
 pub const COUNT: u64 = SCENARIOS.len() as u64;
@@ -340,5 +344,91 @@ fn many_topics_are_created_on_a_slow_disk(cluster: &mut TestCluster<'_>) -> Outc
     }
     cluster.hosts.pass(Duration::from_millis(600))?;
     topic_id(&cluster.hosts.all[VOTERS].image(), "topic-39").map_err(|why| format!("on the slow broker, {why}"))?;
+    cluster.wait_until_healthy()
+}
+
+/// Creates a topic with one partition on these nodes, and writes to it.
+fn fill_partition_on(cluster: &mut TestCluster<'_>, nodes: &[usize], durability: &str) -> Outcome {
+    let assignments = vec![(PartitionIndex(0), nodes.iter().copied().map(node_at).collect())];
+    let (name, configs) = (TOPIC.to_owned(), vec![("durability".to_owned(), durability.to_owned())]);
+    let topic = NewTopic { name, partitions: -1, replication_factor: -1, assignments, configs };
+    cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }))?;
+    cluster.wait_for("the topic exists", |image| image.topics().named(TOPIC).is_some())?;
+    cluster.write(TOPIC, 1)
+}
+
+/// A partition has moved since the copies were taken, and the operator forgets `quorum recover` at first.
+fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome {
+    (cluster.size, cluster.snapshot_entries) = (VOTERS + 1, 10_000);
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()?;
+    fill_partition_on(cluster, &[0], "replicated")?;
+    let copies = Vec::from_iter((0..VOTERS).map(|at| cluster.copy(at, &METADATA_FILES)));
+    let replicas = Some(vec![node_at(VOTERS)]);
+    let partitions = vec![Reassignment { topic: TOPIC.to_owned(), partition: PartitionIndex(0), replicas }];
+    cluster.submit(Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true }))?;
+    cluster.hosts.pass(Duration::from_secs(6))?;
+    cluster.write(TOPIC, 1)?;
+
+    cluster.kill_all();
+    copies.iter().try_for_each(|copy| cluster.restore(copy))?;
+    // If the voters do not notice, their log grows past the broker's position, and only its hash reveals the rollback.
+    (0..VOTERS).for_each(|at| cluster.delete(at, &["log/last-run.json"]));
+    let late = if cluster.rng.chance(50) { VOTERS } else { cluster.size };
+    cluster.start_all(0..late)?;
+    cluster.wait_for("the voters serve", |image| image.cluster().controller.is_some())?;
+    cluster.hosts.pass(Duration::from_secs(5))?;
+    cluster.start_all(late..cluster.size)?;
+    let has_noticed = |why: String| why.contains("old copy");
+    cluster.hosts.until("the broker stops", |all| all[VOTERS].ended().is_some_and(has_noticed))?;
+
+    cluster.kill_all();
+    cluster.wait_for = vec![node_at(1), node_at(2)];
+    cluster.recover(0, None)?;
+    cluster.hosts.is_supervised = true;
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()
+}
+
+/// The restored broker starts first, while the metadata still lists it as an eligible leader.
+fn broker_is_restored_from_an_old_copy(cluster: &mut TestCluster<'_>) -> Outcome {
+    let (restored, other) = (VOTERS, VOTERS + 1);
+    (cluster.size, cluster.min_insync_replicas) = (VOTERS + 2, 2);
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()?;
+    fill_partition_on(cluster, &[restored, other], cluster.rng.pick::<&str>(&["replicated", "fsync"]))?;
+    let copy = cluster.copy(restored, cluster.rng.pick::<&[&str]>(&[&["log"], &["log", "session.toml"]]));
+    cluster.hosts.kill(restored);
+    cluster.wait_for("the broker is fenced", |image| !image.nodes().is_active(node_at(restored)))?;
+    cluster.start(restored);
+    cluster.wait_until_healthy()?;
+    cluster.write(TOPIC, 1)?;
+
+    for at in [other, restored] {
+        cluster.hosts.kill(at);
+        cluster.wait_for("the broker is fenced", |image| !image.nodes().is_active(node_at(at)))?;
+    }
+    cluster.restore(&copy)?;
+    cluster.start(restored);
+    cluster.wait_for("the broker serves", |image| image.nodes().is_active(node_at(restored)))?;
+    cluster.start(other);
+    cluster.wait_until_healthy()
+}
+
+/// The leader has been in office for a long time, and its other links are fast.
+fn wiped_voter_returns_over_a_slow_link(cluster: &mut TestCluster<'_>) -> Outcome {
+    start_and_fill(cluster, 3)?;
+    let victim = cluster.random_below(VOTERS);
+    cluster.hosts.kill(victim);
+    cluster.hosts.all[victim].machine.disk.wipe();
+    cluster.hosts.pass(Duration::from_secs(15))?;
+    for at in other_voters(victim) {
+        cluster.hosts.sim.set_link_latency(NAMES[at], NAMES[victim], Duration::from_millis(150));
+    }
+    let other = (victim + 1) % VOTERS;
+    let voters = move |all: &[Arc<Host>]| all[other].broker().map(|broker| broker.controllers());
+    let before = voters(&cluster.hosts.all);
+    cluster.start(victim);
+    cluster.hosts.until("the new disk gets a vote", |all| voters(all) != before)?;
     cluster.wait_until_healthy()
 }

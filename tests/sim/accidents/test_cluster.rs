@@ -1,7 +1,7 @@
 //! A simulated cluster with the tools of an operator, and a list of the records that it has acknowledged.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +35,13 @@ pub type Outcome<T = ()> = Result<T, String>;
 /// Acknowledged records by topic, partition and offset.
 pub type Records = BTreeMap<(&'static str, PartitionIndex), BTreeMap<Offset, Bytes>>;
 
+/// An operator's copy of some files of a node.
+pub struct FileCopy {
+    at: usize,
+    names: &'static [&'static str],
+    files: Vec<(PathBuf, Vec<u8>)>,
+}
+
 pub struct TestCluster<'a> {
     pub hosts: Hosts<'a>,
     pub rng: Dice,
@@ -44,7 +51,9 @@ pub struct TestCluster<'a> {
     pub min_insync_replicas: u8,
     pub acknowledged: Records,
     pub written: u64,
-    snapshot_entries: u64,
+    /// The other voters that `quorum recover` waits for.
+    pub wait_for: Vec<NodeId>,
+    pub snapshot_entries: u64,
     trace: Trace,
 }
 
@@ -62,6 +71,7 @@ impl TestCluster<'_> {
             min_insync_replicas: 1,
             acknowledged,
             written: 0,
+            wait_for: Vec::new(),
             snapshot_entries,
             trace,
         }
@@ -106,6 +116,25 @@ impl TestCluster<'_> {
         for path in names.iter().map(|name| Path::new(DATA_DIR).join(name)) {
             drop(disk.remove_file(&path).or_else(|_| disk.remove_folder(&path)));
         }
+    }
+
+    /// Copies these files and directories from a node's data directory.
+    pub fn copy(&self, at: usize, names: &'static [&'static str]) -> FileCopy {
+        let mut files = Vec::new();
+        for path in names.iter().map(|name| Path::new(DATA_DIR).join(name)) {
+            self.hosts.all[at].machine.disk.look(&path, |path, bytes| files.push((path.to_owned(), bytes.to_vec())));
+        }
+        FileCopy { at, names, files }
+    }
+
+    /// Replaces the files of a stopped node with a copy.
+    pub fn restore(&self, copy: &FileCopy) -> Outcome {
+        self.delete(copy.at, copy.names);
+        let disk: &dyn Disk = &self.hosts.all[copy.at].machine.disk.handle_of_next_process();
+        let write = |(path, bytes): &(PathBuf, Vec<u8>)| {
+            disk.create_folder(path.parent().unwrap_or(path)).and_then(|()| disk.replace(path, bytes))
+        };
+        copy.files.iter().try_for_each(write).map_err(|error| format!("failed to restore a copy: {error}"))
     }
 
     /// Returns the newest metadata of any running node.
@@ -234,12 +263,12 @@ impl TestCluster<'_> {
 
     fn run_recovery(&mut self, at: usize, backup: Option<Backup>, disk_calls: u64) -> Outcome<Outcome> {
         let machine = &self.hosts.all[at].machine;
-        let (world, data_dir) = (machine.boot_process(), Path::new(DATA_DIR));
+        let (world, data_dir, wait_for) = (machine.boot_process(), Path::new(DATA_DIR), self.wait_for.clone());
         machine.disk.die_after(disk_calls);
         let recover = async move {
             let recovery = match &backup {
                 Some(backup) => Recovery::from_backup(&world, data_dir, backup, None).await,
-                None => Recovery::from_survivor(&world, data_dir, &[]).await,
+                None => Recovery::from_survivor(&world, data_dir, &wait_for).await,
             };
             recovery?.commit(&world)
         };

@@ -1,0 +1,81 @@
+//! Detects a log dir, or the cluster's metadata, that was restored from an old copy.
+//!
+//! Each log dir records the last run of the broker that used it, and how far that run had read the metadata log. A log
+//! dir is outdated if the node knows of a later run. The metadata is outdated if it does not continue from the recorded
+//! position (`subscription.rs`).
+
+use std::sync::{MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::LogDirs;
+use crate::base::ids::{BrokerEpoch, ClusterIdentity, MetadataIndex, RecoveryId};
+use crate::log::LastShutdown;
+use crate::metadata::{Image, StateHash};
+
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) struct LastRun {
+    /// The cluster id and bootstrap id, within which broker epochs only rise.
+    cluster: String,
+    /// A recovery may roll the metadata back, so the position counts only within one recovery.
+    recovery: u64,
+    broker_epoch: i64,
+    stopped_cleanly: bool,
+    metadata_index: u64,
+    metadata_hash: u64,
+}
+
+impl LogDirs {
+    /// Reads the records of the last run. Returns whether one is older than `expected`, which holds the broker epoch of
+    /// that run and whether it stopped cleanly.
+    pub fn load_last_run(&mut self, cluster: ClusterIdentity, expected: Option<(BrokerEpoch, bool)>) -> bool {
+        let origin = ClusterIdentity { recovery: RecoveryId::default(), ..cluster };
+        let mut current = LastRun { cluster: origin.to_string(), recovery: cluster.recovery.0, ..LastRun::default() };
+        let mut is_outdated = false;
+        for dir in self.usable() {
+            let bytes = dir.files.last_run().ok().flatten().unwrap_or_default();
+            let found = serde_json::from_slice::<LastRun>(&bytes).ok();
+            let Some(found) = found.filter(|found| found.cluster == current.cluster) else { continue };
+            if Some((BrokerEpoch(found.broker_epoch), found.stopped_cleanly)) < expected {
+                let dir = dir.files.path().display();
+                warn!(event = "log_dir.outdated", %dir, "the log dir is an old copy and may lack records");
+                is_outdated = true;
+            }
+            if found.recovery == current.recovery && found.metadata_index > current.metadata_index {
+                (current.metadata_index, current.metadata_hash) = (found.metadata_index, found.metadata_hash);
+            }
+        }
+        // A copy of a running broker's files can be torn like a disk after a power loss.
+        if is_outdated && self.after == LastShutdown::ProcessCrash {
+            self.after = LastShutdown::MachineCrash;
+        }
+        self.last_run = current.into();
+        is_outdated
+    }
+
+    /// Returns the index and hash of the latest metadata that this broker is known to have applied.
+    pub fn metadata_position(&self) -> Option<(MetadataIndex, StateHash)> {
+        let run = self.last_run();
+        (run.metadata_index > 0).then(|| (MetadataIndex(run.metadata_index), StateHash(run.metadata_hash)))
+    }
+
+    /// Records this run with the next checkpoint. `image` must already contain its registration.
+    pub fn note_run(&self, epoch: BrokerEpoch, image: Option<&Image>, stopped_cleanly: bool) {
+        let mut current = self.last_run();
+        let mut new = LastRun { broker_epoch: epoch.0, ..current.clone() };
+        new.stopped_cleanly |= stopped_cleanly;
+        if let Some(image) = image {
+            (new.metadata_index, new.metadata_hash) = (image.applied().0, image.hash().0);
+        }
+        if new != *current {
+            let text = serde_json::to_string(&new).expect("the record has only strings, numbers and flags");
+            self.usable().for_each(|dir| dir.note_last_run(text.clone()));
+            *current = new;
+        }
+    }
+
+    fn last_run(&self) -> MutexGuard<'_, LastRun> {
+        self.last_run.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
