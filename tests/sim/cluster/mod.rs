@@ -472,7 +472,9 @@ impl Driver {
                 self.commit_order.incomplete().or_else(unprocessed).or_else(open)
             }
         };
-        output().or_else(group)
+        // Brokers remove directories in the background.
+        let strays = || namesakes::strays(&self.cluster.places, &self.watch).pop();
+        output().or_else(group).or_else(strays)
     }
 
     /// How far each partition reaches; to be asked when all replicas are level.
