@@ -82,6 +82,9 @@ impl Wanted<'_> {
                 next.extend(heir.map(|heir| learners.remove(heir)));
             }
         }
+        // A node that returns with a new disk waits until its former vote is free, even if an operator added it.
+        let mut nodes: BTreeSet<NodeId> = next.iter().map(|id| id.node()).collect();
+        learners.retain(|id| nodes.insert(id.node()));
         let is_invited = |id: &RaftId| (self.vote)(id.node()) == Vote::Always;
         let places = self.voters.saturating_sub(next.len());
         let invited = learners.iter().filter(|id| is_invited(id)).count();
@@ -209,6 +212,16 @@ mod tests {
         let members = [voter(1), voter(2), member(3, true, 2 * MISSED), Standing { id: id(3, 2), ..learner(3) }];
         let vote = |node| if node == NodeId(2) { Vote::Never } else { Vote::Auto };
         assert_eq!(wanted(3, &vote).voters(&members), [id(1, 1), id(3, 2)].into());
+    }
+
+    #[test]
+    fn a_node_never_gets_two_votes() {
+        let on_disk = |disk| Standing { id: id(3, disk), ..learner(3) };
+        for vote in [Vote::Always, Vote::Auto] {
+            assert_eq!(next_with(&[voter(1), voter(2), voter(3), on_disk(2)], &|_| vote), [1, 2, 3]);
+            assert_eq!(next_with(&[voter(1), voter(2), on_disk(2), on_disk(3)], &|_| vote), [1, 2, 3]);
+            assert_eq!(next_with(&[voter(1), voter(3), on_disk(2)], &|_| vote), [1, 3]);
+        }
     }
 
     #[test]
