@@ -140,7 +140,12 @@ impl Dispatch {
 
     fn answer(&self, taken: Taken) -> Result<Answer, DisconnectReason> {
         match taken {
-            Ok((header, body)) => answer(self.client.clone(), header, body),
+            Ok((header, body)) => {
+                self.client
+                    .coordinator_lookups
+                    .update(|count| count + u64::from(header.api == ApiKey::FindCoordinator));
+                answer(self.client.clone(), header, body)
+            }
             Err(DisconnectReason::Header(HeaderError::UnsupportedVersion {
                 api: ApiKey::ApiVersions,
                 correlation_id,

@@ -25,6 +25,8 @@ pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
     pub sequence_gaps: RefCell<SequenceGaps>,
+    /// The number of FindCoordinator requests so far. Each one ends the wait of the Fetch requests before it.
+    pub coordinator_lookups: Cell<u64>,
     /// The local address that the client has connected to.
     dialled: SocketAddr,
     access: Rc<Access>,
@@ -53,8 +55,8 @@ pub struct Endpoint {
 impl Client {
     pub fn new(listener_context: Arc<ListenerContext>, address: SocketAddr, dialled: SocketAddr) -> Self {
         let access = Rc::new(Access::new(Arc::clone(&listener_context.authorizer), address));
-        let (sequence_gaps, writer) = Default::default();
-        Self { listener_context, address, sequence_gaps, dialled, access, writer }
+        let (sequence_gaps, coordinator_lookups, writer) = Default::default();
+        Self { listener_context, address, sequence_gaps, coordinator_lookups, dialled, access, writer }
     }
 }
 

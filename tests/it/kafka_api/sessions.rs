@@ -1,13 +1,14 @@
 //! Fetch sessions (KIP-227): a reader says what has changed, and is told what has changed.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dohle::base::ids::Uuid;
 use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic};
+use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::wire::{ApiKey, ErrorCode, Records};
 
-use super::wire::Wire;
+use super::wire::{Wire, framed};
 use crate::cluster::Cluster;
 
 const NEWEST: i16 = ApiKey::Fetch.entry().versions.last;
@@ -45,6 +46,24 @@ fn told(response: &FetchResponse) -> Vec<(i32, usize)> {
     let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
     let size = |records: &Option<Records>| records.as_ref().map_or(0, Records::len);
     partitions.map(|partition| (partition.partition_index, size(&partition.records))).collect()
+}
+
+#[test]
+fn find_coordinator_does_not_wait_behind_a_fetch() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = Wire::to(&cluster.bootstrap());
+    let topic = create(&mut wire, "idle", 1);
+    wire.produce(topic, 0, b"record");
+    // The read would time out long before this Fetch does.
+    let waiting = FetchRequest { max_wait_ms: 3_600_000, ..fetch((0, -1), topic, &[(0, 1)]) };
+    let lookup = FindCoordinatorRequest { key: "group".into(), ..Default::default() };
+    wire.send_bytes(&[framed(NEWEST, 1, &waiting), framed(3, 2, &lookup)].concat()).unwrap();
+    assert_eq!(told(&wire.answer_to::<FetchRequest>(NEWEST, 1)), [(0, 0)]);
+    wire.answer_to::<FindCoordinatorRequest>(3, 2);
+
+    let started = Instant::now();
+    wire.ask(NEWEST, &FetchRequest { max_wait_ms: 200, ..waiting });
+    assert!(started.elapsed() >= Duration::from_millis(200), "a later Fetch waits as usual");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Held back until `min_bytes` are there, `max_wait_ms` are over, or something has gone wrong with a partition. The
 //! first batch comes whole even if it is larger than every limit, or the reader could never get past it (KIP-74).
-//! Topics by name up to 12, by id from 13 on.
+//! A FindCoordinator request on the same connection also ends the wait. Topics by name up to 12, by id from 13 on.
 //!
 //! Sessions (7+, KIP-227): epoch -1 is a request without one, 0 asks for a new one, and every further request names the
 //! next epoch and only what has changed; it is answered with only what is new. Either of the first two ends the
@@ -18,6 +18,8 @@
 //! OFFSET_OUT_OF_RANGE is returned only after the controller has confirmed the leadership (`broker/metadata_sync.rs`).
 //! Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
 
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -78,6 +80,8 @@ struct Fetch {
     terms: Terms,
     bytes_min: usize,
     deadline: Instant,
+    /// The connection's count when this request arrived.
+    coordinator_lookups: u64,
 }
 
 /// What happens to a session after the answer.
@@ -111,6 +115,7 @@ impl Fetch {
             },
             bytes_min: bytes(request.min_bytes),
             deadline: now + max_wait,
+            coordinator_lookups: context.client.coordinator_lookups.get(),
         })
     }
 
@@ -145,6 +150,7 @@ impl Fetch {
             tokio::select! {
                 biased;
                 () = self.session.news() => {}
+                () = coordinator_lookup(context, self.coordinator_lookups) => self.deadline = Instant::now(),
                 () = sleep_until(until) => {} // time is up for what was held back, or for all
             }
         }
@@ -197,6 +203,14 @@ impl Fetch {
         let node_endpoints = hints.into_endpoints().into_iter().map(node_endpoint).collect();
         FetchResponse { session_id, responses, node_endpoints, ..Default::default() }
     }
+}
+
+/// Completes when the client has sent more than `count` FindCoordinator requests on this connection.
+///
+/// librdkafka looks for a new coordinator on a connection on which it fetches, and its group is paused until the
+/// response arrives. No waker is needed, because the connection polls this future after each request that it reads.
+async fn coordinator_lookup(context: &RequestContext, count: u64) {
+    poll_fn(|_| if context.client.coordinator_lookups.get() > count { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
 /// The session that a request continues, or a new one.
