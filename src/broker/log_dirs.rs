@@ -31,6 +31,7 @@ use crate::log::{DirMeta, Known, LastShutdown, Log, LogError};
 use crate::metadata::reports::Strays;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, PartitionError, ProducersFound, TopicSettings};
 use dir::{Dir, Marks};
+pub use noted_ids::{MissingLogDir, check_for_missing_log_dirs};
 
 /// All log dirs of a node.
 pub struct LogDirs {
@@ -112,6 +113,11 @@ impl LogDirs {
             warn!(event = "log_dir.not_noted", %error, "a disk that fails before the next start will count as gone");
         }
         self
+    }
+
+    /// Returns whether the logs must be recovered as after a power loss.
+    pub(super) fn may_be_torn(&self) -> bool {
+        self.after == LastShutdown::MachineCrash
     }
 
     /// The disks that this node has: a partition may be on any of them.

@@ -47,7 +47,7 @@ pub use coordinators::{CONSUMER_OFFSETS, Hosted, InternalTopic, Shard, TRANSACTI
 pub use handle::Broker;
 pub use joining::{Joining, Note};
 pub use link::{ControllerLink, SubmitError};
-pub use log_dirs::{DirReport, LogDirs};
+pub use log_dirs::{DirReport, LogDirs, MissingLogDir, check_for_missing_log_dirs};
 pub use partitions::{Offline, Partitions};
 pub use running::{Identity, Running};
 pub use transactions::Claim;

@@ -419,9 +419,7 @@ impl Partitions {
 /// Returns whether a log may be left over from before its replica was reassigned away and back. In between, compaction
 /// may have removed a transaction marker or a tombstone that the log lacks, so it must be copied again.
 fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
-    let state = &assigned.state;
-    let is_being_added = assigned.only(me).is_subset_of(state.adding.without(state.isr).without(state.elr));
-    is_being_added && partition.log_ends().end.0 > 0
+    assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
 }
 
 fn tell_of_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {

@@ -68,6 +68,9 @@ impl Running {
             // The controller then no longer assumes that this broker's replicas are complete.
             joining.previous_epoch = None;
         }
+        if log_dirs.may_be_torn() {
+            joining.note = Arc::clone(&joining.note_unrecovered);
+        }
         let log_dirs = Arc::new(log_dirs);
         let partitions = Arc::new(Partitions::new(Arc::clone(&context), Arc::clone(&log_dirs), node.clone()));
         let image = watch::Sender::new(Arc::new(Image::default()));

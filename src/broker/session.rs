@@ -40,7 +40,7 @@ pub(super) async fn keep(broker: Broker, joining: Joining) {
         note(epoch)
     };
     if let Err(error) = broker.0.openers[0].call(note).await {
-        // The next run will be unable to say how this one ended, and count as a crash of the machine: safe, but slow.
+        // The next run will report an older epoch, so the controller will not count its replicas as complete.
         warn!(event = "broker.not_noted", %error, "this registration could not be noted on the disk");
     }
     broker.0.epoch.send_replace(Some(epoch));

@@ -81,6 +81,10 @@ pub(super) const STATIC: &[Key] = &scoped(
             "The highest feature level that this node says it understands. A cluster is neither founded above it nor \
             upgraded, so that the release of that level can still take this one's place.",
         ),
+        list("dohle.lost.log.dir.ids", "").doc(
+            "The ids of log dirs whose disks are lost for good. A broker formats an empty log dir only if each log dir \
+             of its last run is present or is listed here, so that an unmounted volume is not taken for a new disk.",
+        ),
         int("dohle.quorum.election.timeout.ms", 600).at_least(300).doc(
             "The minimum time without a leader after which a controller stands for election. The timeout grows \
              automatically with the latency of disks and links.",

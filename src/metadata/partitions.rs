@@ -89,6 +89,11 @@ impl Partition {
         self.members(self.state.elr)
     }
 
+    /// Returns whether a reassignment is adding `node`, and its replica has not been in sync yet.
+    pub fn is_copying_to(&self, node: NodeId) -> bool {
+        self.only(node).is_subset_of(self.state.adding.without(self.state.isr).without(self.state.elr))
+    }
+
     pub fn preferred_leader(&self) -> NodeId {
         self.replicas[0]
     }

@@ -193,9 +193,10 @@ fn identity(
         data_dir: config.data_dir.clone(),
         log_dirs: config.log_dirs.clone(),
         last_run: match place.before.boot {
-            // A clean stop leaves its mark in each log dir; where that is missing, this dir was not part of it.
-            Boot::Clean | Boot::ProcessCrash if place.before.epoch.is_some() => LastShutdown::ProcessCrash,
-            _ => LastShutdown::MachineCrash,
+            Boot::ProcessCrash => LastShutdown::ProcessCrash,
+            // A clean stop also leaves a mark in each log dir. If one is missing, a later run may have been unable to
+            // update the session file, and nothing is known about how that run ended.
+            Boot::Clean | Boot::MachineCrash => LastShutdown::MachineCrash,
         },
         run_in_log_dirs: (place.before.epoch.filter(|_| place.before.is_in_log_dirs))
             .map(|epoch| (epoch, place.before.boot == Boot::Clean)),
@@ -203,7 +204,8 @@ fn identity(
         joining: Joining {
             registration,
             previous_epoch: place.before.epoch,
-            note: Arc::clone(&notes.registered),
+            note: Arc::clone(&notes.recovered),
+            note_unrecovered: Arc::clone(&notes.unrecovered),
             disown: Arc::clone(&notes.doubtful),
         },
     }
@@ -212,7 +214,7 @@ fn identity(
 /// What a run leaves for the next one to know. After a crash of the machine the page cache cannot be trusted before
 /// every log has been recovered: if the process dies earlier, the next one must not trust what the first crash tore.
 struct Notes {
-    registered: Note,
+    unrecovered: Note,
     recovered: Note,
     /// The disk failed. Nothing that is noted later takes that back.
     doubtful: Note,
@@ -233,12 +235,8 @@ impl Notes {
                 write(&*disk, &folder, epoch, incarnation)
             })
         };
-        let registered = match place.before.boot {
-            Boot::MachineCrash => note(false, session::note_doubtful),
-            Boot::Clean | Boot::ProcessCrash => note(false, session::note_registered),
-        };
         Self {
-            registered,
+            unrecovered: note(false, session::note_doubtful),
             recovered: note(false, session::note_registered),
             doubtful: note(true, session::note_doubtful),
         }

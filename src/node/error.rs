@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::identity::IdentityError;
 use crate::base::ids::{ClusterId, ClusterIdentity, NodeId, RecoveryId};
+use crate::broker::MissingLogDir;
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::QuorumError;
 
@@ -22,6 +23,8 @@ pub enum StartError {
     Listen { what: &'static str, address: String, cause: io::Error },
     #[error("the log directories cannot be opened: {cause}")]
     LogDirs { cause: String },
+    #[error(transparent)]
+    MissingLogDir(#[from] MissingLogDir),
     #[error(
         "{} belongs to node {node} of cluster {cluster}, and nothing says that this node is that one: name the folder \
          with its node.toml by --data-dir, or choose an empty log.dirs for a new cluster",

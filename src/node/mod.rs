@@ -86,6 +86,10 @@ impl Node {
         let health = Health::default();
         let data_directory = lock_data_directory(world, &config.data_dir)?;
         second_cluster::check_marker(world, &config.data_dir)?;
+        if config.roles.broker {
+            let lost_ids = config.settings.list("dohle.lost.log.dir.ids");
+            crate::broker::check_for_missing_log_dirs(&world.disk, &config.data_dir, &config.log_dirs, lost_ids)?;
+        }
         health.set(Condition::DataDirectory, true);
         let Ports { admin, peer, mut kafka } = Ports::take(world, config).await?;
         let (admin_address, peer_bound) = (admin.address, peer.address);

@@ -149,6 +149,50 @@ fn the_longest_log_is_elected_after_a_power_loss() {
     assert_eq!(end_offset(&cluster, "orders"), RECORDS);
 }
 
+#[test]
+fn an_empty_mount_point_is_formatted_only_after_the_loss_is_confirmed() {
+    let mut cluster = Cluster::start(3, &[]);
+    create_and_fill(&cluster, "orders");
+    cluster.stop(3);
+    let log_dir = cluster.data_directory(3).join("log");
+    let meta = fs::read_to_string(log_dir.join("meta.properties")).unwrap();
+    let id = meta.lines().find_map(|line| line.strip_prefix("directory.id=")).unwrap();
+    fs::rename(&log_dir, cluster.data_directory(3).join("unmounted")).unwrap();
+    fs::create_dir(&log_dir).unwrap();
+
+    cluster.launch(3);
+    assert_eq!(cluster.wait_for_exit(3), Some(1));
+    assert_eq!(fs::read_dir(&log_dir).unwrap().count(), 0, "nothing was written to the mount point");
+
+    cluster.configure(3, &[&format!("dohle.lost.log.dir.ids={id}")]);
+    cluster.restart(3);
+    assert_healthy(&cluster);
+}
+
+#[test]
+fn a_torn_log_is_repaired_although_the_session_file_is_stale() {
+    let mut cluster = Cluster::start(1, &[]);
+    json(&cluster, 1, "topic create orders --partitions 1");
+    cluster.stop(1);
+    let session_file = cluster.data_directory(1).join("session.toml");
+    let clean_session = fs::read(&session_file).unwrap();
+    cluster.restart(1);
+    // The log must be long enough for index entries, because a process crash is recovered from the last one.
+    let mut wire = Wire::to(cluster.kafka(1));
+    let topic = wire.topic_id("orders");
+    (0..RECORDS).for_each(|_| wire.produce(topic, 0, &[1; 100_000]));
+    cluster.kill(1);
+
+    // The run could not update its session file, and then a power loss damaged the second batch.
+    fs::write(session_file, clean_session).unwrap();
+    let segment = cluster.partition_folder(1, "orders-0").join("00000000000000000000.log");
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[150_000] = 0;
+    fs::write(segment, bytes).unwrap();
+    cluster.restart(1);
+    assert_eq!(end_offset(&cluster, "orders"), 1);
+}
+
 /// Runs an offline command on the data directory of a node.
 fn offline(cluster: &Cluster, node: usize, command: &str) -> (Option<i32>, String) {
     dohle(cluster, node, &format!("{command} --data-dir {}", cluster.data_directory(node).display()))

@@ -183,6 +183,7 @@ fn identity(folder: &TempDir, controllers: Vec<String>) -> Identity {
             registration,
             previous_epoch: None,
             note: Arc::new(|_| Ok(())),
+            note_unrecovered: Arc::new(|_| Ok(())),
             disown: Arc::new(|_| Ok(())),
         },
     }

@@ -120,7 +120,7 @@ impl Dir {
         let path = self.files.set_aside(topic, name, index, StrayOffsets { log_start, recovery_point })?;
         self.forget(name, index);
         let path = path.display();
-        info!(event = "partition.set_aside", %path, "moved a replica of an unknown topic to the stray directory");
+        info!(event = "partition.set_aside", %path, "moved a replica that may be the only copy to the stray directory");
         Ok(())
     }
 

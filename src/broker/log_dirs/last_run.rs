@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::LogDirs;
+use super::dir::Dir;
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, MetadataIndex, RecoveryId};
 use crate::log::LastShutdown;
 use crate::metadata::{Image, StateHash};
@@ -34,8 +35,11 @@ impl LogDirs {
         let mut current = LastRun { cluster: origin.to_string(), recovery: cluster.recovery.0, ..LastRun::default() };
         let mut is_outdated = false;
         for dir in self.usable() {
-            let bytes = dir.files.last_run().ok().flatten().unwrap_or_default();
-            let found = serde_json::from_slice::<LastRun>(&bytes).ok();
+            let found = read(dir).unwrap_or_else(|error| {
+                let dir = dir.files.path().display();
+                warn!(event = "log_dir.not_checked", %dir, %error, "failed to read last-run.json; it is ignored");
+                None
+            });
             let Some(found) = found.filter(|found| found.cluster == current.cluster) else { continue };
             if Some((BrokerEpoch(found.broker_epoch), found.stopped_cleanly)) < expected {
                 let dir = dir.files.path().display();
@@ -78,4 +82,8 @@ impl LogDirs {
     fn last_run(&self) -> MutexGuard<'_, LastRun> {
         self.last_run.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn read(dir: &Dir) -> Result<Option<LastRun>, Box<dyn std::error::Error>> {
+    Ok(dir.files.last_run()?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
 }

@@ -10,9 +10,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::base::disk::Disk;
 use crate::base::ids::DirectoryId;
+use crate::log::LogDir;
 
 const FILE: &str = "log_dirs.toml";
 
@@ -29,4 +31,45 @@ pub(super) fn read(disk: &dyn Disk, data_dir: &Path) -> Ids {
 pub(super) fn write(disk: &dyn Disk, data_dir: &Path, ids: &Ids) -> io::Result<()> {
     let table: BTreeMap<&Path, String> = ids.iter().map(|(path, id)| (path.as_path(), id.to_string())).collect();
     disk.replace(&data_dir.join(FILE), toml::to_string(&table).map_err(io::Error::other)?.as_bytes())
+}
+
+/// An unformatted log dir that was found while a known one is missing.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the log dir {} has no meta.properties, and the log dir with id {id}, last seen at {}, is missing\n\
+     hint: mount the volume or correct log.dirs. If its disk is lost for good, add --set dohle.lost.log.dir.ids={id}",
+    .unformatted.display(),
+    .last_path.display()
+)]
+pub struct MissingLogDir {
+    unformatted: PathBuf,
+    id: DirectoryId,
+    last_path: PathBuf,
+}
+
+/// Checks that no unformatted directory in `paths` would take the place of a log dir that this node has used.
+///
+/// An empty mount point looks like a new disk. If it were formatted, partitions without another replica would start
+/// again from offset 0. The operator confirms a real loss by listing the old id in `lost_ids`.
+pub fn check_for_missing_log_dirs(
+    disk: &Arc<dyn Disk>,
+    data_dir: &Path,
+    paths: &[PathBuf],
+    lost_ids: &[String],
+) -> Result<(), MissingLogDir> {
+    let mut missing = read(&**disk, data_dir);
+    missing.retain(|_, id| !lost_ids.contains(&id.to_string()));
+    let mut unformatted = None;
+    for path in paths {
+        match LogDir::at(Arc::clone(disk), path).meta() {
+            Ok(Some(meta)) => missing.retain(|_, id| *id != meta.directory),
+            Ok(None) => unformatted = unformatted.or(Some(path)),
+            // An unreadable log dir keeps its id, and its replicas stay offline.
+            Err(_) => drop(missing.remove(path)),
+        }
+    }
+    match unformatted.cloned().zip(missing.pop_first()) {
+        Some((unformatted, (last_path, id))) => Err(MissingLogDir { unformatted, id, last_path }),
+        None => Ok(()),
+    }
 }

@@ -12,11 +12,11 @@ use tracing::{info, warn};
 
 use super::LogDirs;
 use super::dir::Dir;
-use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, PartitionIndex, RecoveryId, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::log::{Log, LogError};
 use crate::metadata::Image;
-use crate::metadata::partitions::Partition;
+use crate::metadata::partitions::{Partition, PartitionState};
 use crate::metadata::reports::Strays;
 use crate::partition::PartitionError;
 
@@ -39,15 +39,19 @@ impl LogDirs {
                 // A directory without a readable topic id may be anything, so it is left for an operator.
                 let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &folder.path) else { continue };
                 let path = folder.path.display();
-                // An assignment that was rolled back may be older than the move that brought the replica here.
-                let may_be_newer = |assigned: &Partition| {
-                    let leader_epoch = assigned.state.leader_epoch;
-                    let is_newer = |log_epoch| log_epoch > leader_epoch || recovery.separates(log_epoch, leader_epoch);
-                    dir.files.inspect(&folder.path).map_or(recovery.has_happened(), |it| is_newer(it.0.epoch))
+                // An assignment that was rolled back may be older than the move that brought the replica here. And a
+                // leader that was elected without this replica, in an unclean election, may lack its records.
+                let may_be_only_copy = |assigned: &Partition| {
+                    let PartitionState { leader_epoch, unclean_epoch, .. } = assigned.state;
+                    let Ok((end, _)) = dir.files.inspect(&folder.path) else {
+                        return recovery.has_happened() || unclean_epoch.is_some();
+                    };
+                    let missed_election = end.offset > Offset(0) && unclean_epoch > Some(end.epoch);
+                    end.epoch > leader_epoch || recovery.separates(end.epoch, leader_epoch) || missed_election
                 };
                 let result = match image.topics().get(topic).and_then(|topic| topic.partition(index)) {
                     Some(assigned) if assigned.place(me).is_some() => continue,
-                    Some(assigned) if may_be_newer(assigned) && !Mutant::RolledBackMoveDeleted.lives() => {
+                    Some(assigned) if may_be_only_copy(assigned) && !Mutant::RolledBackMoveDeleted.lives() => {
                         self.set_aside(dir, topic, name, index)
                     }
                     None if !image.topics().was_deleted(topic) && !Mutant::UnknownTopicDeleted.lives() => {

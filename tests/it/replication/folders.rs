@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{
-    BrokerEpoch, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionEpoch, PartitionIndex,
-    ProducerEpoch, ProducerId, TopicId, Uuid,
+    BrokerEpoch, ClusterIdentity, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionEpoch,
+    PartitionIndex, ProducerEpoch, ProducerId, RecoveryId, TopicId, Uuid,
 };
-use dohle::broker::{LogDirs, Partitions};
+use dohle::broker::{LogDirs, Partitions, check_for_missing_log_dirs};
 use dohle::config::Resolved;
 use dohle::log::{CompactionRules, DirMeta, LastShutdown, Log, LogError, Retention};
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
@@ -124,6 +124,42 @@ fn a_dir_that_cannot_be_opened_is_not_gone_but_one_that_comes_back_empty_is() {
     assert!(with_another[0] == ids[0] && with_another[1] != ids[1], "{with_another:?}");
     disks.break_disk("b");
     assert_eq!(disks.start().unwrap().ids().collect::<Vec<_>>(), with_another);
+}
+
+#[test]
+fn an_unformatted_dir_is_rejected_only_while_a_known_one_is_missing() {
+    let disks = Disks::new();
+    let check = |dirs: &[&str], lost_ids: &[String]| {
+        let paths: Vec<_> = dirs.iter().map(|dir| disks.path(dir)).collect();
+        check_for_missing_log_dirs(&dohle::host::world().disk, disks.folder.path(), &paths, lost_ids)
+    };
+    check(&["a", "b"], &[]).expect("the first start formats everything");
+    let ids: Vec<_> = disks.start().unwrap().ids().map(|id| id.to_string()).collect();
+    check(&["a", "b", "c"], &[]).expect("a disk was added");
+    check(&["a"], &[]).expect("a disk was removed from the configuration");
+    assert!(check(&["a", "misspelt"], &[]).unwrap_err().to_string().contains(&ids[1]));
+
+    std::fs::rename(disks.path("b"), disks.path("c")).unwrap();
+    check(&["a", "b", "c"], &[]).expect("the disk has moved");
+    assert!(check(&["a", "b"], &[]).is_err());
+    assert!(check(&["a", "b"], &ids[..1]).is_err(), "the loss of another disk was confirmed");
+    check(&["a", "b"], &ids[1..]).expect("the loss was confirmed");
+}
+
+#[test]
+fn a_log_dir_is_outdated_if_it_lacks_the_last_run_or_its_clean_stop() {
+    let disks = Disks::new();
+    let cluster = ClusterIdentity::default();
+    let mut log_dirs = disks.start().unwrap();
+    log_dirs.load_last_run(cluster, None);
+    log_dirs.note_run(BrokerEpoch(5), None, false);
+    assert!(log_dirs.checkpoint([].into_iter()).is_empty());
+
+    for cluster in [cluster, ClusterIdentity { recovery: RecoveryId(1), ..cluster }] {
+        let is_outdated = |expected| disks.start().unwrap().load_last_run(cluster, expected);
+        assert!(!is_outdated(None) && !is_outdated(Some((BrokerEpoch(5), false))));
+        assert!(is_outdated(Some((BrokerEpoch(5), true))) && is_outdated(Some((BrokerEpoch(6), false))));
+    }
 }
 
 #[test]

@@ -179,6 +179,26 @@ fn a_flush_that_is_under_way_when_its_partition_is_removed_blames_no_disk() {
 }
 
 #[test]
+fn a_moved_replica_is_kept_if_it_missed_an_unclean_election() {
+    for unclean_epoch in [None, Some(LeaderEpoch(1))] {
+        let mut node = Node::new();
+        drop(node.create(OLD, NAME));
+        let (leader, isr, leader_epoch) = (Some(NodeId(2)), ReplicaSet::first(1), LeaderEpoch(2));
+        let state = PartitionState { leader, isr, leader_epoch, unclean_epoch, ..Default::default() };
+        let mut node = Node::start(node.machine, Image::default());
+        let partitions = vec![Assigned { replicas: [NodeId(2)].into(), state }];
+        node.apply(&[
+            Fact::TopicCreated { topic: OLD, name: NAME.into() },
+            Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
+        ]);
+        node.partitions.remove_strays(&node.image, RecoveryId::default());
+        node.folders.remove_discarded();
+        let expected = unclean_epoch.map(|_| format!("stray/{OLD}/orders-0"));
+        assert_eq!(folders(&node), expected.into_iter().collect());
+    }
+}
+
+#[test]
 fn what_was_deleted_while_a_node_was_down_is_gone_after_its_next_start() {
     let mut node = Node::new();
     for (topic, name) in [(OLD, NAME), (NEW, "deleted"), (KEPT, "kept")] {

@@ -270,7 +270,7 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
     let mut driver = Driver {
         cluster: Arc::clone(&cluster),
         alarms,
-        watch: Watch::new(trace.of("facts"), cluster.plan.is_fsync),
+        watch: Watch::new(trace.of("facts"), cluster.plan.is_fsync, cluster.plan.is_compacted),
         committed: Committed::default(),
         news: News::default(),
         commit_order: CommitOrder::default(),

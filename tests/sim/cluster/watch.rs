@@ -59,6 +59,7 @@ pub struct Watch {
     /// Who has moved a high watermark just now, in which epoch.
     committing: Vec<(PartitionIndex, LeaderEpoch, usize)>,
     is_fsync: bool,
+    is_compacted: bool,
     /// Machines that may have lost something, the registration their broker had, and whether all is gone.
     losses: BTreeMap<usize, (Option<BrokerEpoch>, bool)>,
     /// When the cluster could last not know yet that a machine had lost something.
@@ -91,8 +92,8 @@ pub struct Replica {
 }
 
 impl Watch {
-    pub fn new(trace: Trace, is_fsync: bool) -> Self {
-        Self { trace, is_fsync, ..Self::default() }
+    pub fn new(trace: Trace, is_fsync: bool, is_compacted: bool) -> Self {
+        Self { trace, is_fsync, is_compacted, ..Self::default() }
     }
 
     /// The newest metadata that any node has applied.
@@ -280,12 +281,12 @@ impl Watch {
         };
         let ends = partition.log_ends();
         let published_epoch = topic.partition(index).map(|partition| partition.state.leader_epoch);
-        let is_being_added = topic.partition(index).is_some_and(|it| {
-            it.only(node.broker.node()).is_subset_of(it.state.adding.without(it.state.isr).without(it.state.elr))
-        });
+        let is_being_added = topic.partition(index).is_some_and(|it| it.is_copying_to(node.broker.node()));
         let last = self.replica(at, index).filter(|last| last.run == node.run);
         let now = Replica {
-            may_start_over: is_being_added && last.is_none_or(|last| last.may_start_over && last.end == ends.end),
+            may_start_over: self.is_compacted
+                && is_being_added
+                && last.is_none_or(|last| last.may_start_over && last.end == ends.end),
             run: node.run,
             seen_at: self.now,
             end: ends.end,
