@@ -21,8 +21,8 @@ pub(super) fn warn_of_emptied(image: &Image, me: NodeId, log_dirs: &LogDirs) {
         warn!(
             event = "broker.emptied",
             partitions = named(&gone),
-            "these partitions had their only replica on a disk that is gone: they go on empty, and their records are \
-             lost; with more replicas others would have kept them"
+            "the only replica of these partitions is gone, so they start again from offset 0. If a volume is not \
+             mounted, stop this node now and see docs/recovery.md"
         );
     }
 }

@@ -34,8 +34,9 @@ pub enum MetadataError {
     )]
     TooNew { at: MetadataIndex, level: FeatureLevel },
     #[error(
-        "metadata has diverged before entry {at}: it was decided on state {expected}, here is {found}; \
-         this node's copy is wrong or its program is, keep the data directory for inspection and let it rejoin empty"
+        "metadata has diverged before entry {at}: the entry expects state {expected}, but this node has {found}\n\
+         hint: keep the data directory. If voters were restored from copies, stop all voters and see \"Restore a copy \
+         of a data directory\" in docs/recovery.md. If only this node is affected, start it with an empty directory"
     )]
     Diverged { at: MetadataIndex, expected: StateHash, found: StateHash },
     #[error("entry {at} of the metadata log cannot be read at fact {place}: {why}")]

@@ -29,9 +29,9 @@ pub(super) async fn watch(world: World, bootstrap: Bootstrap, data_dir: PathBuf)
     let marker = data_dir.join(MARKER_FILE);
     let message = format!(
         "this node bootstrapped a new cluster, but nodes of an older cluster still expect their controller at its \
-         address. It has probably lost its data directory. Restore that directory and run `dohle quorum recover` on \
-         it, or move {} away and start the node with --seeds set to {seed}. To keep the new cluster instead, stop the \
-         older nodes and delete {}. See docs/recovery.md",
+         address. It has probably lost its data directory. To rejoin, move {} away and start the node with --seeds set \
+         to {seed}. If it was the only voter, restore its directory and run `dohle quorum recover` on it instead. To \
+         keep the new cluster, stop the older nodes and delete {}. See docs/recovery.md",
         data_dir.display(),
         marker.display(),
     );

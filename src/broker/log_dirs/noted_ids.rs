@@ -36,15 +36,17 @@ pub(super) fn write(disk: &dyn Disk, data_dir: &Path, ids: &Ids) -> io::Result<(
 /// An unformatted log dir that was found while a known one is missing.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the log dir {} has no meta.properties, and the log dir with id {id}, last seen at {}, is missing\n\
-     hint: mount the volume or correct log.dirs. If its disk is lost for good, add --set dohle.lost.log.dir.ids={id}",
+    "the log dir {} has no meta.properties, and these log dirs of the last run are missing: {}\n\
+     hint: mount the volumes or correct log.dirs. If the disks are lost for good, use --set dohle.lost.log.dir.ids={}",
     .unformatted.display(),
-    .last_path.display()
+    Vec::from_iter(.missing.keys().map(|path| path.to_string_lossy())).join(", "),
+    Vec::from_iter(.lost_ids.iter().cloned().chain(.missing.values().map(ToString::to_string))).join(",")
 )]
 pub struct MissingLogDir {
     unformatted: PathBuf,
-    id: DirectoryId,
-    last_path: PathBuf,
+    missing: Ids,
+    /// The losses that the operator has already confirmed.
+    lost_ids: Vec<String>,
 }
 
 /// Checks that no unformatted directory in `paths` would take the place of a log dir that this node has used.
@@ -68,8 +70,8 @@ pub fn check_for_missing_log_dirs(
             Err(_) => drop(missing.remove(path)),
         }
     }
-    match unformatted.cloned().zip(missing.pop_first()) {
-        Some((unformatted, (last_path, id))) => Err(MissingLogDir { unformatted, id, last_path }),
+    match unformatted.filter(|_| !missing.is_empty()).cloned() {
+        Some(unformatted) => Err(MissingLogDir { unformatted, missing, lost_ids: lost_ids.to_vec() }),
         None => Ok(()),
     }
 }

@@ -142,7 +142,8 @@ fn an_unformatted_dir_is_rejected_only_while_a_known_one_is_missing() {
     std::fs::rename(disks.path("b"), disks.path("c")).unwrap();
     check(&["a", "b", "c"], &[]).expect("the disk has moved");
     assert!(check(&["a", "b"], &[]).is_err());
-    assert!(check(&["a", "b"], &ids[..1]).is_err(), "the loss of another disk was confirmed");
+    let error = check(&["a", "b"], &ids[..1]).expect_err("the loss of another disk was confirmed");
+    assert!(error.to_string().ends_with(&format!("dohle.lost.log.dir.ids={}", ids.join(","))), "{error}");
     check(&["a", "b"], &ids[1..]).expect("the loss was confirmed");
 }
 

@@ -154,11 +154,15 @@ pub(super) fn quorum(image: &Image, state: &QuorumState) -> proto::QuorumStatus 
     voters.sort_by(|one, other| (one.node_id, &one.directory_id).cmp(&(other.node_id, &other.directory_id)));
     let present = voters.iter().filter(|voter| voter.problem.is_none()).count();
     let majority = voters.len() / 2 + 1;
+    // The former disk of a node that votes again remains a learner for a few seconds, and needs no attention.
+    let votes_again = |node_id| voters.iter().any(|voter| voter.node_id == node_id && voter.problem.is_none());
+    let learners = state.learners.iter().map(|it| learner(image, it));
+    let learners = learners.filter(|it| it.problem.is_none() || !votes_again(it.node_id)).collect();
     proto::QuorumStatus {
         leader: Some(state.leader),
         term: state.term,
         voters,
-        learners: state.learners.iter().map(|it| learner(image, it)).collect(),
+        learners,
         applied,
         can_lose: if state.is_changing { 0 } else { present.saturating_sub(majority) as u32 },
         is_changing: state.is_changing,

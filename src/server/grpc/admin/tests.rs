@@ -219,6 +219,15 @@ fn the_quorum_is_shown_by_node_ids_with_how_many_may_fail() {
 }
 
 #[test]
+fn the_former_disk_of_a_voter_is_not_shown_as_a_learner() {
+    let mut state = described(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(0), 3, ""), (3, None, 9, "")]);
+    state.learners.extend(state.voters.pop());
+    assert_eq!(show::quorum(&before(), &state).learners, []);
+    state.voters.pop();
+    assert_eq!(show::quorum(&before(), &state).learners.len(), 1);
+}
+
+#[test]
 fn a_voter_that_is_not_heard_is_shown_with_what_is_known_of_it() {
     let problem = |image: &Image, voter| {
         let status = show::quorum(image, &described(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), voter]));
