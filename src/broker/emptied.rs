@@ -35,7 +35,17 @@ pub(super) fn check_not_emptied(
     me: NodeId,
     log_dirs: &LogDirs,
 ) -> Result<(), PartitionError> {
-    if !topic.partition(index).is_some_and(|it| may_lead(it, me)) || !log_dirs.has_lost(topic.id, &topic.name, index) {
+    let Some(partition) = topic.partition(index) else { return Ok(()) };
+    if (may_lead(partition, me) || partition.replicas.len() == 1)
+        && let Some(stray) = log_dirs.find_stray_instead_of_log((topic.id, &topic.name, index))?
+    {
+        return Err(PartitionError::Storage(format!(
+            "its records are in {}, so an empty log is not created. See \"A replica is offline because it was set \
+             aside\" in docs/recovery.md",
+            stray.display()
+        )));
+    }
+    if !may_lead(partition, me) || !log_dirs.has_lost(topic.id, &topic.name, index) {
         return Ok(());
     }
     let why = "its folder is gone, with records that others may lack: put it back, or wait until another replica leads \

@@ -107,10 +107,13 @@ impl LogDirs {
             dir.id = dir.id.or_else(|| noted.get(dir.files.path()).copied());
         }
         let ids = self.dirs.iter().filter_map(|dir| Some((dir.files.path().to_owned(), dir.id?))).collect();
-        if ids != noted
-            && let Err(error) = noted_ids::write(disk, data_dir, &ids)
-        {
-            warn!(event = "log_dir.not_noted", %error, "a disk that fails before the next start will count as gone");
+        // Each log dir gets a copy, in case the volume with the data directory is the one that goes missing.
+        for path in self.usable().map(|dir| dir.files.path()).chain([data_dir]) {
+            if ids != noted_ids::read(disk, path)
+                && let Err(error) = noted_ids::write(disk, path, &ids)
+            {
+                warn!(event = "log_dir.not_noted", %error, "failed to record the ids of the log dirs");
+            }
         }
         self
     }
@@ -476,6 +479,7 @@ impl LogDirs {
 fn found_twice(dirs: [&Dir; 2], name: &str, index: PartitionIndex) -> PartitionError {
     let [one, other] = dirs.map(|dir| dir.files.folder(name, index).display().to_string());
     PartitionError::Storage(format!(
-        "it is in {one} and in {other}: remove the folder on the disk that had failed, then restart"
+        "it is in {one} and in {other}: compare them with kafka-dump-log, move the one that is not needed out of its \
+         log dir, then restart"
     ))
 }

@@ -98,7 +98,7 @@ mod revocable;
 mod dirs;
 pub use dirs::{DirMeta, LogDir, Offsets, PartitionFolder};
 mod strays;
-pub use strays::StrayOffsets;
+pub use strays::{StrayOffsets, StrayOrigin};
 
 #[cfg(test)]
 mod copies;

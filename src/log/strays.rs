@@ -1,7 +1,7 @@
 //! Stores replicas that were set aside because the metadata does not know their topic.
 //!
-//! They are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are not changed, but two are added:
-//! the offsets from the log dir's checkpoints, and a cache of the log's end.
+//! They are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are not changed, but some are added:
+//! the offsets from the log dir's checkpoints, a cache of the log's end, and the bootstrap that the replica belongs to.
 //!
 //! Records that must be truncated after a recovery of the metadata are first copied to
 //! `<log dir>/truncated/<random id>/<topic>-<partition>/`.
@@ -14,19 +14,28 @@ use super::dirs::{LogDir, PartitionFolder};
 use super::folder::EPOCHS;
 use super::scan::Scan;
 use crate::base::disk::{Disk, Open};
-use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 
 const STRAY_DIR: &str = "stray";
 const TRUNCATED_DIR: &str = "truncated";
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 const OFFSETS_FILE: &str = "aside-offsets";
 const END_FILE: &str = "aside-end";
+const ORIGIN_FILE: &str = "aside-origin";
 
 /// The checkpointed offsets that are needed to recover a stray replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StrayOffsets {
     pub log_start: Offset,
     pub recovery_point: Offset,
+}
+
+/// The cluster that a replica belonged to when its log dir joined a cluster from another bootstrap.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StrayOrigin {
+    pub bootstrap: BootstrapId,
+    /// The replica's high watermark in that cluster.
+    pub high_watermark: Offset,
 }
 
 impl LogDir {
@@ -42,14 +51,18 @@ impl LogDir {
         name: &str,
         partition: PartitionIndex,
         offsets: StrayOffsets,
+        origin: Option<StrayOrigin>,
     ) -> Result<PathBuf, LogError> {
         let stray_dir = self.stray_dir(topic);
         let target = Self::at(self.disk.clone(), &stray_dir).folder(name, partition);
         let source = self.folder(name, partition);
         let set_aside = || {
             let text = format!("{} {}", offsets.log_start, offsets.recovery_point);
-            // A cache from an earlier time as a stray is out of date. The next line makes its removal durable.
-            drop(self.disk.remove_file(&source.join(END_FILE)));
+            // Files from an earlier time as a stray are out of date. The writes below make their removal durable.
+            [END_FILE, ORIGIN_FILE].iter().for_each(|file| drop(self.disk.remove_file(&source.join(file))));
+            if let Some(StrayOrigin { bootstrap, high_watermark }) = origin {
+                self.disk.replace(&source.join(ORIGIN_FILE), format!("{bootstrap} {high_watermark}").as_bytes())?;
+            }
             self.disk.replace(&source.join(OFFSETS_FILE), text.as_bytes())?;
             self.disk.create_folder(&stray_dir)?;
             // The destination must be durable before the source disappears.
@@ -130,6 +143,15 @@ impl LogDir {
             log_start: log_start.max(base(segments.first())),
             recovery_point: if recovery_point > Offset(0) { recovery_point } else { base(segments.last()) },
         })
+    }
+
+    /// Returns the origin of a stray replica, if it was set aside because its log dir joined another cluster.
+    pub fn stray_origin(&self, log: &Path) -> Result<Option<StrayOrigin>, LogError> {
+        let bytes = self.disk.read(&log.join(ORIGIN_FILE)).map_err(LogError::io(log))?.unwrap_or_default();
+        let parse = |(bootstrap, offset): (&str, &str)| {
+            Some(StrayOrigin { bootstrap: bootstrap.parse().ok()?, high_watermark: Offset(offset.parse().ok()?) })
+        };
+        Ok(String::from_utf8_lossy(&bytes).split_once(' ').and_then(parse))
     }
 
     /// Returns the end and the size of a stray replica. The first call reads its last segment.

@@ -35,6 +35,10 @@ pub(super) fn settle(world: &World, config: &NodeConfig) -> Result<NodeConfig, S
         );
         return Ok(config.with_data_dir(former));
     }
+    // The default data directory is the first log dir, so it changes when a disk is added at the front of `log.dirs`.
+    if let Some(found) = config.log_dirs.iter().find(|path| has_identity(path).unwrap_or(false)) {
+        return Err(StartError::DataDirectoryElsewhere { configured: config.data_dir.clone(), found: found.clone() });
+    }
     refuse_foreign_log_dirs(world, config)?;
     // A node that has lost `node.toml` can use its log dirs only under its former id.
     let former_id = |path: &PathBuf| Some(LogDir::at(world.disk.clone(), path).meta().ok()??.node);

@@ -23,6 +23,13 @@ pub enum StartError {
     Listen { what: &'static str, address: String, cause: io::Error },
     #[error("the log directories cannot be opened: {cause}")]
     LogDirs { cause: String },
+    #[error(
+        "the data directory {} has no node.toml, but the log dir {found} has one\n\
+         hint: start the node with --data-dir {found}",
+        .configured.display(),
+        found = .found.display()
+    )]
+    DataDirectoryElsewhere { configured: PathBuf, found: PathBuf },
     #[error(transparent)]
     MissingLogDir(#[from] MissingLogDir),
     #[error(

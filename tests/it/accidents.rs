@@ -170,6 +170,17 @@ fn an_empty_mount_point_is_formatted_only_after_the_loss_is_confirmed() {
 }
 
 #[test]
+fn a_node_does_not_bootstrap_while_a_log_dir_holds_its_identity() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.stop(3);
+    let directory = cluster.data_directory(3);
+    fs::rename(directory.join("node.toml"), directory.join("log/node.toml")).unwrap();
+    cluster.launch(3);
+    assert_eq!(cluster.wait_for_exit(3), Some(1));
+    assert!(!directory.join("node.toml").exists());
+}
+
+#[test]
 fn a_torn_log_is_repaired_although_the_session_file_is_stale() {
     let mut cluster = Cluster::start(1, &[]);
     json(&cluster, 1, "topic create orders --partitions 1");

@@ -12,10 +12,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tracing::info;
 
 use crate::base::disk::{Disk, Open};
-use crate::base::ids::{DirectoryId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{BootstrapId, DirectoryId, Offset, PartitionIndex, TopicId};
 use crate::base::limits::{ROOM_BYTES_MIN, ROOM_PERCENT_MIN};
 use crate::base::world::World;
-use crate::log::{DirMeta, Log, LogDir, LogError, Offsets, PartitionFolder, PartitionOffsets, StrayOffsets};
+use crate::log::{
+    DirMeta, Log, LogDir, LogError, Offsets, PartitionFolder, PartitionOffsets, StrayOffsets, StrayOrigin,
+};
 
 pub(super) struct Dir {
     pub files: LogDir,
@@ -79,7 +81,7 @@ impl Dir {
     pub fn open(world: &World, path: &Path, meta: &DirMeta) -> Result<Self, LogError> {
         let dir = LogDir::open(Arc::clone(&world.disk), path)?;
         let found = dir.meta()?;
-        let is_from_other_bootstrap = found.as_ref().is_some_and(|found| found.bootstrap != meta.bootstrap);
+        let other_bootstrap = found.as_ref().map(|found| found.bootstrap).filter(|found| *found != meta.bootstrap);
         let id = match found {
             None => {
                 let directory = DirectoryId(world.entropy.uuid());
@@ -99,10 +101,10 @@ impl Dir {
         let disk_bytes = world.disk.space(path).map_or(0, |space| space.total);
         let dir = Self { id: Some(id), was_clean, disk_bytes, ..Self::of(dir, marks) };
         // The metadata of this bootstrap says nothing about these replicas, even if it has adopted their topic.
-        if is_from_other_bootstrap {
+        if other_bootstrap.is_some() {
             for folder in dir.files.partitions()? {
                 match Log::topic_id(&*world.disk, &folder.path) {
-                    Ok(Some(topic)) => dir.set_aside(topic, &folder.topic, folder.partition)?,
+                    Ok(Some(topic)) => dir.set_aside(topic, &folder.topic, folder.partition, other_bootstrap)?,
                     // A replica without a valid topic id is never opened or deleted.
                     Ok(None) | Err(LogError::Malformed { .. }) => {}
                     Err(error) => return Err(error),
@@ -111,13 +113,42 @@ impl Dir {
             dir.write_if_behind()?;
             dir.files.write_meta(&DirMeta { directory: id, ..meta.clone() })?;
         }
+        dir.restore_strays_of(meta.bootstrap)?;
         Ok(dir)
     }
 
-    /// Moves a replica to the stray directory, together with its checkpointed offsets.
-    pub fn set_aside(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<(), LogError> {
-        let Marks { log_start, recovery_point, .. } = self.marks_of(name, index).unwrap_or_default();
-        let path = self.files.set_aside(topic, name, index, StrayOffsets { log_start, recovery_point })?;
+    /// Moves back the replicas that were set aside while this log dir was in a cluster from another bootstrap.
+    fn restore_strays_of(&self, bootstrap: BootstrapId) -> Result<(), LogError> {
+        let topics = self.files.stray_topics()?;
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let names_in_use: BTreeSet<Name> =
+            self.files.partitions()?.into_iter().map(|it| (it.topic, it.partition)).collect();
+        for topic in topics {
+            for stray in self.files.strays(topic)? {
+                if let Some(origin) = self.files.stray_origin(&stray.path)?.filter(|it| it.bootstrap == bootstrap)
+                    && !names_in_use.contains(&(stray.topic.clone(), stray.partition))
+                {
+                    self.restore_stray(&stray, &stray.topic, origin.high_watermark)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves a replica to the stray directory, together with its checkpointed offsets. If `bootstrap` is given, the
+    /// replica is moved back when the log dir returns to the cluster from that bootstrap.
+    pub fn set_aside(
+        &self,
+        topic: TopicId,
+        name: &str,
+        index: PartitionIndex,
+        bootstrap: Option<BootstrapId>,
+    ) -> Result<(), LogError> {
+        let Marks { log_start, recovery_point, high_watermark, .. } = self.marks_of(name, index).unwrap_or_default();
+        let origin = bootstrap.map(|bootstrap| StrayOrigin { bootstrap, high_watermark });
+        let path = self.files.set_aside(topic, name, index, StrayOffsets { log_start, recovery_point }, origin)?;
         self.forget(name, index);
         let path = path.display();
         info!(event = "partition.set_aside", %path, "moved a replica that may be the only copy to the stray directory");
@@ -126,13 +157,15 @@ impl Dir {
 
     /// Moves a stray replica back. Its offsets are checkpointed first, or recovery would treat a deleted prefix of the
     /// log as damage.
-    pub fn restore_stray(&self, stray: &PartitionFolder, name: &str) -> Result<(), LogError> {
+    pub fn restore_stray(&self, stray: &PartitionFolder, name: &str, high_watermark: Offset) -> Result<(), LogError> {
         let StrayOffsets { log_start, recovery_point } = self.files.stray_offsets(&stray.path)?;
-        let marks =
-            Marks { high_watermark: log_start, log_start, recovery_point, is_restored: true, ..Marks::default() };
+        let high_watermark = high_watermark.max(log_start);
+        let marks = Marks { high_watermark, log_start, recovery_point, is_restored: true, ..Marks::default() };
         self.remark(name, stray.partition, |_| Some(marks));
         self.write_if_behind()?;
-        self.files.restore_stray(stray, name)
+        self.files.restore_stray(stray, name)?;
+        info!(event = "partition.adopted", topic = name, partition = %stray.partition, "restored a stray replica");
+        Ok(())
     }
 
     /// A log dir that could not be opened.

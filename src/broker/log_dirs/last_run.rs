@@ -40,10 +40,14 @@ impl LogDirs {
                 warn!(event = "log_dir.not_checked", %dir, %error, "failed to read last-run.json; it is ignored");
                 None
             });
-            let Some(found) = found.filter(|found| found.cluster == current.cluster) else { continue };
+            let Some(mut found) = found else { continue };
+            // Another cluster has used this log dir in the meantime, and may have changed or deleted its replicas.
+            if found.cluster != current.cluster {
+                found = LastRun::default();
+            }
             if Some((BrokerEpoch(found.broker_epoch), found.stopped_cleanly)) < expected {
                 let dir = dir.files.path().display();
-                warn!(event = "log_dir.outdated", %dir, "the log dir is an old copy and may lack records");
+                warn!(event = "log_dir.outdated", %dir, "the log dir is not from the last run and may lack records");
                 is_outdated = true;
             }
             if found.recovery == current.recovery && found.metadata_index > current.metadata_index {

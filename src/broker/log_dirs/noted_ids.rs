@@ -1,4 +1,4 @@
-//! The ids of the log dirs as this node has noted them, outside of the dirs: `<data-dir>/log_dirs.toml`.
+//! The ids of the log dirs as this node has noted them, in `log_dirs.toml` in the data directory and in each log dir.
 //!
 //! A log dir has its id in itself, so one that cannot be opened does not say who it is. Without its id in the node's
 //! registration its disk would count as gone, and all replicas of this node, also those on other disks, as lost.
@@ -60,6 +60,9 @@ pub fn check_for_missing_log_dirs(
     lost_ids: &[String],
 ) -> Result<(), MissingLogDir> {
     let mut missing = read(&**disk, data_dir);
+    if missing.is_empty() {
+        missing.extend(paths.iter().flat_map(|path| read(&**disk, path)));
+    }
     missing.retain(|_, id| !lost_ids.contains(&id.to_string()));
     let mut unformatted = None;
     for path in paths {

@@ -4,6 +4,7 @@
 //! partition that excludes this broker. Any other replica may be the only copy of its records, for example because the
 //! controllers lost their data. It is set aside and reported until an operator adopts or purges it.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -77,7 +78,7 @@ impl LogDirs {
     ) -> Result<(), PartitionError> {
         self.may_have_strays.store(true, Ordering::Relaxed);
         self.are_strays_changed.store(true, Ordering::Relaxed);
-        Ok(dir.set_aside(topic, name, index)?)
+        Ok(dir.set_aside(topic, name, index, None)?)
     }
 
     /// Moves a stray replica back if the metadata now assigns it to this broker.
@@ -100,12 +101,27 @@ impl LogDirs {
             }
             if self.dir_for_existing(topic, name, index)?.is_none() {
                 self.remove_leftovers(None, name, index)?;
-                dir.restore_stray(&stray, name)?;
+                dir.restore_stray(&stray, name, Offset(0))?;
                 self.are_strays_changed.store(true, Ordering::Relaxed);
-                info!(event = "partition.adopted", topic = name, partition = %index, "restored a stray replica");
             }
         }
         Ok(())
+    }
+
+    /// Returns the path of a stray replica with records, if this broker has no other log for its partition.
+    pub fn find_stray_instead_of_log(
+        &self,
+        (topic, name, index): (TopicId, &str, PartitionIndex),
+    ) -> Result<Option<PathBuf>, PartitionError> {
+        for dir in self.usable().filter(|_| self.may_have_strays.load(Ordering::Relaxed)) {
+            if let Some(stray) = dir.files.strays(topic)?.into_iter().find(|it| it.partition == index)
+                && dir.files.inspect(&stray.path)?.0.offset > Offset(0)
+                && self.dir_for_existing(topic, name, index)?.is_none()
+            {
+                return Ok(Some(stray.path));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns whether [`Self::review_strays`] has work to do, and assumes that the caller will run it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{
-    BrokerEpoch, ClusterIdentity, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionEpoch,
+    BootstrapId, BrokerEpoch, ClusterIdentity, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionEpoch,
     PartitionIndex, ProducerEpoch, ProducerId, RecoveryId, TopicId, Uuid,
 };
 use dohle::broker::{LogDirs, Partitions, check_for_missing_log_dirs};
@@ -145,6 +145,9 @@ fn an_unformatted_dir_is_rejected_only_while_a_known_one_is_missing() {
     let error = check(&["a", "b"], &ids[..1]).expect_err("the loss of another disk was confirmed");
     assert!(error.to_string().ends_with(&format!("dohle.lost.log.dir.ids={}", ids.join(","))), "{error}");
     check(&["a", "b"], &ids[1..]).expect("the loss was confirmed");
+
+    std::fs::remove_file(disks.path("log_dirs.toml")).unwrap();
+    assert!(check(&["a", "b"], &[]).is_err(), "the data directory was on the missing volume");
 }
 
 #[test]
@@ -161,6 +164,8 @@ fn a_log_dir_is_outdated_if_it_lacks_the_last_run_or_its_clean_stop() {
         assert!(!is_outdated(None) && !is_outdated(Some((BrokerEpoch(5), false))));
         assert!(is_outdated(Some((BrokerEpoch(5), true))) && is_outdated(Some((BrokerEpoch(6), false))));
     }
+    let other = ClusterIdentity { bootstrap: BootstrapId(Uuid([9; 16])), ..cluster };
+    assert!(disks.start().unwrap().load_last_run(other, Some((BrokerEpoch(1), false))), "another cluster has used it");
 }
 
 #[test]

@@ -179,6 +179,31 @@ fn a_flush_that_is_under_way_when_its_partition_is_removed_blames_no_disk() {
 }
 
 #[test]
+fn replicas_return_when_an_accidental_bootstrap_is_undone() {
+    let mut node = Node::new();
+    drop(node.create(OLD, NAME));
+    let image = node.image.clone();
+    let mut node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, Image::default());
+    drop(node.create(NEW, NAME));
+
+    let node = Node::start(node.machine, image);
+    assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 1);
+    let partition = node.partitions.get(OLD, PARTITION).unwrap();
+    assert_eq!((partition.log_ends().end, partition.checkpoint()[0]), (Offset(60), Offset(60)));
+    assert_eq!(folders(&node), ["orders-0".to_owned(), format!("stray/{NEW}/orders-0")].into());
+}
+
+#[test]
+fn an_empty_log_does_not_lead_in_place_of_a_stray() {
+    let mut node = Node::new();
+    drop(node.create(OLD, NAME));
+    let image = node.image.clone();
+    let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, image);
+    assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 0);
+    assert_eq!(folders(&node), [format!("stray/{OLD}/orders-0")].into());
+}
+
+#[test]
 fn a_moved_replica_is_kept_if_it_missed_an_unclean_election() {
     for unclean_epoch in [None, Some(LeaderEpoch(1))] {
         let mut node = Node::new();
