@@ -36,7 +36,7 @@ pub(super) fn check_not_emptied(
     log_dirs: &LogDirs,
 ) -> Result<(), PartitionError> {
     let Some(partition) = topic.partition(index) else { return Ok(()) };
-    if (may_lead(partition, me) || partition.replicas.len() == 1)
+    if partition.settled().any(|node| node == me)
         && let Some(stray) = log_dirs.find_stray_instead_of_log((topic.id, &topic.name, index))?
     {
         return Err(PartitionError::Storage(format!(

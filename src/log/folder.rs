@@ -9,9 +9,9 @@ use super::revocable::RevocableDisk;
 use crate::base::disk::{Disk, File, Open};
 use crate::base::ids::{Offset, TopicId, UUID_TEXT_LEN};
 
-const METADATA: &str = "partition.metadata";
+pub(super) const METADATA: &str = "partition.metadata";
 /// What that file says before the id of the topic.
-const METADATA_HEAD: &str = "version: 0\ntopic_id: ";
+pub(super) const METADATA_HEAD: &str = "version: 0\ntopic_id: ";
 pub(super) const EPOCHS: &str = "leader-epoch-checkpoint";
 
 /// What a file of a segment holds.

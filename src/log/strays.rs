@@ -4,14 +4,15 @@
 //! the offsets from the log dir's checkpoints, a cache of the log's end, and the bootstrap that the replica belongs to.
 //!
 //! Records that must be truncated after a recovery of the metadata are first copied to
-//! `<log dir>/truncated/<random id>/<topic>-<partition>/`.
+//! `<log dir>/truncated/<random id>/<topic>-<partition>/`. A stray is moved to `truncated/` too if a later replica of
+//! the same partition is set aside.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::LogError;
 use super::dirs::{LogDir, PartitionFolder};
-use super::folder::EPOCHS;
+use super::folder::{EPOCHS, METADATA};
 use super::scan::Scan;
 use crate::base::disk::{Disk, Open};
 use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
@@ -65,6 +66,10 @@ impl LogDir {
             }
             self.disk.replace(&source.join(OFFSETS_FILE), text.as_bytes())?;
             self.disk.create_folder(&stray_dir)?;
+            // Without its topic id, the target is the first part of an interrupted move.
+            if self.disk.read(&target.join(METADATA))?.is_some() {
+                self.archive(&target, name, partition)?;
+            }
             // The destination must be durable before the source disappears.
             self.disk.sync_folder(self.path())?;
             self.disk.sync_folder(&self.path().join(STRAY_DIR))?;
@@ -72,6 +77,16 @@ impl LogDir {
         };
         set_aside().map_err(LogError::io(&target))?;
         Ok(target)
+    }
+
+    /// Moves a stray replica to a new directory under `truncated/`.
+    fn archive(&self, stray: &Path, name: &str, partition: PartitionIndex) -> io::Result<()> {
+        let roots = (1..u32::MAX).map(|number| self.path().join(TRUNCATED_DIR).join(format!("stray-{number}")));
+        let mut targets = roots.map(|root| Self::at(self.disk.clone(), &root).folder(name, partition));
+        let target = targets.find(|target| self.disk.list(target).is_err()).ok_or(ErrorKind::AlreadyExists)?;
+        target.parent().map_or(Ok(()), |root| self.disk.create_folder(root))?;
+        target.ancestors().skip(2).take(2).try_for_each(|directory| self.disk.sync_folder(directory))?;
+        move_directory(&*self.disk, stray, &target)
     }
 
     /// Moves a stray replica back, under the topic's current name.
@@ -157,7 +172,10 @@ impl LogDir {
     /// Returns the end and the size of a stray replica. The first call reads its last segment.
     pub fn inspect(&self, log: &Path) -> Result<(LogEnd, u64), LogError> {
         let cache = log.join(END_FILE);
-        if let Ok(Some([epoch, offset, bytes])) = read_numbers(&*self.disk, &cache) {
+        // A restored replica still has the cache, although its log has changed.
+        if log.starts_with(self.path().join(STRAY_DIR))
+            && let Ok(Some([epoch, offset, bytes])) = read_numbers(&*self.disk, &cache)
+        {
             return Ok((LogEnd { epoch: LeaderEpoch(epoch as i32), offset: Offset(offset) }, bytes as u64));
         }
         let (end, bytes) = inspect(&*self.disk, log).map_err(LogError::io(log))?;

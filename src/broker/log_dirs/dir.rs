@@ -127,10 +127,10 @@ impl Dir {
             self.files.partitions()?.into_iter().map(|it| (it.topic, it.partition)).collect();
         for topic in topics {
             for stray in self.files.strays(topic)? {
-                if let Some(origin) = self.files.stray_origin(&stray.path)?.filter(|it| it.bootstrap == bootstrap)
+                if self.files.stray_origin(&stray.path)?.is_some_and(|origin| origin.bootstrap == bootstrap)
                     && !names_in_use.contains(&(stray.topic.clone(), stray.partition))
                 {
-                    self.restore_stray(&stray, &stray.topic, origin.high_watermark)?;
+                    self.restore_stray(&stray, &stray.topic)?;
                 }
             }
         }
@@ -157,9 +157,10 @@ impl Dir {
 
     /// Moves a stray replica back. Its offsets are checkpointed first, or recovery would treat a deleted prefix of the
     /// log as damage.
-    pub fn restore_stray(&self, stray: &PartitionFolder, name: &str, high_watermark: Offset) -> Result<(), LogError> {
+    pub fn restore_stray(&self, stray: &PartitionFolder, name: &str) -> Result<(), LogError> {
         let StrayOffsets { log_start, recovery_point } = self.files.stray_offsets(&stray.path)?;
-        let high_watermark = high_watermark.max(log_start);
+        let high_watermark =
+            self.files.stray_origin(&stray.path)?.map_or(log_start, |it| it.high_watermark.max(log_start));
         let marks = Marks { high_watermark, log_start, recovery_point, is_restored: true, ..Marks::default() };
         self.remark(name, stray.partition, |_| Some(marks));
         self.write_if_behind()?;

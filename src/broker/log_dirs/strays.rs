@@ -101,7 +101,7 @@ impl LogDirs {
             }
             if self.dir_for_existing(topic, name, index)?.is_none() {
                 self.remove_leftovers(None, name, index)?;
-                dir.restore_stray(&stray, name, Offset(0))?;
+                dir.restore_stray(&stray, name)?;
                 self.are_strays_changed.store(true, Ordering::Relaxed);
             }
         }

@@ -204,6 +204,31 @@ fn an_empty_log_does_not_lead_in_place_of_a_stray() {
 }
 
 #[test]
+fn a_follower_does_not_create_an_empty_log_next_to_its_stray() {
+    let mut node = Node::new();
+    drop(node.create(OLD, NAME));
+    let mut node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, Image::default());
+    let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NodeId(2)), ..Default::default() };
+    let partitions = vec![Assigned { replicas: [NodeId(2), NodeId(1)].into(), state }];
+    node.apply(&[
+        Fact::TopicCreated { topic: OLD, name: NAME.into() },
+        Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
+    ]);
+    node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
+    assert_eq!(folders(&node), [format!("stray/{OLD}/orders-0")].into());
+}
+
+#[test]
+fn an_earlier_stray_is_kept_when_the_same_partition_is_set_aside_again() {
+    let mut node = Node::new();
+    drop(node.create(OLD, NAME));
+    let node = Node::start_in(BootstrapId(Uuid([8; 16])), node.machine, Image::default());
+    drop(node.folders.open_partition(&node.around, (OLD, NAME.into(), PARTITION), settings()).unwrap());
+    let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, Image::default());
+    assert_eq!(folders(&node), [format!("stray/{OLD}/orders-0"), "truncated/stray-1/orders-0".to_owned()].into());
+}
+
+#[test]
 fn a_moved_replica_is_kept_if_it_missed_an_unclean_election() {
     for unclean_epoch in [None, Some(LeaderEpoch(1))] {
         let mut node = Node::new();
