@@ -1,5 +1,5 @@
-# Three nodes to kill: `docker-compose -f deploy/compose-cluster.yaml up -d`, then
-# `kcat -b localhost:9092,localhost:9192,localhost:9292 -L`. Other containers connect to node-1:19092 and so on.
+# A three-node cluster for failover tests. Start it with `docker-compose -f deploy/compose-cluster.yaml up -d`, then
+# run `kcat -b localhost:9092,localhost:9192,localhost:9292 -L`. Other containers connect to node-1:19092 and so on.
 x-node: &node
   image: dohle
   build:
@@ -13,7 +13,7 @@ x-settings: &settings
   DOHLE_SEEDS: node-1:9093,node-2:9093,node-3:9093
   DOHLE_LISTENERS: HOST://:9092,DOCKER://:19092
   DOHLE_LISTENER_SECURITY_PROTOCOL_MAP: HOST:PLAINTEXT,DOCKER:PLAINTEXT
-  # A record is acknowledged when two nodes have it, so that any one of them can be lost.
+  # A record is acknowledged only when at least two nodes have it, so it survives the loss of any one node.
   DOHLE_DEFAULT_REPLICATION_FACTOR: 3
   DOHLE_MIN_INSYNC_REPLICAS: 2
 

@@ -1,4 +1,4 @@
-# One node to develop with: `docker-compose -f deploy/compose.yaml up -d`, then `kcat -b localhost:9092 -L`.
+# A single node for development. Run `docker-compose -f deploy/compose.yaml up -d`, then `kcat -b localhost:9092 -L`.
 services:
   dohle:
     image: dohle
@@ -6,7 +6,7 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
     environment:
-      # Programs on this machine are told localhost, containers of this project the name of this one.
+      # Clients on the host connect to localhost:9092. Containers in this Compose project connect to dohle:19092.
       DOHLE_LISTENERS: HOST://:9092,DOCKER://:19092
       DOHLE_ADVERTISED_LISTENERS: HOST://localhost:9092,DOCKER://dohle:19092
       DOHLE_LISTENER_SECURITY_PROTOCOL_MAP: HOST:PLAINTEXT,DOCKER:PLAINTEXT

@@ -1,5 +1,5 @@
-# Three nodes in Kubernetes, of which one at a time may be lost: `kubectl apply -f deploy/kubernetes.yaml`. Clients in
-# the cluster connect to dohle:9092. The image has to be where your cluster finds it.
+# A three-node cluster that tolerates the loss of one node. Deploy it with `kubectl apply -f deploy/kubernetes.yaml`.
+# Clients inside Kubernetes connect to dohle:9092. Your Kubernetes cluster must be able to pull the image.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,7 +10,7 @@ spec:
   ports:
     - {name: kafka, port: 9092}
 ---
-# All pods, ready or not.
+# A headless Service for all pods, including those that are not ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,8 +25,8 @@ spec:
     - {name: peer, port: 9093}
     - {name: admin, port: 9094}
 ---
-# An address for each node that stays, from before it is ready: that is when they look for each other. A pod's own name
-# leads to the pod before it for up to 30 s, in which nobody reaches the node.
+# Each node gets a stable address that works before the node is ready, which is when the nodes discover each other. Pod
+# DNS names are not used, because after a restart they resolve to the previous pod for up to 30 s.
 apiVersion: v1
 kind: Service
 metadata:
@@ -74,11 +74,11 @@ metadata:
   labels: {app.kubernetes.io/name: dohle}
 spec:
   serviceName: dohle-nodes
-  # Each further one needs a Service like dohle-2 first.
+  # Before you add a replica, add a Service like dohle-2 for it.
   replicas: 3
-  # No node is ready before most of them are there.
+  # Pods must start in parallel, because no node becomes ready until a majority is running.
   podManagementPolicy: Parallel
-  # In an update, a node leads again, and clients have found it, before the next one stops.
+  # In a rolling update, gives a node time to regain its leaderships and its clients before the next one stops.
   minReadySeconds: 25
   selector:
     matchLabels: {app.kubernetes.io/name: dohle}
@@ -88,7 +88,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # Long enough for the wait in preStop, and then to hand over what the node leads.
+      # Long enough for the preStop wait, followed by the transfer of the node's leaderships.
       terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
@@ -126,7 +126,7 @@ spec:
             - {name: kafka, containerPort: 9092}
             - {name: peer, containerPort: 9093}
             - {name: admin, containerPort: 9094}
-          # Waits for its cluster as long as that takes, so a node that starts is alive, but not ready.
+          # A starting node waits indefinitely for its cluster. During that time it is live but not ready.
           livenessProbe:
             httpGet: {path: /livez, port: admin}
             initialDelaySeconds: 5
@@ -139,7 +139,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # In an update, the next node stops when the last one has caught up, not when it has merely started.
+                # In a rolling update, waits until the previously restarted node has caught up.
                 command: [dohle, cluster, status, --wait, --timeout, "60"]
           resources:
             requests: {cpu: 100m, memory: 256Mi}

@@ -1,26 +1,26 @@
 #!/usr/bin/env bash
-# Builds RocksDB's library instead of Cargo, in minutes instead of a quarter of an hour. Sourced by setup.sh.
+# Builds the RocksDB library in a few minutes, where Cargo would take about 15. Sourced by setup.sh.
 #
-# RocksDB is 342 C++ files that parse the same headers again and again. Compiled as one, or as a few, they take a tenth
-# of the time. Its crate uses a finished library where `ROCKSDB_LIB_DIR` names one: `target/native/cargo.toml`, which
-# `.cargo/config.toml` includes where it exists, does that for every later `cargo` in this checkout. Where none of this
-# has run, or it fails, the crate builds RocksDB by itself: slower, with the same outcome.
+# RocksDB consists of 342 C++ files that all parse the same headers. Combining them into one or a few translation units
+# cuts the compile time to a tenth. The librocksdb-sys crate uses a prebuilt library if `ROCKSDB_LIB_DIR` is set. This
+# script sets it in `target/native/cargo.toml`, which `.cargo/config.toml` includes, so every later `cargo` command in
+# this checkout uses the library. If this script fails or is never run, the crate builds RocksDB itself.
 #
 # There are two variants, in subdirectories of `ROCKSDB_LIB_DIR`: `debug` compiles quickly, and `release` is optimised.
 # build.rs selects the variant, and never links the debug variant into a release build.
 set -euo pipefail
 
-# The most memory that was taken, with some room: for all of RocksDB at once, for a quarter of it, and by Cargo.
+# Peak memory use plus a margin: for compiling RocksDB as one unit, for compiling a quarter of it, and for Cargo.
 whole_mib=4600 quarter_mib=2600 cargo_mib=3600
 
-# Tools and other kinds of databases, which the linker would throw away. Should one be needed, it names what it misses.
+# Sources of tools and database variants that Dohle does not use. If one is needed, the linker reports missing symbols.
 rocksdb_unused='^tools/|transaction_test_util|db/repair|table/sst_file_(dumper|reader)|table/external_table'
 rocksdb_unused+='|^utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|checkpoint|copy_engine|env_mirror)'
 rocksdb_unused+='|^utilities/(persistent_cache|secondary_index|simulator_cache|sorted_run_builder)'
 rocksdb_unused+='|^utilities/transactions/(lock|optimistic|pessimistic|transaction|write)'
 
-# Says where Cargo keeps the sources of a package that Cargo.lock names.
-sources_of() {
+# Prints the source directory of a package in Cargo.lock.
+source_dir() {
     grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^\"/]*/Cargo.toml\"" <<<"$cargo_packages" |
         sed 's/^"manifest_path":"//; s/\/Cargo.toml"$//; 1q'
 }
@@ -29,7 +29,7 @@ sources_of() {
 rocksdb_flags() {
     local machine
     case "$(uname -m)" in
-        x86_64) machine=-march=x86-64-v2 ;; # as .cargo/config.toml has it
+        x86_64) machine=-march=x86-64-v2 ;; # matches .cargo/config.toml
         aarch64) machine=-march=armv8-a+crc+crypto ;;
         *) return 1 ;;
     esac
@@ -39,7 +39,7 @@ rocksdb_flags() {
         "-DROCKSDB_RANGESYNC_PRESENT -DXXH_NO_INLINE_HINTS"
 }
 
-# Writes part-0.cc and so on, each of which includes its share of RocksDB's sources: by size, in their order.
+# Writes part-0.cc, part-1.cc and so on. Each includes a consecutive range of RocksDB's sources of about equal size.
 write_rocksdb_parts() {
     local crate=$1 directory=$2 parts=$3
     grep -Ev -e '^ *$' -e util/build_version.cc -e "$rocksdb_unused" "$crate/rocksdb_lib_sources.txt" |
@@ -54,12 +54,12 @@ write_rocksdb_parts() {
                 }
             }'
     cp "$crate/build_version.cc" "$directory/"
-    # LZ4 belongs in the same library: GNU's linker would not go back to Cargo's for what RocksDB needs of it.
+    # LZ4 must be in the same library, because GNU ld would not rescan Cargo's LZ4 library for RocksDB's symbols.
     printf '#include "%s"\n' lz4.c >"$directory/lz4.cc"
     printf '#include "%s"\n' lz4hc.c >"$directory/lz4hc.cc"
 }
 
-# How much memory there is. A container sees the machine's, and its own limit in one of two files.
+# Prints the available memory. In a container, /proc/meminfo describes the host, so the cgroup limit is checked too.
 memory_mib() {
     local bytes
     bytes=$({
@@ -69,8 +69,8 @@ memory_mib() {
     echo $((bytes / 1024 / 1024))
 }
 
-# Says in how many parts RocksDB is compiled, how many at a time, and whether there is memory for Cargo beside them.
-# Quarters are twice the work of the whole: they are for machines with little memory, or with processors to spare.
+# Prints the number of parts to compile, the number of parallel jobs, and whether Cargo can run at the same time. Four
+# parts take twice the total work of one, so they are only used with little memory or with many processors.
 rocksdb_plan() {
     local mib=$1 processors=$2
     if [ "$processors" -ge 6 ] && [ "$mib" -ge $((4 * quarter_mib + cargo_mib)) ]; then
@@ -90,8 +90,8 @@ compile_rocksdb() {
     write_rocksdb_parts "$crate" "$directory" "$parts"
     echo "Compiling RocksDB (${directory##*/} variant; parts: $parts, jobs: $jobs). This takes minutes, but only once."
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
-    flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB: below that, gcc does not stop to collect its garbage
-    # Cargo ends with our own crate, on one processor: with this much of a lead, both are done at about the same time.
+    flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB; gcc skips garbage collection below this heap size
+    # Cargo's last step uses only one processor. With `nice`, both builds finish at about the same time.
     # shellcheck disable=SC2016 # the inner shell expands them
     (cd "$directory" && printf '%s\n' *.cc |
         flags=$flags nice -n 1 xargs -P "$jobs" -I{} \
@@ -100,7 +100,7 @@ compile_rocksdb() {
     (cd "$directory" && ar crs librocksdb.part ./*.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
 }
 
-# Tells Cargo where the library is, and that LZ4 needs no building.
+# Prints the Cargo settings that locate the library and skip the build of LZ4.
 cargo_settings() {
     printf '[env]\nROCKSDB_LIB_DIR = "%s"\n\n[target.%s.lz4]\n' "$1" "$(rustc --print host-tuple)"
 }
@@ -110,7 +110,7 @@ build_rocksdb() {
     local cargo_packages crate lz4 flags target root variant parts jobs run_cargo_concurrently
     flags=$(rocksdb_flags) || return 0
     cargo_packages=$(cargo metadata --format-version 1 --locked)
-    crate=$(sources_of librocksdb-sys) lz4=$(sources_of lz4-sys)
+    crate=$(source_dir librocksdb-sys) lz4=$(source_dir lz4-sys)
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
     root=$target/rocksdb/$(basename "$crate")-$(echo "$flags $rocksdb_unused" | cksum | cut -d' ' -f1)
     if [ "${cargo_profile:-dev}" = dev ] && [ ! -e "$root/release/librocksdb.a" ]; then

@@ -122,7 +122,7 @@ print_failure() {
     seed=$(grep -aoE '\b[A-Z_]+_SEED=[0-9]+' "$log" | tail -n 1 || true)
     echo "---- FAILED $(<"$log.name")"
     excerpt "$log"
-    echo "seed:   ${seed:-none of its own}"
+    echo "seed:   ${seed:-none}"
     echo "rerun:  ${seed:+$seed }$(paste -sd' ' "$log.command")"
     echo "output: $log"
 }

@@ -1,4 +1,4 @@
-# Clients are installed once, outside the tree. Sourced by the scripts that run them.
+# Installs test clients once, in a cache directory outside the repository. Sourced by the scripts that run them.
 # shellcheck shell=bash
 
 # shellcheck disable=SC2034 # used by the scripts that source this file
@@ -20,6 +20,6 @@ install_once() {
     ) 9>"$dir/lock"
 }
 
-# Go's compiler is quicker if it does not optimise; with the same flags, its programs share what they import.
+# Disables optimisation to compile faster. Using the same flags everywhere lets the programs share Go's build cache.
 # shellcheck disable=SC2034 # used by the scripts that source this file
 go_flags=(-gcflags='all=-N -l -dwarf=false')

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds the programs in tests/clients/go with franz-go and runs one: `go-client.sh story HOST:PORT`.
 #
-# The first call builds them by Go's module proxy in a cache folder (GO_CLIENTS_HOME, or below XDG_CACHE_HOME)
-# and leaves nothing in the tree; `go-client.sh fetch` does only that. Needs `go` (1.24 or newer).
+# The first call builds them in a cache directory (GO_CLIENTS_HOME, or under XDG_CACHE_HOME), using Go's module proxy.
+# `go-client.sh fetch` only builds them. Needs `go` (1.24 or newer).
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 

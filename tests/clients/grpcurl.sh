@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs grpcurl, a generic gRPC client: `grpcurl.sh -plaintext localhost:9094 list`.
 #
-# The first call builds it from its Go module into a cache folder (GRPCURL_HOME, or below XDG_CACHE_HOME);
-# `grpcurl.sh fetch` does only that. Needs `go`.
+# The first call builds grpcurl from its Go module in a cache directory (GRPCURL_HOME, or under XDG_CACHE_HOME).
+# `grpcurl.sh fetch` only builds it. Needs `go`.
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 

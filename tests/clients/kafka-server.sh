@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Apache Kafka behind the flags of `dohle server`: the same tests against the original tell whether a test is right.
+# Starts Apache Kafka with the flags of `dohle server`, so that a test's expectations can be checked against Kafka.
 #
 #   DOHLE_TEST_SERVER=tests/clients/kafka-server.sh cargo test --test it clients
 #
-# A node's id is its position among the seeds, as Dohle's is; the peer port serves the controller; no admin port opens.
+# As in Dohle, a node's id is its position in the seed list. The controller uses the peer port. There is no admin port.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
 data_dir='' listen='' peer='' seeds='' settings=()
-[ "${1:-}" = server ] || { echo "kafka-server.sh: only \`server\` is known" >&2 && exit 2; }
+[ "${1:-}" = server ] || { echo "kafka-server.sh: only the \`server\` command is supported" >&2 && exit 2; }
 shift
 while [ $# -gt 0 ]; do
     case $1 in
@@ -29,7 +29,7 @@ for position in "${!seeds[@]}"; do
     voters+=${voters:+,}$((position + 1))@${seeds[position]}
     [ "${seeds[position]}" != "$peer" ] || id=$((position + 1))
 done
-copies=$((${#seeds[@]} < 3 ? 1 : 3))
+replication_factor=$((${#seeds[@]} < 3 ? 1 : 3))
 
 cat >"$data_dir/server.properties" <<SETTINGS
 process.roles=broker,controller
@@ -39,8 +39,8 @@ controller.listener.names=CONTROLLER
 listeners=PLAINTEXT://$listen,CONTROLLER://$peer
 advertised.listeners=PLAINTEXT://$listen
 log.dirs=$data_dir/log
-offsets.topic.replication.factor=$copies
-transaction.state.log.replication.factor=$copies
+offsets.topic.replication.factor=$replication_factor
+transaction.state.log.replication.factor=$replication_factor
 $(printf '%s\n' "${settings[@]}")
 SETTINGS
 "$here/kafka-tools.sh" kafka-storage format --ignore-formatted -t AAAAAAAAQACAAAAAAAAAAA \

@@ -1,21 +1,20 @@
 #!/usr/bin/env bash
 # Runs one of Apache Kafka's own programs: `kafka-tools.sh kafka-topics --bootstrap-server localhost:9092 --list`.
 #
-# The first call downloads Kafka's jars by Maven into a cache folder (KAFKA_TOOLS_HOME, or below XDG_CACHE_HOME) and
-# leaves nothing in the tree; `kafka-tools.sh fetch` does only that, and says where they are. Needs `java` (17 or newer)
-# and `mvn`.
+# The first call downloads Kafka's jars with Maven into a cache directory (KAFKA_TOOLS_HOME, or under XDG_CACHE_HOME).
+# `kafka-tools.sh fetch` only downloads them and prints that directory. Needs `java` (17 or newer) and `mvn`.
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
 version=${KAFKA_TOOLS_VERSION:-4.3.1}
-# What Maven is asked for: the tools, the server they read the files of, a logger that writes to standard error, and
-# Connect with its connectors for files and for other clusters, Streams, and what starts Kafka in containers for tests.
+# The Maven artifacts: Kafka's tools, the server (whose file formats the tools read), a logger that writes to standard
+# error, Connect with the file and MirrorMaker connectors, Streams, and Testcontainers.
 jars=("org.apache.kafka:kafka-tools:$version" "org.apache.kafka:kafka_2.13:$version" org.slf4j:slf4j-simple:1.7.36
     "org.apache.kafka:connect-runtime:$version" "org.apache.kafka:connect-file:$version"
     "org.apache.kafka:connect-mirror:$version" "org.apache.kafka:kafka-streams:$version"
     org.testcontainers:testcontainers-kafka:2.0.5)
 home=${KAFKA_TOOLS_HOME:-$cache/kafka}-$version-$(cksum <<<"${jars[*]}" | cut -d' ' -f1)
-# A program that lives for seconds is not worth an optimising compiler or a concurrent collector.
+# Most of these programs run for only seconds, so they need no optimising compiler or concurrent garbage collector.
 quick_jvm=(-XX:+UseSerialGC -XX:TieredStopAtLevel=1)
 
 project() {
@@ -36,8 +35,8 @@ fetch() {
     archive_classes || true
 }
 
-# Half of what a tool costs is to load its classes. Those of one that finds no broker are kept as the JVM has them in
-# memory. Where that fails, or another JVM comes, all works without.
+# Creates a class data sharing archive, because loading classes takes half of a tool's run time. The class list comes
+# from a tool that fails to connect. The tools still work if the archive is missing or was made by another JVM.
 archive_classes() {
     printf '%s\n' request.timeout.ms=500 default.api.timeout.ms=500 >settings
     java -XX:DumpLoadedClassList=classes -cp "$home/*" "$(main_class kafka-topics)" --list \
@@ -72,7 +71,7 @@ main_class() {
         kafka-transactions) echo $tools.TransactionsCommand ;;
         kafka-verifiable-producer) echo $tools.VerifiableProducer ;;
         *.*) echo "$1" ;;
-        *) echo "kafka-tools.sh: no program $1 is known here; its main class would be" >&2 && exit 2 ;;
+        *) echo "kafka-tools.sh: unknown program $1; pass the name of its main class instead" >&2 && exit 2 ;;
     esac
 }
 

@@ -1,17 +1,19 @@
 #!/usr/bin/env bash
-# Runs librdkafka's own tests against three nodes, and compares what comes of them with librdkafka-suite.md:
+# Runs librdkafka's test suite against a three-node cluster, and compares the results with librdkafka-suite.md.
 #
-#   librdkafka-suite.sh              every test that the table expects to pass or to fail; about 40 minutes
-#   librdkafka-suite.sh 0011 0081    only these; a test's output is shown when it is not as the table says
-#   librdkafka-suite.sh fetch        builds them and does nothing else
+#   librdkafka-suite.sh              Run every test that the table expects to pass or fail. Takes about 40 minutes.
+#   librdkafka-suite.sh 0011 0081    Run only these tests, and print the output of any with an unexpected result.
+#   librdkafka-suite.sh fetch        Only build the suite.
 #
-# The source is that of this checkout's locked rdkafka-sys; the first call builds it in a cache folder
-# (LIBRDKAFKA_SUITE_HOME, or below XDG_CACHE_HOME) and leaves nothing in the tree. With DOHLE_TEST_SERVER another
-# program takes the flags of `dohle server`: tests/clients/kafka-server.sh tells what Apache Kafka does.
-# TEST_CONSUMER_GROUP_PROTOCOL=consumer has its groups use the newer protocol, for which the subscriptions of 0045 are
-# not written: they fail with Apache Kafka too.
-# Needs cargo, make, gcc and g++, the headers of zlib, OpenSSL and RapidJSON (Debian: zlib1g-dev libssl-dev
-# rapidjson-dev), and javac and mvn for Kafka's own programs. Its zstd is the one that Dohle is built with.
+# The source comes from the rdkafka-sys version in Cargo.lock. The first call builds it in a cache directory
+# (LIBRDKAFKA_SUITE_HOME, or under XDG_CACHE_HOME), with the same zstd as Dohle.
+#
+# Set DOHLE_TEST_SERVER=tests/clients/kafka-server.sh to run the suite against Apache Kafka instead.
+# Set TEST_CONSUMER_GROUP_PROTOCOL=consumer to use the new group protocol. The subscription tests in 0045 do not support
+# that protocol, and fail with Apache Kafka too.
+#
+# Needs cargo, make, gcc, g++, the headers of zlib, OpenSSL and RapidJSON (Debian: zlib1g-dev libssl-dev
+# rapidjson-dev), and javac and mvn for Kafka's tools.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 table=$here/librdkafka-suite.md
@@ -23,22 +25,22 @@ crate=$(manifest rdkafka-sys)
 target=$(grep -o '"target_directory":"[^"]*"' <<<"$metadata" | cut -d'"' -f4)
 home=${LIBRDKAFKA_SUITE_HOME:-${XDG_CACHE_HOME:-$HOME/.cache}/dohle/librdkafka-suite}-$(basename "$(dirname "$crate")")
 
-# Builds beside the folder that is meant and renames: a folder under its own name is complete, whoever else builds.
+# Builds in a temporary directory and then renames it, so that concurrent callers never see an incomplete build.
 fetch() {
     [ ! -d "$home" ] || return 0
     mkdir -p "$(dirname "$home")"
-    local unfinished zstd_header zstd_library
+    local build_dir zstd_header zstd_library
     cargo build --locked --bin dohle
     zstd_header=$(dirname "$(manifest zstd-sys)")/zstd/lib
     zstd_library=$(dirname "$(find "$target/debug/build" -path '*/zstd-sys-*/out/libzstd.a' -print -quit)")
-    unfinished=$(mktemp -d "$home.XXXXXX")
-    cp -R "$(dirname "$crate")/librdkafka/." "$unfinished"
-    (cd "$unfinished" && ./configure --disable-gssapi --disable-curl --enable-zstd --disable-lz4-ext \
+    build_dir=$(mktemp -d "$home.XXXXXX")
+    cp -R "$(dirname "$crate")/librdkafka/." "$build_dir"
+    (cd "$build_dir" && ./configure --disable-gssapi --disable-curl --enable-zstd --disable-lz4-ext \
         --CPPFLAGS="-I$zstd_header" --LDFLAGS="-L$zstd_library" &&
         grep -q WITH_ZSTD config.h && grep -q WITH_RAPIDJSON config.h &&
-        make -j"$(nproc)" libs && make -C tests -j"$(nproc)" test-runner) >"$unfinished/log" 2>&1 ||
-        { tail -30 "$unfinished/log" >&2 && rm -rf "$unfinished" && exit 1; }
-    mv -T "$unfinished" "$home" 2>/dev/null || rm -rf "$unfinished"
+        make -j"$(nproc)" libs && make -C tests -j"$(nproc)" test-runner) >"$build_dir/log" 2>&1 ||
+        { tail -30 "$build_dir/log" >&2 && rm -rf "$build_dir" && exit 1; }
+    mv -T "$build_dir" "$home" 2>/dev/null || rm -rf "$build_dir"
 }
 
 is_open() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
@@ -49,38 +51,38 @@ free_port() {
     echo "$port"
 }
 
-# Starts three nodes and waits until they take connections; whatever happens, they end with this script. The suite has
-# tests for clusters that create topics by themselves (`default`), and for others (`noautocreate`).
+# Starts three nodes and waits until they accept connections. They are stopped when this script exits. The suite has
+# scenarios with automatic topic creation (`default`) and without it (`noautocreate`).
 start() {
     local scenario=$1 program=${DOHLE_TEST_SERVER:-$target/debug/dohle} ports=() peers=() bootstrap seeds node
     for node in 0 1 2; do ports+=("$(free_port)") peers+=("127.0.0.1:$(free_port)"); done
     bootstrap=$(printf ',127.0.0.1:%s' "${ports[@]}") seeds=$(IFS=, && echo "${peers[*]}")
     for node in 0 1 2; do
-        mkdir -p "$folder/$scenario/$node"
-        env -u DOHLE_TEST_SERVER "$program" server --data-dir "$folder/$scenario/$node" --seeds "$seeds" \
+        mkdir -p "$workdir/$scenario/$node"
+        env -u DOHLE_TEST_SERVER "$program" server --data-dir "$workdir/$scenario/$node" --seeds "$seeds" \
             --listen "127.0.0.1:${ports[node]}" --peer-listen "${peers[node]}" \
             --admin-listen "127.0.0.1:$(free_port)" --set num.partitions=4 --set default.replication.factor=3 \
             --set auto.create.topics.enable="$([ "$scenario" = default ] && echo true || echo false)" \
-            >"$folder/$scenario/$node.log" 2>&1 &
+            >"$workdir/$scenario/$node.log" 2>&1 &
         servers+=($!)
     done
     for node in 0 1 2; do
         until is_open "${ports[node]}"; do
-            kill -0 "${servers[-1]}" 2>/dev/null || { cat "$folder/$scenario"/*.log >&2 && exit 1; }
+            kill -0 "${servers[-1]}" 2>/dev/null || { cat "$workdir/$scenario"/*.log >&2 && exit 1; }
             sleep 0.2
         done
     done
-    # The tests are told of one cluster and make topics of names nobody else has.
+    # All tests of a scenario share one cluster, so they use random topic names.
     printf '%s\n' "bootstrap.servers=${bootstrap#,}" broker.address.family=v4 test.topic.random=true \
-        test.timeout.multiplier=2 >"$folder/$scenario/test.conf"
+        test.timeout.multiplier=2 >"$workdir/$scenario/test.conf"
 }
 
-# Puts Kafka's jars and tools where the tests look for them, and what runs their own programs in Java.
+# Installs Kafka's jars, its tools and a launcher for the suite's Java programs where the tests expect them.
 install_tools() {
-    local bin=$folder/kafka/bin jars tool
+    local bin=$workdir/kafka/bin jars tool
     jars=$("$here/kafka-tools.sh" fetch)
     mkdir -p "$bin"
-    ln -s "$jars" "$folder/kafka/libs"
+    ln -s "$jars" "$workdir/kafka/libs"
     for tool in kafka-topics kafka-acls; do
         printf '#!/bin/sh\nexec "%s/kafka-tools.sh" %s "$@"\n' "$here" $tool >"$bin/$tool.sh"
     done
@@ -91,29 +93,29 @@ install_tools() {
 
 stop() {
     if [ ${#servers[@]} -gt 0 ] && kill "${servers[@]}" 2>/dev/null; then wait "${servers[@]}" || true; fi
-    rm -rf "$folder"
+    rm -rf "$workdir"
 }
 
-# The kind of cluster that a test is for.
-scenario_of() {
+# Prints the scenario that a test needs.
+find_scenario() {
     local entry
     entry=$(awk -v RS='_TEST\\(' -v name="$1," 'index($0, name) == 1' "$home/tests/test.c")
     [[ $entry = *'"noautocreate"'* ]] && echo noautocreate || echo default
 }
 
-# What comes of one test: pass, fail or skip.
-outcome() {
-    local name=$1 only=$2 scenario=$3 status=0 config=$folder/$3/test.conf
+# Runs one test and prints its result: pass, fail or skip.
+run_test() {
+    local name=$1 only=$2 scenario=$3 status=0 config=$workdir/$3/test.conf
     (cd "$home/tests" && LD_LIBRARY_PATH=../src:../src-cpp TESTS=$name SUBTESTS=$only TEST_KAFKA_VERSION=4.3.1 \
-        KAFKA_PATH=$folder/kafka BROKERS=$(sed -n 's/^bootstrap.servers=//p' "$config") RDKAFKA_TEST_CONF=$config \
-        timeout -k 5 900 ./test-runner -L -p1 -s "$scenario") >"$folder/output" 2>&1 || status=$?
+        KAFKA_PATH=$workdir/kafka BROKERS=$(sed -n 's/^bootstrap.servers=//p' "$config") RDKAFKA_TEST_CONF=$config \
+        timeout -k 5 900 ./test-runner -L -p1 -s "$scenario") >"$workdir/output" 2>&1 || status=$?
     rm -f "$home"/tests/stats_*.json
-    sed -i 's/\x1b\[[0-9;]*m//g' "$folder/output"
+    sed -i 's/\x1b\[[0-9;]*m//g' "$workdir/output"
     if [ $status != 0 ]; then
         echo fail
-    # A part of a test that is not there is passed too.
-    elif grep -aq "^| $name *| *PASSED" "$folder/output" &&
-        grep -aq "${only:+\[ .*$only.*: PASS}" "$folder/output"; then
+    # The runner also reports PASSED if no subtest matches, so check for the subtest's own result.
+    elif grep -aq "^| $name *| *PASSED" "$workdir/output" &&
+        grep -aq "${only:+\[ .*$only.*: PASS}" "$workdir/output"; then
         echo pass
     else
         echo skip
@@ -131,26 +133,26 @@ is_wanted() {
 fetch
 [ "${1:-}" != fetch ] || exit 0
 [ -n "${DOHLE_TEST_SERVER:-}" ] || cargo build --locked --bin dohle
-folder=$(mktemp -d) servers=()
+workdir=$(mktemp -d) servers=()
 trap stop EXIT
 install_tools
 
-surprises=0
+mismatches=0
 while IFS='|' read -r _ name only expected _; do
     read -r name <<<"$name" && read -r only <<<"$only" && read -r expected <<<"$expected"
     [[ $expected = pass || $expected = fail ]] || continue
     is_wanted "$name" "$@" || continue
-    began=$SECONDS
-    scenario=$(scenario_of "$name")
-    [ -e "$folder/$scenario/test.conf" ] || start "$scenario"
-    actual=$(outcome "$name" "$only" "$scenario")
-    printf '%-28s %-24s %-4s %3d s' "$name" "$only" "$actual" $((SECONDS - began))
+    started=$SECONDS
+    scenario=$(find_scenario "$name")
+    [ -e "$workdir/$scenario/test.conf" ] || start "$scenario"
+    actual=$(run_test "$name" "$only" "$scenario")
+    printf '%-28s %-24s %-4s %3d s' "$name" "$only" "$actual" $((SECONDS - started))
     if [ "$actual" = "$expected" ]; then
         echo
     else
-        echo "  but the table says $expected"
-        surprises=$((surprises + 1))
-        [ $# = 0 ] || cat "$folder/output"
+        echo "  expected: $expected"
+        mismatches=$((mismatches + 1))
+        [ $# = 0 ] || cat "$workdir/output"
     fi
 done < <(grep '^| [0-9]' "$table")
-[ $surprises = 0 ] || { echo "$surprises tests are not as $table says" >&2 && exit 1; }
+[ $mismatches = 0 ] || { echo "the results of $mismatches tests differ from $table" >&2 && exit 1; }

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs a script of tests/clients/node with kafkajs at hand: `node-client.sh kafkajs_story.js HOST:PORT`.
+# Runs a script from tests/clients/node with kafkajs installed: `node-client.sh kafkajs_story.js HOST:PORT`.
 #
-# The first call installs kafkajs by npm into a cache folder (NODE_CLIENTS_HOME, or below XDG_CACHE_HOME) and leaves
-# nothing in the tree; `node-client.sh fetch` does only that. Needs `node` and `npm`.
+# The first call installs kafkajs with npm in a cache directory (NODE_CLIENTS_HOME, or under XDG_CACHE_HOME).
+# `node-client.sh fetch` only installs it. Needs `node` and `npm`.
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 

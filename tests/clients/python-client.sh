@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs a script of tests/clients/python with Python's clients of Kafka: `python-client.sh aiokafka_story.py HOST:PORT`.
+# Runs a script from tests/clients/python with Kafka clients installed: `python-client.sh aiokafka_story.py HOST:PORT`.
 #
-# The first call installs the clients by pip into a virtual environment in a cache folder (PYTHON_CLIENTS_HOME, or below
-# XDG_CACHE_HOME) and leaves nothing in the tree; `python-client.sh fetch` does only that. Needs `python3` with `venv`.
+# The first call installs the clients with pip into a virtual environment in a cache directory (PYTHON_CLIENTS_HOME, or
+# under XDG_CACHE_HOME). `python-client.sh fetch` only installs them. Needs `python3` with `venv`.
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 

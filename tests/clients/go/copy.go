@@ -1,5 +1,7 @@
-// franz-go copies a topic in transactions, which hold the offsets of its group too: what its users write to process every
-// record exactly once. Runs until it is ended. Usage: copy BOOTSTRAP INPUT OUTPUT
+// Copies a topic with franz-go, in transactions that also commit the consumer group's offsets. This is the usual
+// pattern for exactly-once processing. Runs until it is killed.
+//
+// Usage: copy BOOTSTRAP INPUT OUTPUT
 package main
 
 import (
@@ -12,10 +14,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// How many records are in a transaction at most, and how long it takes to work on one.
+// The maximum number of records per transaction, and the simulated processing time per record.
 const (
-	together = 50
-	work     = time.Millisecond
+	maxRecords = 50
+	workTime   = time.Millisecond
 )
 
 func start() (*kgo.GroupTransactSession, error) {
@@ -31,14 +33,15 @@ func start() (*kgo.GroupTransactSession, error) {
 	)
 }
 
-// Copies until there is an error after which the client has to begin anew.
+// Copies records until an error requires a new client.
 func copyRecords(ctx context.Context, session *kgo.GroupTransactSession) error {
-	// This ends what a predecessor has left open. Otherwise the group's offsets would be unstable until that times out.
+	// Finish any transaction that a previous instance left open. Otherwise the group's offsets would be unstable until
+	// that transaction times out.
 	if _, _, err := session.Client().ProducerID(ctx); err != nil {
 		return err
 	}
 	for {
-		records := session.PollRecords(ctx, together)
+		records := session.PollRecords(ctx, maxRecords)
 		for _, failed := range records.Errors() {
 			fmt.Fprintln(os.Stderr, failed.Topic, failed.Partition, failed.Err)
 		}
@@ -50,7 +53,7 @@ func copyRecords(ctx context.Context, session *kgo.GroupTransactSession) error {
 		}
 		produced := kgo.AbortingFirstErrPromise(session.Client())
 		records.EachRecord(func(record *kgo.Record) {
-			time.Sleep(work)
+			time.Sleep(workTime)
 			session.Produce(ctx, &kgo.Record{Value: record.Value}, produced.Promise())
 		})
 		committed, err := session.End(ctx, produced.Err() == nil)
@@ -69,7 +72,7 @@ func main() {
 		if err != nil {
 			panic(err)
 		}
-		fmt.Fprintln(os.Stderr, "begins anew after:", copyRecords(context.Background(), session))
+		fmt.Fprintln(os.Stderr, "restarting after error:", copyRecords(context.Background(), session))
 		session.Close()
 	}
 }

@@ -1,6 +1,8 @@
-// franz-go under an open-loop load, with the settings it has by itself: sends a numbered record whenever one is due, to
-// the partitions in turn, and writes a line when a record is sent, and when it is acked or has failed. Ends when its
-// input does. Usage: load BOOTSTRAP TOPIC PARTITIONS INTERVAL_MS BYTES
+// Generates open-loop load with franz-go's default settings. Sends numbered records at a fixed interval, round-robin
+// across the partitions. Prints a line when a record is sent, and when it is acknowledged or fails. Exits when standard
+// input is closed.
+//
+// Usage: load BOOTSTRAP TOPIC PARTITIONS INTERVAL_MS BYTES
 package main
 
 import (
@@ -19,7 +21,7 @@ import (
 
 var output sync.Mutex
 
-func say(format string, args ...any) {
+func report(format string, args ...any) {
 	output.Lock()
 	defer output.Unlock()
 	fmt.Printf(format+"\n", args...)
@@ -57,14 +59,14 @@ func main() {
 		case <-time.After(time.Until(start.Add(time.Duration(number) * interval))):
 		}
 		value := fmt.Appendf(nil, "%-*d", bytes, number)
-		say("sent %d", number)
+		report("sent %d", number)
 		record := &kgo.Record{Topic: topic, Partition: int32(number % partitions), Value: value}
 		producer.Produce(context.Background(), record, func(sent *kgo.Record, err error) {
 			if err != nil {
-				say("failed %d %v", number, err)
+				report("failed %d %v", number, err)
 				return
 			}
-			say("acked %d %d %d", number, sent.Partition, sent.Offset)
+			report("acked %d %d %d", number, sent.Partition, sent.Offset)
 		})
 	}
 }

@@ -1,5 +1,7 @@
-// franz-go, as its users write: administration, an idempotent producer, a consumer by assignment. It speaks every
-// request in its newest version, and fetches in sessions. Usage: story BOOTSTRAP
+// Tests typical use of franz-go: the admin client, an idempotent producer, manual assignment and a consumer group.
+// franz-go uses the newest version of every request, and fetch sessions.
+//
+// Usage: story BOOTSTRAP
 package main
 
 import (
@@ -87,7 +89,7 @@ func consume(ctx context.Context, bootstrap string) {
 	}
 }
 
-// One member of a group after the other reads some, commits that and leaves.
+// Reads the topic with two successive members of a group. Each reads half of the records, commits and leaves.
 func consumeInGroup(ctx context.Context, bootstrap string) {
 	found := 0
 	for _, until := range []int{records / 2, records} {

@@ -1,5 +1,7 @@
-// Testcontainers, unmodified, with an image in the place of Apache's and of Confluent's: each starts it, waits until it
-// believes that Kafka runs, and has a record written and read from outside. Usage: Containers IMAGE
+// Starts an image with unmodified Testcontainers, in place of the Apache and Confluent Kafka images. Once each
+// container is ready, produces and consumes one record from outside it.
+//
+// Usage: Containers IMAGE
 
 import java.time.Duration;
 import java.util.List;
@@ -19,15 +21,15 @@ public class Containers {
         DockerImageName image = DockerImageName.parse(arguments[0]);
         try (var kafka = new KafkaContainer(image.asCompatibleSubstituteFor("apache/kafka"))) {
             kafka.start();
-            use("KafkaContainer", kafka.getBootstrapServers());
+            roundTrip("KafkaContainer", kafka.getBootstrapServers());
         }
         try (var kafka = new ConfluentKafkaContainer(image.asCompatibleSubstituteFor("confluentinc/cp-kafka"))) {
             kafka.start();
-            use("ConfluentKafkaContainer", kafka.getBootstrapServers());
+            roundTrip("ConfluentKafkaContainer", kafka.getBootstrapServers());
         }
     }
 
-    private static void use(String name, String servers) throws Exception {
+    private static void roundTrip(String name, String servers) throws Exception {
         Map<String, Object> settings = Map.of("bootstrap.servers", servers, "auto.offset.reset", "earliest");
         try (var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
             producer.send(new ProducerRecord<>("greetings", 0, null, name)).get();
@@ -36,7 +38,7 @@ public class Containers {
             consumer.assign(List.of(new TopicPartition("greetings", 0)));
             var records = consumer.poll(Duration.ofSeconds(30));
             if (records.count() != 1) {
-                throw new IllegalStateException(records.count() + " records instead of one from " + name);
+                throw new IllegalStateException("expected one record from " + name + ", got " + records.count());
             }
             System.out.println("  " + name + " works");
         }

@@ -1,5 +1,6 @@
-// Copies a topic in transactions, which hold the offsets of its group too, until it is ended or hears an error.
-// Every fifth attempt is aborted for no reason. (The copier of Kafka's tests ends with what was there at its start.)
+// Copies a topic in transactions that also commit the consumer group's offsets. Runs until it is killed or gets an
+// error. Every fifth transaction is deliberately aborted and retried. (The copier in Kafka's own tests is not used,
+// because it only copies the records that existed when it started.)
 //
 // Usage: Copy.java BOOTSTRAP INPUT OUTPUT
 
@@ -11,12 +12,12 @@ import org.apache.kafka.common.serialization.*;
 
 public class Copy {
     public static void main(String[] args) {
-        Map<String, Object> reading = Map.of("bootstrap.servers", args[0], "group.id", "java",
+        Map<String, Object> consumerConfig = Map.of("bootstrap.servers", args[0], "group.id", "java",
             "isolation.level", "read_committed", "auto.offset.reset", "earliest", "enable.auto.commit", false,
             "max.poll.records", 5000);
-        Map<String, Object> writing = Map.of("bootstrap.servers", args[0], "transactional.id", "java");
-        var consumer = new KafkaConsumer<>(reading, new StringDeserializer(), new StringDeserializer());
-        var producer = new KafkaProducer<>(writing, new StringSerializer(), new StringSerializer());
+        Map<String, Object> producerConfig = Map.of("bootstrap.servers", args[0], "transactional.id", "java");
+        var consumer = new KafkaConsumer<>(consumerConfig, new StringDeserializer(), new StringDeserializer());
+        var producer = new KafkaProducer<>(producerConfig, new StringSerializer(), new StringSerializer());
         producer.initTransactions();
         consumer.subscribe(List.of(args[1]));
         for (long attempt = 1; ; attempt++) {

@@ -1,7 +1,8 @@
-// A Kafka Streams application, as its users write them: counts the numbers 0, 1, 2 … by their last digit, exactly once.
-// For each it writes the number that must have come, judging by the count alone: the third that ends in 7 is 27.
-// Records reach the store of counts, which has a changelog, by a repartition topic. Runs until it is ended.
-// Usage: Counting BOOTSTRAP INPUT OUTPUT STATE_FOLDER
+// A typical Kafka Streams application that counts the numbers 0, 1, 2 … by their last digit, with exactly-once
+// semantics. For each input it writes the number that the count implies: the third number that ends in 7 must be 27. It
+// uses a repartition topic and a state store with a changelog. Runs until it is killed.
+//
+// Usage: Counting BOOTSTRAP INPUT OUTPUT STATE_DIR
 
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -19,9 +20,10 @@ public class Counting {
         settings.put(StreamsConfig.BOOTSTRAP_SERVERS_CONFIG, arguments[0]);
         settings.put(StreamsConfig.STATE_DIR_CONFIG, arguments[3]);
         settings.put(StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2);
-        // A cache would leave out counts that are soon replaced; here every single one is to be seen.
+        // Disable the cache, which would merge consecutive counts. The test needs to see every count.
         settings.put(StreamsConfig.STATESTORE_CACHE_MAX_BYTES_CONFIG, 0);
-        // The shortest one that brokers allow, because whoever takes over from an instance that died waits for it.
+        // Use the shortest timeout that brokers allow, because a killed instance is only replaced after its session
+        // expires.
         settings.put(StreamsConfig.consumerPrefix("session.timeout.ms"), 6000);
         settings.put(StreamsConfig.consumerPrefix("heartbeat.interval.ms"), 1000);
 
@@ -42,7 +44,7 @@ public class Counting {
     private static void work() {
         try {
             Thread.sleep(1);
-        } catch (InterruptedException ended) {
+        } catch (InterruptedException interrupted) {
             Thread.currentThread().interrupt();
         }
     }

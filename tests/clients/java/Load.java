@@ -1,6 +1,8 @@
-// The Java client under an open-loop load, with the settings it has by itself: sends a numbered record whenever one is
-// due, to the partitions in turn, and writes a line when a record is sent, and when it is acked or has failed. Ends
-// when its input does. Usage: Load BOOTSTRAP TOPIC PARTITIONS INTERVAL_MS BYTES
+// Generates open-loop load with the Java producer's default settings. Sends numbered records at a fixed interval,
+// round-robin across the partitions. Prints a line when a record is sent, and when it is acknowledged or fails. Exits
+// when standard input is closed.
+//
+// Usage: Load BOOTSTRAP TOPIC PARTITIONS INTERVAL_MS BYTES
 
 import java.io.IOException;
 import java.util.Map;
@@ -11,7 +13,7 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 public class Load {
-    private static volatile boolean ended = false;
+    private static volatile boolean stopped = false;
 
     public static void main(String[] arguments) throws IOException {
         String topic = arguments[1];
@@ -19,12 +21,12 @@ public class Load {
         long interval = TimeUnit.MILLISECONDS.toNanos(Long.parseLong(arguments[3]));
         String format = "%-" + arguments[4] + "d";
         Map<String, Object> settings = Map.of("bootstrap.servers", arguments[0]);
-        Thread end = new Thread(Load::untilInputEnds);
-        end.setDaemon(true);
-        end.start();
+        Thread watcher = new Thread(Load::waitForEndOfInput);
+        watcher.setDaemon(true);
+        watcher.start();
         try (var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
             long start = System.nanoTime();
-            for (long number = 0; !ended; number++) {
+            for (long number = 0; !stopped; number++) {
                 LockSupport.parkNanos(start + number * interval - System.nanoTime());
                 String value = String.format(format, number);
                 send(producer, number, new ProducerRecord<>(topic, (int) (number % partitions), null, value));
@@ -33,29 +35,29 @@ public class Load {
     }
 
     private static void send(KafkaProducer<String, String> producer, long number, ProducerRecord<String, String> record) {
-        say("sent " + number);
-        producer.send(record, (place, error) -> {
+        report("sent " + number);
+        producer.send(record, (metadata, error) -> {
             if (error == null) {
-                say("acked " + number + " " + place.partition() + " " + place.offset());
+                report("acked " + number + " " + metadata.partition() + " " + metadata.offset());
             } else {
-                say("failed " + number + " " + error);
+                report("failed " + number + " " + error);
             }
         });
     }
 
-    private static void say(String line) {
+    private static void report(String line) {
         synchronized (System.out) {
             System.out.println(line);
             System.out.flush();
         }
     }
 
-    private static void untilInputEnds() {
+    private static void waitForEndOfInput() {
         try {
             while (System.in.read() >= 0) {}
         } catch (IOException closed) {
-            // That is an end, too.
+            // Treat a read error as the end of the input.
         }
-        ended = true;
+        stopped = true;
     }
 }

@@ -1,5 +1,6 @@
-// Members of a group that read a topic and commit what they have processed, and wait for that. Writes a line for each
-// record that a member has found, for each commit, and for each error that it was told. Ends when its input does.
+// Runs the members of a consumer group, which read a topic and commit their offsets synchronously. Prints a line for
+// each record, commit and error. Exits when standard input is closed.
+//
 // Usage: Readers PROTOCOL BOOTSTRAP TOPIC MEMBERS
 
 import java.io.IOException;
@@ -10,7 +11,7 @@ import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
 public class Readers {
-    private static volatile boolean ended = false;
+    private static volatile boolean stopped = false;
 
     public static void main(String[] arguments) throws Exception {
         String protocol = arguments[0];
@@ -21,36 +22,36 @@ public class Readers {
             new Thread(() -> read(member, settings, arguments[2])).start();
         }
         while (System.in.read() >= 0) {}
-        ended = true;
+        stopped = true;
     }
 
     private static void read(int member, Map<String, Object> settings, String topic) {
         boolean isDone = false;
         try (var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer())) {
             consumer.subscribe(List.of(topic));
-            while (!ended) {
+            while (!stopped) {
                 var records = consumer.poll(Duration.ofMillis(100));
-                records.forEach(record -> say(member, "found " + record.value().trim() + " " + record.partition() + " "
-                        + record.offset()));
+                records.forEach(record -> report(member,
+                        "found " + record.value().trim() + " " + record.partition() + " " + record.offset()));
                 if (records.isEmpty()) {
                     continue;
                 }
                 consumer.commitSync();
-                say(member, "committed");
+                report(member, "committed");
             }
             consumer.commitSync();
             isDone = true;
         } catch (RuntimeException error) {
-            // A consumer that closes while it is given partitions may complain of itself.
+            // Ignore errors from close(), which can throw if partitions are being assigned at the same time.
             if (!isDone) {
-                say(member, "failed " + error);
+                report(member, "failed " + error);
             }
         }
     }
 
-    private static void say(int member, String what) {
+    private static void report(int member, String event) {
         synchronized (System.out) {
-            System.out.println(member + " " + what);
+            System.out.println(member + " " + event);
             System.out.flush();
         }
     }

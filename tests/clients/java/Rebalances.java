@@ -1,8 +1,10 @@
-// How long a group of 50 members over 500 partitions takes when one more joins, or leaves. Against any cluster:
+// Measures the rebalance time of a group with 50 members and 500 partitions when a member joins or leaves. Works with
+// any Kafka cluster:
 // tests/clients/kafka-tools.sh tests/clients/java/Rebalances.java BOOTSTRAP classic|consumer
 //
-// Each partition has one record and nothing is committed, so whoever is given a partition consumes it anew. Fetches
-// wait 100 ms at most, as where records keep coming: a member reads a new partition only with its next fetch.
+// Each partition has one record and no offsets are committed, so every new owner of a partition consumes that record
+// again. A member only reads a new partition with its next fetch, so fetches wait at most 100 ms, to mimic a busy
+// topic.
 
 import java.time.Duration;
 import java.util.*;
@@ -42,18 +44,18 @@ public class Rebalances {
         System.exit(0);
     }
 
-    static void measure(String what, int members, Runnable change) throws InterruptedException {
-        long begun = System.currentTimeMillis();
-        lastRevoked = begun;
+    static void measure(String label, int members, Runnable change) throws InterruptedException {
+        long started = System.currentTimeMillis();
+        lastRevoked = started;
         change.run();
-        while (!isShared(members)) {
+        while (!isBalanced(members)) {
             Thread.sleep(5);
         }
-        System.out.printf("%s: last revoked after %d ms, all assigned after %d, all consumed after %d%n", what,
-                lastRevoked - begun, lastAssigned - begun, System.currentTimeMillis() - begun);
+        System.out.printf("%s: last revoked after %d ms, all assigned after %d, all consumed after %d%n", label,
+                lastRevoked - started, lastAssigned - started, System.currentTimeMillis() - started);
     }
 
-    static boolean isShared(int members) {
+    static boolean isBalanced(int members) {
         var shares = new HashMap<Member, Integer>();
         var readers = List.copyOf(consumedBy.values());
         readers.forEach(member -> shares.merge(member, 1, Integer::sum));
@@ -74,7 +76,7 @@ public class Rebalances {
                 while (true) {
                     consumer.poll(Duration.ofMillis(100)).forEach(record -> consumedBy.put(record.partition(), this));
                 }
-            } catch (WakeupException leaves) {
+            } catch (WakeupException wakeup) {
                 consumer.close();
             }
         }

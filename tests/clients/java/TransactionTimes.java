@@ -1,7 +1,8 @@
-// How long a transaction of one record and one offset takes, with three replicas. Against any cluster:
+// Measures the latency of a transaction with one record and one offset, at replication factor 3. Works with any Kafka
+// cluster:
 // tests/clients/kafka-tools.sh tests/clients/java/TransactionTimes.java BOOTSTRAP SECONDS PAUSE_MS
 //
-// The first half of the time warms up. Without a pause, each transaction has to wait for the markers of the last.
+// The first half of the run is a warm-up. Without a pause, each transaction waits for the markers of the previous one.
 
 import java.util.*;
 import org.apache.kafka.clients.admin.*;
@@ -22,13 +23,13 @@ public class TransactionTimes {
         long half = Long.parseLong(arguments[1]) * 500_000_000, warm = System.nanoTime() + half;
         var times = new ArrayList<Double>();
         for (long offset = 0; System.nanoTime() < warm + half; offset++) {
-            long begun = System.nanoTime();
+            long started = System.nanoTime();
             producer.beginTransaction();
             producer.send(new ProducerRecord<>(name, "one"));
             producer.sendOffsetsToTransaction(Map.of(new TopicPartition(name, 0), new OffsetAndMetadata(offset)), group);
             producer.commitTransaction();
-            if (begun > warm) {
-                times.add((System.nanoTime() - begun) / 1e6);
+            if (started > warm) {
+                times.add((System.nanoTime() - started) / 1e6);
             }
             Thread.sleep(Long.parseLong(arguments[2]));
         }

@@ -1,4 +1,4 @@
-// kafkajs copies a topic in transactions, which hold the offsets of its group too. Runs until it is ended.
+// Copies a topic with kafkajs, in transactions that also commit the consumer group's offsets. Runs until it is killed.
 // Usage: kafkajs_copy.js BOOTSTRAP INPUT OUTPUT
 
 const { setTimeout: pause } = require('node:timers/promises');
@@ -7,15 +7,16 @@ const { Kafka, KafkaJSNonRetriableError, logLevel } = require('kafkajs');
 const [bootstrap, input, output] = process.argv.slice(2);
 const name = 'kafkajs';
 
-// How many records are in a transaction at most, and how many milliseconds it takes to work on one.
-const TOGETHER = 50;
-const WORK = 1;
+// The maximum number of records per transaction, and the simulated processing time per record.
+const CHUNK_SIZE = 50;
+const WORK_MS = 1;
 
-async function copyTogether(producer, partition, messages) {
-  await pause(messages.length * WORK);
+async function copyChunk(producer, partition, messages) {
+  await pause(messages.length * WORK_MS);
   const offset = String(BigInt(messages[messages.length - 1].offset) + 1n);
   const transaction = await producer.transaction();
-  // kafkajs loses records when a partition moves to a broker that has others of the same call: so it sends to one only.
+  // Send to a single partition. kafkajs loses records if a partition moves to a broker that also leads other partitions
+  // of the same send() call.
   const copies = messages.map(({ value }) => ({ value, partition }));
   await transaction.send({ topic: output, messages: copies });
   const topics = [{ topic: input, partitions: [{ partition, offset }] }];
@@ -24,33 +25,34 @@ async function copyTogether(producer, partition, messages) {
   return BigInt(offset);
 }
 
-// kafkajs does not ask whether a transaction is about to replace the offsets that it begins at: after a rebalance it may
-// read again what is committed. The only member of a group can remember that.
+// kafkajs does not request stable offsets, so after a rebalance it may reread records that a transaction has already
+// copied. This is the group's only member, so it can track the committed offsets itself and skip those records.
 async function copyBatch(producer, committed, { batch, resolveOffset, heartbeat, isRunning, isStale }) {
   const isNew = ({ offset }) => BigInt(offset) >= (committed.get(batch.partition) ?? 0n);
   const messages = batch.messages.filter(isNew);
-  for (let first = 0; first < messages.length && isRunning() && !isStale(); first += TOGETHER) {
-    const together = messages.slice(first, first + TOGETHER);
+  for (let first = 0; first < messages.length && isRunning() && !isStale(); first += CHUNK_SIZE) {
+    const chunk = messages.slice(first, first + CHUNK_SIZE);
     try {
-      committed.set(batch.partition, await copyTogether(producer, batch.partition, together));
+      committed.set(batch.partition, await copyChunk(producer, batch.partition, chunk));
     } catch (error) {
-      // Whether it was committed is not known, and kafkajs cannot ask.
+      // The transaction may or may not have been committed, and kafkajs has no way to find out.
       throw new KafkaJSNonRetriableError(error);
     }
-    resolveOffset(together[together.length - 1].offset);
+    resolveOffset(chunk[chunk.length - 1].offset);
     await heartbeat();
   }
   if (messages.length === 0) resolveOffset(batch.lastOffset());
 }
 
-// Returns the error after which everything has to begin anew.
+// Copies records until an error requires new clients, and returns that error.
 async function copy(kafka) {
   const producer = kafka.producer({ transactionalId: name, idempotent: true, maxInFlightRequests: 1 });
-  // A member whose coordinator has died cannot leave, and its successor waits until its session has ended.
+  // Use a short session. A member cannot leave if its coordinator has died, and its replacement must wait for the
+  // session to expire.
   const consumer = kafka.consumer({ groupId: name, maxWaitTimeInMs: 100, sessionTimeout: 6000, heartbeatInterval: 1000 });
   try {
     await producer.connect();
-    // Ends what a predecessor left open, and waits for that: only then are the offsets of the group the latest.
+    // Finish any transaction that a previous instance left open, so that the group's offsets are up to date.
     await (await producer.transaction()).commit();
     await consumer.connect();
     await consumer.subscribe({ topic: input, fromBeginning: true });
@@ -68,10 +70,10 @@ async function copy(kafka) {
 }
 
 async function main() {
-  // With more patience it would look for a coordinator that has died for ten seconds before it asks who is the next.
+  // With more retries, kafkajs would spend ten seconds on a dead coordinator before it looks up the new one.
   const retry = { retries: 2, initialRetryTime: 100 };
   const kafka = new Kafka({ clientId: name, brokers: bootstrap.split(','), logLevel: logLevel.ERROR, retry });
-  for (;;) console.error('begins anew after:', await copy(kafka));
+  for (;;) console.error('restarting after error:', await copy(kafka));
 }
 
 main();

@@ -1,5 +1,7 @@
-// kafkajs, as its users write: administration, and an idempotent producer. Its consumer knows only groups, so what was
-// sent is looked at by offsets. Usage: kafkajs_story.js BOOTSTRAP
+// Tests typical use of kafkajs: the admin client, an idempotent producer and a consumer group. kafkajs cannot consume
+// without a group, so the produced records are checked by their offsets.
+//
+// Usage: kafkajs_story.js BOOTSTRAP
 
 const assert = require('node:assert');
 const { ConfigResourceTypes, Kafka, logLevel } = require('kafkajs');
@@ -9,7 +11,7 @@ const topic = 'from-kafkajs';
 
 async function administer(admin) {
   assert.strictEqual(await admin.createTopics({ topics: [{ topic, numPartitions: 1, replicationFactor: 1 }] }), true);
-  assert.strictEqual(await admin.createTopics({ topics: [{ topic }] }), false, 'it is there already');
+  assert.strictEqual(await admin.createTopics({ topics: [{ topic }] }), false, 'the topic already exists');
   await admin.createPartitions({ topicPartitions: [{ topic, count: 3 }] });
   const { topics } = await admin.fetchTopicMetadata({ topics: [topic] });
   assert.strictEqual(topics[0].partitions.length, 3);
@@ -21,7 +23,7 @@ async function administer(admin) {
   assert.strictEqual((await admin.describeCluster()).brokers.length, 1);
 }
 
-// One member of a group reads on from where the group is, until it has found so many records.
+// Joins the group, reads `count` records from its committed offsets, and returns their offsets.
 async function readInGroup(kafka, count) {
   const consumer = kafka.consumer({ groupId: 'kafkajs' });
   await consumer.connect();
@@ -48,8 +50,8 @@ async function main(bootstrap) {
   await producer.connect();
   for (let first = 0; first < RECORDS; first += 100) {
     const messages = Array.from({ length: 100 }, (_, n) => ({ key: `${first + n}`, value: 'v', partition: 2 }));
-    const [told] = await producer.send({ topic, acks: -1, messages });
-    assert.strictEqual(told.baseOffset, String(first));
+    const [metadata] = await producer.send({ topic, acks: -1, messages });
+    assert.strictEqual(metadata.baseOffset, String(first));
   }
   await producer.disconnect();
 

@@ -1,4 +1,4 @@
-"""aiokafka, as its users write: administration, an idempotent producer, a consumer by assignment.
+"""Tests typical use of aiokafka: the admin client, an idempotent producer, manual assignment and a consumer group.
 
 Usage: aiokafka_story.py BOOTSTRAP
 """
@@ -29,17 +29,17 @@ async def main(bootstrap):
 
     consumer = AIOKafkaConsumer(bootstrap_servers=bootstrap, enable_auto_commit=False, isolation_level="read_committed")
     await consumer.start()
-    place = TopicPartition(TOPIC, 1)
-    consumer.assign([place])
-    await consumer.seek_to_beginning(place)
+    partition = TopicPartition(TOPIC, 1)
+    consumer.assign([partition])
+    await consumer.seek_to_beginning(partition)
     for number in range(RECORDS):
         record = await asyncio.wait_for(consumer.getone(), timeout=60)
         assert (record.offset, record.key, record.value) == (number, b"%d" % number, b"record %d" % number), record
-    assert await consumer.end_offsets([place]) == {place: RECORDS}
+    assert await consumer.end_offsets([partition]) == {partition: RECORDS}
     await consumer.stop()
 
     found = []
-    for count in [400, 600]:  # one member of the group after the other
+    for count in [400, 600]:  # the second member resumes at the first one's committed offset
         member = AIOKafkaConsumer(
             TOPIC,
             bootstrap_servers=bootstrap,

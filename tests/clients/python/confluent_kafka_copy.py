@@ -1,6 +1,6 @@
-"""confluent-kafka copies a topic in transactions, which hold the offsets of its group too. Runs until it is ended.
+"""Copies a topic with confluent-kafka, in transactions that also commit the group's offsets. Runs until it is killed.
 
-Usage: confluent_kafka_copy.py BOOTSTRAP INPUT OUTPUT [WORK]
+Usage: confluent_kafka_copy.py BOOTSTRAP INPUT OUTPUT [WORK_SECONDS]
 """
 
 import sys
@@ -10,13 +10,13 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 NAME = "confluent-kafka"
 
-# How many records are in a transaction at most, and how many seconds it takes to work on one.
-TOGETHER = 50
-WORK = float(sys.argv[4]) if len(sys.argv) > 4 else 0.001
+# The maximum number of records per transaction, and the simulated processing time per record.
+MAX_TRANSACTION_RECORDS = 50
+WORK_SECONDS = float(sys.argv[4]) if len(sys.argv) > 4 else 0.001
 
 
 def commit(producer):
-    """Whether a transaction is committed is not known before this succeeds: so it is asked as long as that may help."""
+    """Commits the transaction. Retries after retriable errors, because the outcome is unknown until a call succeeds."""
     while True:
         try:
             return producer.commit_transaction()
@@ -34,7 +34,7 @@ def copy(bootstrap, source, target):
     consumer.subscribe([source])
     try:
         while True:
-            records = consumer.consume(TOGETHER, timeout=1)
+            records = consumer.consume(MAX_TRANSACTION_RECORDS, timeout=1)
             if not records:
                 continue
             producer.begin_transaction()
@@ -42,7 +42,7 @@ def copy(bootstrap, source, target):
             for record in records:
                 if record.error():
                     raise KafkaException(record.error())
-                time.sleep(WORK)
+                time.sleep(WORK_SECONDS)
                 producer.produce(target, record.value())
                 offsets[record.partition()] = TopicPartition(source, record.partition(), record.offset() + 1)
             producer.send_offsets_to_transaction(list(offsets.values()), consumer.consumer_group_metadata())
@@ -55,4 +55,4 @@ while True:
     try:
         copy(*sys.argv[1:4])
     except KafkaException as exception:
-        print("begins anew after:", exception, file=sys.stderr)
+        print("restarting after error:", exception, file=sys.stderr)

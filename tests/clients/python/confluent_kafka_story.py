@@ -1,4 +1,4 @@
-"""confluent-kafka, as its users write: administration, an idempotent producer, a consumer by assignment.
+"""Tests typical use of confluent-kafka: the admin client, an idempotent producer, manual assignment and groups.
 
 Usage: confluent_kafka_story.py BOOTSTRAP
 """
@@ -24,7 +24,7 @@ def wait(futures):
     return [future.result(timeout=60) for future in futures.values()]
 
 
-def refusal(futures):
+def error_name(futures):
     try:
         wait(futures)
     except KafkaException as exception:
@@ -34,9 +34,9 @@ def refusal(futures):
 
 def administer(admin):
     wait(admin.create_topics([NewTopic(TOPIC, num_partitions=1, replication_factor=1)]))
-    assert refusal(admin.create_topics([NewTopic(TOPIC, 1, 1)])) == "TOPIC_ALREADY_EXISTS"
+    assert error_name(admin.create_topics([NewTopic(TOPIC, 1, 1)])) == "TOPIC_ALREADY_EXISTS"
     wait(admin.create_partitions([NewPartitions(TOPIC, 3)]))
-    assert refusal(admin.create_partitions([NewPartitions(TOPIC, 2)])) == "INVALID_PARTITIONS"
+    assert error_name(admin.create_partitions([NewPartitions(TOPIC, 2)])) == "INVALID_PARTITIONS"
     assert len(admin.list_topics(TOPIC).topics[TOPIC].partitions) == 3
 
     def change(key, operation, value):
@@ -46,7 +46,7 @@ def administer(admin):
     wait(admin.incremental_alter_configs([change("retention.ms", AlterConfigOpType.SET, "3600000")]))
     wait(admin.incremental_alter_configs([change("cleanup.policy", AlterConfigOpType.APPEND, "compact")]))
     wrong = change("retention.ms", AlterConfigOpType.SET, "soon")
-    assert refusal(admin.incremental_alter_configs([wrong])) == "INVALID_CONFIG"
+    assert error_name(admin.incremental_alter_configs([wrong])) == "INVALID_CONFIG"
     [described] = wait(admin.describe_configs([ConfigResource(ResourceType.TOPIC, TOPIC)]))
     assert described["retention.ms"].value == "3600000", described
     assert described["cleanup.policy"].value == "delete,compact", described
@@ -55,14 +55,14 @@ def administer(admin):
 
 
 def read_in_group(bootstrap, protocol, count):
-    """One member of the protocol's group reads so much, commits that and leaves."""
+    """Joins a group with the given protocol, reads `count` records, commits and leaves. Returns their offsets."""
     config = {"bootstrap.servers": bootstrap, "group.id": protocol, "group.protocol": protocol}
     consumer = Consumer(config | {"auto.offset.reset": "earliest", "enable.auto.commit": False})
     consumer.subscribe([TOPIC])
     found = []
     while len(found) < count:
         record = consumer.poll(60)
-        assert record is not None, "nothing comes any more"
+        assert record is not None, "timed out waiting for records"
         assert record.error() is None, record.error()
         found.append(record.offset())
     consumer.commit(asynchronous=False, offsets=[TopicPartition(TOPIC, 2, found[-1] + 1)])
@@ -92,7 +92,7 @@ def main(bootstrap):
     found = []
     while len(found) < RECORDS:
         records = consumer.consume(RECORDS - len(found), timeout=60)
-        assert records, "nothing comes any more"
+        assert records, "timed out waiting for records"
         found.extend((record.offset(), record.key(), record.value()) for record in records)
     assert found == [(number, b"%d" % number, b"record %d" % number) for number in range(RECORDS)]
     assert consumer.get_watermark_offsets(TopicPartition(TOPIC, 2), timeout=60) == (0, RECORDS)

@@ -1,4 +1,4 @@
-"""kafka-python, as its users write: administration, an idempotent producer, a consumer by assignment.
+"""Tests typical use of kafka-python: the admin client, an idempotent producer, manual assignment and a consumer group.
 
 Usage: kafka_python_story.py BOOTSTRAP
 """
@@ -14,7 +14,7 @@ TOPIC = "from-kafka-python"
 
 
 def read_in_group(bootstrap, count):
-    """One member of the group reads so much, commits that and leaves."""
+    """Joins the group, reads `count` records, commits and leaves. Returns their offsets."""
     consumer = KafkaConsumer(
         TOPIC,
         bootstrap_servers=bootstrap,
@@ -52,9 +52,9 @@ def main(bootstrap):
     producer.close()
 
     consumer = KafkaConsumer(bootstrap_servers=bootstrap, enable_auto_commit=False, consumer_timeout_ms=60_000)
-    place = TopicPartition(TOPIC, 1)
-    consumer.assign([place])
-    consumer.seek_to_beginning(place)
+    partition = TopicPartition(TOPIC, 1)
+    consumer.assign([partition])
+    consumer.seek_to_beginning(partition)
     found = []
     for record in consumer:
         assert record.headers == [("n", b"h")], record
@@ -62,7 +62,7 @@ def main(bootstrap):
         if len(found) == RECORDS:
             break
     assert found == [(number, b"%d" % number, b"record %d" % number) for number in range(RECORDS)]
-    assert consumer.end_offsets([place]) == {place: RECORDS}
+    assert consumer.end_offsets([partition]) == {partition: RECORDS}
     consumer.close()
 
     assert read_in_group(bootstrap, 400) + read_in_group(bootstrap, 600) == list(range(RECORDS))

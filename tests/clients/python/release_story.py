@@ -1,4 +1,4 @@
-"""Writes what the data directory of a release is to hold.
+"""Writes the records and the committed offset that tests/releases/record.sh archives for a release.
 
 Usage: release_story.py BOOTSTRAP
 """
@@ -17,10 +17,10 @@ def write(producer, first):
 
 
 write(Producer(config | {"enable.idempotence": True, "compression.type": "zstd"}), 0)
-till = Producer(config | {"transactional.id": "till"})
-till.init_transactions()
-for first, end in [(100, till.abort_transaction), (200, till.commit_transaction)]:
-    till.begin_transaction()
-    write(till, first)
+producer = Producer(config | {"transactional.id": "till"})
+producer.init_transactions()
+for first, end in [(100, producer.abort_transaction), (200, producer.commit_transaction)]:
+    producer.begin_transaction()
+    write(producer, first)
     end()
 Consumer(config | {"group.id": "readers"}).commit(offsets=[TopicPartition("orders", 0, 42)], asynchronous=False)
