@@ -1,7 +1,7 @@
-//! Turns `proto/` into Rust before the crate is compiled: protobuf services and messages, without a `protoc`, and
-//! Kafka's messages, from our own schemas.
+//! Generates Rust code from `proto/`: the protobuf services and messages (without `protoc`), and Kafka's messages from
+//! Dohle's own schemas.
 
-#![allow(clippy::disallowed_methods, reason = "it reads and writes files of the build, on a real disk")]
+#![allow(clippy::disallowed_methods, reason = "the build script uses the real file system")]
 
 #[path = "proto/kafka/compiler/mod.rs"]
 mod compiler;
@@ -16,17 +16,17 @@ use protox::prost::Message;
 use protox::prost_reflect::prost_types::FileDescriptorSet;
 use tonic_prost_build::Builder;
 
-/// Kafka's internal topics: the folder with the schemas of their records, and the enum of all their types.
+/// Kafka's internal topics: the directory of their record schemas, and the name of the generated enum.
 const INTERNAL_TOPICS: [(&str, &str); 2] =
     [("consumer_offsets", "OffsetsRecord"), ("transaction_state", "TransactionRecord")];
 
 fn main() -> Result<(), Box<dyn Error>> {
     detect_unoptimised_build()?;
     select_rocksdb()?;
-    protobuf()?;
+    compile_protobuf()?;
     let out = PathBuf::from(env::var("OUT_DIR")?).join("kafka");
     fs::create_dir_all(&out)?;
-    for output in kafka_messages()?.into_iter().chain(internal_topics()?) {
+    for output in compile_kafka_messages()?.into_iter().chain(compile_internal_topics()?) {
         fs::write(out.join(output.name), output.text)?;
     }
     Ok(())
@@ -60,9 +60,8 @@ fn select_rocksdb() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Compiles every `proto/*.proto`. Byte fields become `Bytes`, so that a decoded frame is sliced and not copied; maps
-/// have an order.
-fn protobuf() -> Result<(), Box<dyn Error>> {
+/// Compiles every `proto/*.proto`. Byte fields become `Bytes` to avoid copies, and maps become `BTreeMap`s.
+fn compile_protobuf() -> Result<(), Box<dyn Error>> {
     let files = files_with_extension(Path::new("proto"), "proto")?;
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(&files, ["proto"])?;
@@ -71,25 +70,23 @@ fn protobuf() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Lets admin messages be written as JSON, with protobuf's names of fields and a word for each enum: what the command
-/// line prints with `-o json`.
+/// Makes admin messages serializable for `-o json`, with protobuf's field names and enum values as strings.
 fn with_admin_json(builder: Builder) -> Builder {
     const NODE_STATE: &str = "#[serde(serialize_with = \"crate::rpc::words::write_node_state\")]";
     const CHANGE: &str = "#[serde(serialize_with = \"crate::rpc::words::write_change\")]";
     builder
         .type_attribute(".dohle.admin.v1", "#[derive(serde::Serialize)]")
-        .type_attribute(".dohle.admin.v1.Event.what", "#[serde(rename_all = \"snake_case\")]")
+        .type_attribute(".dohle.admin.v1.Event.kind", "#[serde(rename_all = \"snake_case\")]")
         .field_attribute(".dohle.admin.v1.BackupChunk.data", "#[serde(skip)]")
-        // Without the dot in front: the field itself, and not its variants too.
-        .field_attribute("dohle.admin.v1.Event.what", "#[serde(flatten)]")
+        // Without a leading dot, the path matches only the field and not its variants.
+        .field_attribute("dohle.admin.v1.Event.kind", "#[serde(flatten)]")
         .field_attribute(".dohle.admin.v1.Node.state", NODE_STATE)
         .field_attribute(".dohle.admin.v1.NodeChanged.before", NODE_STATE)
-        .field_attribute(".dohle.admin.v1.NodeChanged.now", NODE_STATE)
+        .field_attribute(".dohle.admin.v1.NodeChanged.after", NODE_STATE)
         .field_attribute(".dohle.admin.v1.TopicChanged.change", CHANGE)
 }
 
-/// Writes what gRPC reflection tells of the admin services, comments included. What nodes say among themselves is not
-/// for strangers to try.
+/// Writes the descriptors for gRPC reflection, including comments. Only the admin services are exposed.
 fn write_admin_descriptors(all: &FileDescriptorSet) -> Result<(), Box<dyn Error>> {
     let file = all.file.iter().filter(|file| file.name() == "admin.proto").cloned().collect();
     let path = PathBuf::from(env::var("OUT_DIR")?).join("admin.descriptors");
@@ -98,32 +95,32 @@ fn write_admin_descriptors(all: &FileDescriptorSet) -> Result<(), Box<dyn Error>
 }
 
 /// Compiles every `proto/kafka/*.wire`, each into a module that `src/wire/messages.rs` includes.
-fn kafka_messages() -> Result<Vec<Output>, Box<dyn Error>> {
-    Ok(compiler::write(&compiler::read(&wire_files(Path::new("proto/kafka"))?)?))
+fn compile_kafka_messages() -> Result<Vec<Output>, Box<dyn Error>> {
+    Ok(compiler::write(&compiler::read(&read_wire_files(Path::new("proto/kafka"))?)?))
 }
 
 /// Compiles the schemas of internal topics, each topic into a file that `src/wire/internal_topics.rs` includes.
-fn internal_topics() -> Result<Vec<Output>, Box<dyn Error>> {
+fn compile_internal_topics() -> Result<Vec<Output>, Box<dyn Error>> {
     let mut outputs = Vec::new();
     for (topic, name) in INTERNAL_TOPICS {
-        let types = compiler::read_record_types(&wire_files(&Path::new("proto/kafka").join(topic))?)?;
+        let types = compiler::read_record_types(&read_wire_files(&Path::new("proto/kafka").join(topic))?)?;
         outputs.push(compiler::write_record_types(topic, name, &types));
     }
     Ok(outputs)
 }
 
-fn wire_files(folder: &Path) -> Result<Vec<Source>, Box<dyn Error>> {
+fn read_wire_files(dir: &Path) -> Result<Vec<Source>, Box<dyn Error>> {
     let mut sources = Vec::new();
-    for path in files_with_extension(folder, "wire")? {
+    for path in files_with_extension(dir, "wire")? {
         sources.push(Source { text: fs::read_to_string(&path)?, path: path.display().to_string() });
     }
     Ok(sources)
 }
 
-/// The files of a folder with this extension, in the order of their names.
-fn files_with_extension(folder: &Path, extension: &str) -> Result<Vec<PathBuf>, Box<dyn Error>> {
+/// Returns the files in a directory that have the given extension, sorted by name.
+fn files_with_extension(dir: &Path, extension: &str) -> Result<Vec<PathBuf>, Box<dyn Error>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.extension().is_some_and(|found| found == extension) {
             files.push(path);

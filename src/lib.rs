@@ -59,12 +59,13 @@
 //!   than sent astray (`partition/park.rs`). Was it the active controller, then the same evidence elects another one
 //!   first (`quorum/crash_election.rs`).
 //! - **A follower lags**: the leader judges it (`in_sync` in `replica/isr.rs`) and proposes to shrink the ISR
-//!   (`review_isr` in `replica/leader.rs` → `broker/proposals.rs`); the controller decides (`controller/isr.rs`), and
-//!   the leader logs `isr.shrunk`. A follower that is fenced, stops or loses its disk is taken out by the controller
+//!   (`maybe_change_isr` in `replica/leader.rs` → `broker/proposals.rs`); the controller decides (`controller/isr.rs`),
+//!   and the leader logs `isr.shrunk`. A follower that is fenced, stops or loses its disk is taken out by the
+//!   controller
 //!   itself (`controller/nodes.rs`, `controller/offline.rs`).
 //! - **A client is refused a partition**: `partition/error.rs` has all reasons that partitions have (those for
-//!   NOT_LEADER_OR_FOLLOWER: `NotLeaderReason`); the event `partition.refused`, at `--log-level debug`, says which it
-//!   was, for the first ten of a request. For what else a request is refused, its handler says.
+//!   NOT_LEADER_OR_FOLLOWER: `NotLeaderReason`); the event `partition.request_rejected`, at `--log-level debug`, says
+//!   which it was, for the first ten of a request. For what else a request is refused, its handler says.
 //! - **The log level is changed**: `server/kafka/loggers.rs` → `telemetry/logging.rs`, while the node runs.
 //! - **Partitions move**: `controller/moves.rs` plans, for `cli/admin/moves.rs` or `quorum/auto_rebalance.rs`; the
 //!   change of the ISR that brings the last new replica in completes a move (`controller/reassignments.rs`).
@@ -93,16 +94,16 @@
 //!   has the request judge by that (`server/kafka/access.rs`). The authorizer is what `node/data.rs` gives to the Kafka
 //!   port: one that allows everything yet, and `config/refused.rs` refuses settings that promise otherwise.
 //! - **A client says who it is**: not yet. An authentication mechanism (SASL PLAIN, SCRAM, OAUTHBEARER; mTLS) belongs
-//!   - in the settings: `check_served` (`config/start.rs`) refuses its listeners, `config/refused.rs` says that its
+//!   - in the settings: `check_supported` (`config/start.rs`) refuses its listeners, `config/refused.rs` says that its
 //!     keys do nothing, `config/node.rs` declares them, and `config/ignored.rs` drops an image's first SCRAM users;
 //!   - in a new fact for credentials (`metadata/mod.rs` says how), which a new handler of AlterUserScramCredentials
 //!     sets and `api/describe_user_scram_credentials.rs` shows;
 //!   - in `Bound` (`server/kafka/listener.rs`) and `ListenerContext`, which must carry the protocol of their listener
 //!     from `node/data.rs`;
-//!   - in two new handlers, of SaslHandshake and SaslAuthenticate, with `Needs::Nothing`, and in `UNREFUSED`
+//!   - in two new handlers, of SaslHandshake and SaslAuthenticate, with `Permission::Nothing`, and in `NEVER_REJECTED`
 //!     (`tests/it/kafka_api/access.rs`);
-//!   - in `Dispatch::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;
-//!   - in `Client` and `origin` (`server/kafka/request_context.rs`), for the principal, and in `Access`
+//!   - in `Dispatcher::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;
+//!   - in `Client` and `origin` (`server/kafka/request_context.rs`), for the principal, and in `ClientAccess`
 //!     (`server/kafka/access.rs`), which tells the `Authorizer` of it;
 //!   - and on the peer port and the admin port (`server/grpc/admin/topics.rs`), where nobody is authenticated yet.
 //! - **Another API is to be served**: `server/kafka/api/mod.rs` lists the files to edit.

@@ -1,4 +1,4 @@
-//! The program: everything is in the library, so that tests and the simulator can reach it.
+//! The binary's entry point. All code is in the library, so that tests and the simulator can use it.
 
 use std::process::ExitCode;
 

@@ -1,22 +1,22 @@
-//! The rules of this project, checked: what no compiler says and no reviewer should have to say twice.
+//! Checks the project's conventions that the compiler cannot enforce.
 //!
-//! What is law stands in `tidy/law.rs`, as tables. The rules that read them:
+//! The settings are tables in `tidy/law.rs`. The checks are:
 //!
-//! - `layers.rs`: a module imports what it may; pure modules are pure; only `host` touches the world outside;
-//! - `circles.rs`: few files need one another;
-//! - `words.rs`: no marks of unfinished work, no queue without a bound, no test that sleeps or does not run;
-//!   `select!` has an order; log lines carry an event id;
-//! - `shape.rs`: a file says what it is and stays small; every file is compiled, every script is read;
-//! - `repository.rs`: the top level is short; a dependency has a reason; a page has one title; files that are spoken of
-//!   are there; no big files, no paths of one machine.
+//! - `layers.rs`: modules import only what their layer allows, pure modules stay pure, and only `host` does real I/O.
+//! - `circles.rs`: dependency cycles between files stay small.
+//! - `words.rs`: there are no unfinished-work markers, unbounded queues, or tests that sleep or are ignored. Every
+//!   `select!` is biased, and every log line has an event id.
+//! - `shape.rs`: files have a header and stay small, every Rust file is compiled, and every test script is used.
+//! - `repository.rs`: the top level has only known entries, dependencies have a reason, Markdown pages have one title,
+//!   files named in comments exist, and there are no large files or machine-specific paths.
 //!
-//! Invariants: every violation is reported at once, as `path:line: what is wrong; what to do`; every rule has a test in
-//! `tidy/planted.rs` that plants a violation.
+//! All violations are reported together, as `path:line: problem; fix`. Each rule has a test in `tidy/planted.rs` that
+//! plants a violation.
 //!
 //! Clippy checks function length, `unwrap()`, `todo!`, `unimplemented!` and `dbg!`; see `[lints]` in Cargo.toml.
 
-#![allow(clippy::disallowed_methods, reason = "it reads the repository, on a real disk")]
-#![allow(unreachable_pub, reason = "nothing outside reaches into a test")]
+#![allow(clippy::disallowed_methods, reason = "this test reads the repository from the real disk")]
+#![allow(unreachable_pub, reason = "a test crate has no public API")]
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,52 +51,52 @@ mod repository;
 #[path = "tidy/planted.rs"]
 mod planted;
 
-use law::Law;
-use paths::Named;
+use law::Rules;
+use paths::PathRef;
 use source::Source;
 
 #[test]
-fn the_project_is_tidy() {
-    let root = std::env::var("CARGO_MANIFEST_DIR").expect("cargo says where the package is");
-    let violations = check(&Tree::read(Path::new(&root)), &Law::of_the_project());
+fn project_is_tidy() {
+    let root = std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
+    let violations = check(&Tree::read(Path::new(&root)), &Rules::for_project());
     let report: String = violations.iter().map(|violation| format!("{violation}\n")).collect();
-    assert!(violations.is_empty(), "{} violations of the rules:\n{report}", violations.len());
+    assert!(violations.is_empty(), "found {} tidy violations:\n{report}", violations.len());
 }
 
-/// Everything that is wrong with a tree, in the order of its files.
-fn check(tree: &Tree, law: &Law) -> Vec<Violation> {
+/// Runs all checks on a tree and returns the violations, sorted by file and line.
+fn check(tree: &Tree, rules: &Rules) -> Vec<Violation> {
     let mut report = Report::default();
     let sources: Vec<Source<'_>> =
         tree.texts().filter(|(path, _)| path.ends_with(".rs")).map(|(path, text)| Source::read(path, text)).collect();
     shape::check(tree, &sources, &mut report);
-    let files: Vec<(Source<'_>, Vec<Named>)> = sources
+    let files: Vec<(Source<'_>, Vec<PathRef>)> = sources
         .into_iter()
         .map(|source| {
-            let paths = paths::paths(&source);
+            let paths = paths::extract(&source);
             (source, paths)
         })
         .collect();
     for (source, paths) in &files {
-        layers::check(source, paths, law, &mut report);
-        words::check(source, paths, law, &mut report);
+        layers::check(source, paths, rules, &mut report);
+        words::check(source, paths, rules, &mut report);
     }
     circles::check(&files, &mut report);
-    repository::check(tree, law, &mut report);
-    report.in_order()
+    repository::check(tree, rules, &mut report);
+    report.into_sorted()
 }
 
-/// One breach of the law.
+/// A broken rule, with its location and a suggested fix.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Violation {
     path: String,
     line: usize,
-    what: String,
+    problem: String,
     fix: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}; {}", self.path, self.line, self.what, self.fix)
+        write!(f, "{}:{}: {}; {}", self.path, self.line, self.problem, self.fix)
     }
 }
 
@@ -105,27 +105,27 @@ impl fmt::Display for Violation {
 struct Report(Vec<Violation>);
 
 impl Report {
-    fn add(&mut self, path: &str, line: usize, what: impl Into<String>, fix: impl Into<String>) {
-        self.0.push(Violation { path: path.to_owned(), line, what: what.into(), fix: fix.into() });
+    fn add(&mut self, path: &str, line: usize, problem: impl Into<String>, fix: impl Into<String>) {
+        self.0.push(Violation { path: path.to_owned(), line, problem: problem.into(), fix: fix.into() });
     }
 
-    fn in_order(mut self) -> Vec<Violation> {
+    fn into_sorted(mut self) -> Vec<Violation> {
         self.0.sort();
         self.0.dedup();
         self.0
     }
 }
 
-/// The files of a repository by their paths.
+/// The contents of a repository's files, keyed by path.
 #[derive(Default)]
 struct Tree(BTreeMap<String, Vec<u8>>);
 
 impl Tree {
-    /// What git tracks or would track; without git, all that is not made by building and running.
+    /// Reads the files that git tracks or would track. Without git, reads everything except build and run output.
     fn read(root: &Path) -> Self {
-        let paths = tracked(root).unwrap_or_else(|| walked(root));
+        let paths = tracked_files(root).unwrap_or_else(|| walk_files(root));
         let files = paths.into_iter().filter_map(|path| {
-            let bytes = fs::read(root.join(&path)).ok()?; // a file that was just removed is still tracked
+            let bytes = fs::read(root.join(&path)).ok()?; // git still lists a file that was just deleted
             Some((path, bytes))
         });
         Self(files.collect())
@@ -148,26 +148,26 @@ impl Tree {
     }
 }
 
-fn tracked(root: &Path) -> Option<Vec<String>> {
+fn tracked_files(root: &Path) -> Option<Vec<String>> {
     let mut git = Command::new("git");
     git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).current_dir(root);
     let listed = git.output().ok().filter(|output| output.status.success())?;
-    let paths = String::from_utf8(listed.stdout).expect("our file names are UTF-8");
+    let paths = String::from_utf8(listed.stdout).expect("file names in the repository are UTF-8");
     Some(paths.split_terminator('\0').map(str::to_owned).collect())
 }
 
-fn walked(root: &Path) -> Vec<String> {
+fn walk_files(root: &Path) -> Vec<String> {
     let mut files = Vec::new();
-    let mut folders = vec![PathBuf::new()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(root.join(&folder)).expect("the repository can be read") {
-            let entry = entry.expect("the repository can be read");
-            let path = folder.join(entry.file_name());
-            let is_made = ["target", "dohle-data", ".git"].iter().any(|made| path.as_path() == Path::new(made));
+    let mut dirs = vec![PathBuf::new()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(root.join(&dir)).expect("failed to list a repository directory") {
+            let entry = entry.expect("failed to read a directory entry");
+            let path = dir.join(entry.file_name());
+            let is_generated = ["target", "dohle-data", ".git"].iter().any(|name| path.as_path() == Path::new(name));
             match entry.file_type() {
-                _ if is_made => {}
-                Ok(kind) if kind.is_dir() => folders.push(path),
-                _ => files.push(path.to_str().expect("our file names are UTF-8").to_owned()),
+                _ if is_generated => {}
+                Ok(kind) if kind.is_dir() => dirs.push(path),
+                _ => files.push(path.to_str().expect("file names in the repository are UTF-8").to_owned()),
             }
         }
     }

@@ -1,16 +1,16 @@
-//! The wall clock: what time people say it is. Only for timestamps that people read and for Kafka's record times.
+//! The wall clock, used only for human-readable times and Kafka's record timestamps.
 //!
-//! Invariants: nothing decides safety by it; it may jump in both directions. Durations and timeouts use `tokio::time`.
+//! It may jump in either direction, so safety never depends on it. Durations and timeouts use `tokio::time`.
 
 use std::time::Duration;
 
-/// Milliseconds since 1970, as Kafka counts them.
+/// Milliseconds since the Unix epoch, as in Kafka's timestamps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct WallMillis(pub i64);
 
 impl WallMillis {
-    /// How far apart two moments are, whichever came first: clocks of different machines may contradict each other.
-    pub fn apart(self, other: Self) -> Duration {
+    /// Returns the absolute difference between two times, since the clocks of different machines may disagree.
+    pub fn abs_diff(self, other: Self) -> Duration {
         Duration::from_millis(self.0.abs_diff(other.0))
     }
 }

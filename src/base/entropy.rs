@@ -1,20 +1,20 @@
-//! Randomness: the only source of it, so that a seed decides every choice a node makes.
+//! The only source of randomness, so that a seed determines every random choice in a simulation.
 
 use super::ids::Uuid;
 
-/// Where this node's random bytes come from: the operating system, or a seed.
+/// A source of random bytes: the operating system, or a seeded generator.
 pub trait Entropy: Send + Sync + 'static {
     fn fill(&self, bytes: &mut [u8]);
 }
 
 impl dyn Entropy {
-    pub fn number(&self) -> u64 {
+    pub fn next_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
         u64::from_le_bytes(bytes)
     }
 
-    /// A random id in the form of a version 4 UUID, as Kafka's own are; never one that Kafka would have to escape.
+    /// Returns a random version 4 UUID. As in Kafka, its text form never starts with a dash.
     pub fn uuid(&self) -> Uuid {
         loop {
             let mut bytes = [0; 16];

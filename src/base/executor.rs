@@ -1,12 +1,11 @@
-//! Tasks and threads: the only way to start either.
+//! The interface through which all tasks and threads are started.
 //!
-//! Async work is spawned on the runtime it is spawned from. Work that blocks (an fsync, a RocksDB write) goes to a
-//! [`Worker`]: a thread of its own in production, done at once in the simulator, where a call to the disk is instant.
-//! What must never wait for the rest of the process (the data plane) goes to a [`Reactor`].
+//! Async tasks run on the runtime that spawns them. Blocking work (an fsync, a RocksDB write) runs on a [`Worker`],
+//! which is a dedicated thread in production and runs inline in the simulator. The data plane, which must never wait
+//! for the rest of the process, runs on [`Reactor`]s.
 //!
-//! Invariants: no task dies in silence. A panic in any of them, and the end of an essential one, is told to the
-//! process's [`Failure`], which ends the node: if it went on without one of its parts, that would not be noticed until
-//! the part is needed.
+//! A panic in any task, or the exit of an essential task, is reported to [`FailureSignal`], which stops the node.
+//! Otherwise a missing component would go unnoticed until it was needed.
 
 use std::any::Any;
 use std::future::Future;
@@ -17,93 +16,97 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use tokio::sync::{oneshot, watch};
 
-/// A future whose type has been forgotten.
+/// A boxed, type-erased future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A future that stays on the thread it was made on.
+/// A boxed future that stays on the thread that created it.
 pub type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Makes a task on the thread that will run it.
-pub type MakeLocal = Box<dyn FnOnce() -> LocalFuture + Send>;
+/// A closure that creates a future on the thread that will run it.
+pub type LocalTaskFactory = Box<dyn FnOnce() -> LocalFuture + Send>;
 
-/// One piece of blocking work.
+/// A unit of blocking work.
 pub type Job = Box<dyn FnOnce() + Send>;
 
 /// Starts tasks and threads.
 pub trait Executor: Send + Sync + 'static {
-    /// Starts a task on the current runtime. It may end by itself.
+    /// Spawns a task on the current runtime. The task is allowed to finish.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task;
 
-    /// Starts a worker that runs its jobs one after another, in the order they were given.
+    /// Starts a worker that runs jobs one at a time, in submission order.
     fn worker(&self, name: &'static str) -> Arc<dyn Worker>;
 
-    /// How many reactors can run at the same time.
+    /// Returns how many reactors can run in parallel.
     fn cores(&self) -> usize;
 
     /// Starts a reactor.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor>;
 
-    /// Where panics and the end of essential tasks are reported.
-    fn failure(&self) -> &Failure;
+    /// Returns the signal to which panics and exits of essential tasks are reported.
+    fn failure(&self) -> &FailureSignal;
 }
 
 impl dyn Executor {
-    /// Starts a task that the node cannot do without: it runs until its handle is dropped. If it ends by itself, the
-    /// node does.
+    /// Spawns a task that must run until its handle is dropped. If the task exits earlier, the node stops.
     pub fn spawn_essential(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
         let failure = self.failure().clone();
-        let lasting = async move {
+        let task = async move {
             future.await;
-            failure.tell(format!("the task {name} has ended, and this node cannot go on without it"));
+            failure.report(format!("essential task {name} exited unexpectedly"));
         };
-        self.spawn(name, Box::pin(lasting))
+        self.spawn(name, Box::pin(task))
     }
 }
 
-/// Why a process cannot go on; the first reason counts. All clones share it.
+/// A signal that the process has failed and must stop. Clones share it, and only the first reason is kept.
 #[derive(Clone, Default)]
-pub struct Failure(Arc<watch::Sender<Option<String>>>);
+pub struct FailureSignal(Arc<watch::Sender<Option<String>>>);
 
-impl Failure {
-    pub fn tell(&self, why: String) {
-        self.0.send_if_modified(|told| {
-            let is_first = told.is_none();
-            told.get_or_insert(why);
+impl FailureSignal {
+    pub fn report(&self, reason: String) {
+        self.0.send_if_modified(|current| {
+            let is_first = current.is_none();
+            current.get_or_insert(reason);
             is_first
         });
     }
 
-    /// Waits until there is a reason.
-    pub async fn told(&self) -> String {
-        let mut told = self.0.subscribe();
-        let why = told.wait_for(Option::is_some).await.map(|why| why.clone().unwrap_or_default());
-        why.expect("the sender lives in this very value")
+    /// Waits until a failure is reported, and returns its reason.
+    pub async fn wait(&self) -> String {
+        let mut receiver = self.0.subscribe();
+        let reason = receiver.wait_for(Option::is_some).await.map(|reason| reason.clone().unwrap_or_default());
+        reason.expect("`self` owns the sender")
     }
 
     /// Wraps a task so that a panic in it is reported.
-    pub fn watch<F: Future<Output = ()>>(&self, name: &'static str, task: F) -> impl Future<Output = ()> + use<F> {
+    pub fn catch_panic<F: Future<Output = ()>>(
+        &self,
+        name: &'static str,
+        task: F,
+    ) -> impl Future<Output = ()> + use<F> {
         let failure = self.clone();
         async move {
             if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
-                failure.tell(format!("the task {name} panicked: {}", said(&*panic)));
+                failure.report(format!("task {name} panicked: {}", panic_message(&*panic)));
             }
         }
     }
 
-    /// Does a job of a worker, and says whether it was done; a panic in it is told.
-    pub fn watch_job(&self, worker: &'static str, job: Job) -> bool {
+    /// Runs a worker's job. Reports the failure and returns `false` if the job panics.
+    pub fn run_job(&self, worker: &'static str, job: Job) -> bool {
         let done = catch_unwind(AssertUnwindSafe(job));
-        done.map_err(|panic| self.tell(format!("a job of the thread {worker} panicked: {}", said(&*panic)))).is_ok()
+        done.map_err(|panic| self.report(format!("a job on thread {worker} panicked: {}", panic_message(&*panic))))
+            .is_ok()
     }
 }
 
-/// What a panic said; where it came from has been printed.
-fn said(panic: &(dyn Any + Send)) -> &str {
+/// Returns the message of a panic. The panic hook has already printed its location.
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it left no message")
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
-/// A running task; dropping it stops the task at its next await.
+/// A handle to a running task. Dropping it aborts the task at its next await.
 #[must_use = "a task is stopped when its handle is dropped"]
 pub struct Task(tokio::task::JoinHandle<()>);
 
@@ -112,9 +115,9 @@ impl Task {
         Self(handle)
     }
 
-    /// Waits until the task has ended by itself.
-    pub async fn ended(mut self) {
-        // A task that was aborted or panicked has ended too; a panic has been told to the process's failure.
+    /// Waits for the task to finish.
+    pub async fn join(mut self) {
+        // An aborted or panicked task has also finished, and a panic has already been reported.
         let _ = (&mut self.0).await;
     }
 }
@@ -125,11 +128,11 @@ impl Drop for Task {
     }
 }
 
-/// A thread with a runtime of its own, whose tasks never leave it: they share without locks and wake without a hop.
-/// Its tasks are dropped with the last handle of it.
+/// A thread with its own runtime. Its tasks never migrate, so they share state without locks and wake each other
+/// cheaply. They are dropped with the last handle to the reactor.
 pub trait Reactor: Send + Sync + 'static {
-    /// Starts a task that ends by itself, waiting while too many are about to be started.
-    fn run(&self, make: MakeLocal) -> BoxFuture<'_, ()>;
+    /// Starts a detached task, waiting while the reactor's queue is full.
+    fn run(&self, make: LocalTaskFactory) -> BoxFuture<'_, ()>;
 }
 
 /// Runs blocking jobs in order.
@@ -139,14 +142,14 @@ pub trait Worker: Send + Sync + 'static {
 }
 
 impl dyn Worker {
-    /// Runs `job` on the worker and waits for what it returns.
+    /// Runs `job` on the worker and returns its result.
     pub async fn call<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (done, result) = oneshot::channel();
         self.submit(Box::new(move || {
-            // The caller may have gone away; the job has still been done.
+            // The caller may have been cancelled and dropped the receiver.
             let _ = done.send(job());
         }))
         .await;
-        result.await.expect("a worker runs every job it has taken before it ends")
+        result.await.expect("a worker runs every queued job before it exits")
     }
 }

@@ -1,13 +1,13 @@
-//! Names of things: newtypes for every id, epoch and offset, so that two of them can never be mixed up.
+//! Newtypes for ids, epochs and offsets, so that they cannot be mixed up.
 //!
-//! Invariants: an id is compared and printed, never calculated with; only [`Offset`] and the epochs know `next`.
+//! Ids are only compared and printed. Only [`Offset`] and the epochs support arithmetic.
 
 use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
 
-/// Declares a number that means one thing only.
+/// Declares an integer newtype.
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
@@ -31,41 +31,41 @@ number! {
     PartitionIndex(i32)
 }
 number! {
-    /// A record's place in its partition.
+    /// The position of a record in its partition.
     Offset(i64)
 }
 number! {
-    /// Counts the leaders a partition has had; a batch carries the epoch of the leader that took it.
+    /// A counter of a partition's leader changes. Each batch carries the epoch of the leader that appended it.
     LeaderEpoch(i32)
 }
 number! {
-    /// Counts every change of a partition's leader, ISR or replicas; what compare-and-set is done on.
+    /// A counter of changes to a partition's leader, ISR or replicas, used for compare-and-set.
     PartitionEpoch(i32)
 }
 number! {
-    /// One registration of a broker: the Raft index of the entry that registered it, or one more than its last epoch if
+    /// Identifies one registration of a broker: the Raft index of the registration, or the previous epoch plus one if
     /// that is higher.
     BrokerEpoch(i64)
 }
 number! {
-    /// One term of an active controller: the Raft index of the entry that began it.
+    /// Identifies one term of an active controller: the Raft index of the term's first entry.
     ControllerEpoch(i64)
 }
 number! {
-    /// An idempotent or transactional producer.
+    /// The id of an idempotent or transactional producer.
     ProducerId(i64)
 }
 number! {
-    /// Counts the incarnations of one producer; an older one is fenced.
+    /// A counter of a producer's incarnations. Older epochs are fenced.
     ProducerEpoch(i16)
 }
 number! {
-    /// A place in the metadata log: the index of a Raft entry.
+    /// The index of a Raft entry in the metadata log.
     MetadataIndex(u64)
 }
 
 impl Offset {
-    /// The offset `count` records later.
+    /// Returns the offset `count` records later.
     pub fn plus(self, count: i64) -> Self {
         Self(self.0 + count)
     }
@@ -97,11 +97,11 @@ impl PartitionEpoch {
     }
 }
 
-/// 128 random bits, written as Kafka writes them: URL-safe base64 without padding, 22 characters.
+/// A 128-bit id, formatted as in Kafka: 22 characters of URL-safe base64 without padding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Uuid(pub [u8; 16]);
 
-/// Declares a [`Uuid`] that names one kind of thing.
+/// Declares a [`Uuid`] newtype.
 macro_rules! uuid {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -125,19 +125,19 @@ macro_rules! uuid {
 }
 
 uuid! {
-    /// The cluster, chosen once when it is founded.
+    /// The id of a cluster, chosen once at bootstrap.
     ClusterId
 }
 uuid! {
-    /// A topic; a name can be used again, its id never.
+    /// The id of a topic. Unlike a topic name, it is never reused.
     TopicId
 }
 uuid! {
-    /// A data directory: the identity of the disk. A wiped disk is a new directory.
+    /// The id of a data directory. A wiped disk gets a new id.
     DirectoryId
 }
 uuid! {
-    /// One run of a node's process.
+    /// Identifies one run of a node's process.
     IncarnationId
 }
 
@@ -176,8 +176,8 @@ impl RecoveryId {
     /// The epochs of the lost history are unknown, and may include other recoveries from the same backup. The new epoch
     /// is therefore at least the number of seconds since 2026.
     ///
-    /// If two nodes are recovered by mistake, their logs can be told apart only if they use different epochs. The epoch
-    /// therefore also depends on `node`.
+    /// If two nodes are recovered by mistake, their logs can be distinguished only if they use different epochs. The
+    /// epoch therefore also depends on `node`.
     pub fn after(highest_known: LeaderEpoch, unix_millis: i64, node: NodeId, random: u32) -> Option<Self> {
         let epoch = (i64::from(highest_known.0) + Self::EPOCH_GAP).max(unix_millis / 1000 - Self::CLOCK_ORIGIN);
         let epoch = epoch + i64::from(node.0.rem_euclid(31)) * 1024;
@@ -189,7 +189,7 @@ impl RecoveryId {
         LeaderEpoch(((self.0 >> 32) as u32).cast_signed())
     }
 
-    /// Returns whether this recovery leaves room for the leader epochs that were used after `earlier`.
+    /// Returns whether this recovery's epoch is safely above the leader epochs that were used after `earlier`.
     pub fn supersedes(self, earlier: Self) -> bool {
         i64::from(self.epoch().0) - i64::from(earlier.epoch().0) >= Self::EPOCH_GAP / 2
     }
@@ -247,8 +247,8 @@ impl ClusterIdentity {
     pub fn check_peer(self, encoded: &[u8]) -> Result<(), String> {
         match Self::decode(encoded) {
             Some(peer) if peer == self => Ok(()),
-            Some(peer) => Err(format!("this node belongs to cluster {self}, but the caller to cluster {peer}")),
-            None => Err(format!("this node belongs to cluster {self}, but the caller to another cluster")),
+            Some(peer) => Err(format!("this node belongs to cluster {self}, but the caller belongs to cluster {peer}")),
+            None => Err(format!("this node belongs to cluster {self}, but the caller belongs to another cluster")),
         }
     }
 }
@@ -270,14 +270,14 @@ const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz
 pub const UUID_TEXT_LEN: usize = 22;
 
 impl Uuid {
-    /// Kafka's «no id here».
+    /// The value that Kafka uses for a missing id.
     pub const ZERO: Self = Self([0; 16]);
 
     pub fn is_zero(self) -> bool {
         self == Self::ZERO
     }
 
-    /// Whether most of the bytes are the same. That is not so of two ids by chance: one of them is the other, damaged.
+    /// Returns whether most bytes are equal, which indicates that one id is a corrupted copy of the other.
     pub fn resembles(self, other: Self) -> bool {
         self.0.iter().zip(other.0).filter(|(one, other)| *one == other).count() > self.0.len() / 2
     }
@@ -287,11 +287,11 @@ impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bits = u128::from_be_bytes(self.0);
         let mut text = [0; UUID_TEXT_LEN];
-        for (place, character) in text.iter_mut().enumerate() {
+        for (index, character) in text.iter_mut().enumerate() {
             // 22 characters hold 132 bits: the last one carries two bits of the id and four zero bits.
-            let shift = 122 - 6 * place as i32;
-            let six = if shift >= 0 { bits >> shift } else { bits << -shift } & 0x3f;
-            *character = BASE64[six as usize];
+            let shift = 122 - 6 * index as i32;
+            let digit = if shift >= 0 { bits >> shift } else { bits << -shift } & 0x3f;
+            *character = BASE64[digit as usize];
         }
         f.write_str(std::str::from_utf8(&text).expect("the base64 alphabet is ASCII"))
     }
@@ -303,7 +303,7 @@ impl fmt::Debug for Uuid {
     }
 }
 
-/// What is wrong with a text that should be a [`Uuid`].
+/// The error for a string that is not a valid [`Uuid`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an id: expected 22 characters of A-Z a-z 0-9 - _ as Kafka prints them")]
 pub struct InvalidUuid {
@@ -319,15 +319,15 @@ impl FromStr for Uuid {
             return Err(invalid());
         }
         let mut bits: u128 = 0;
-        for (place, byte) in text.bytes().enumerate() {
-            let six = BASE64.iter().position(|known| *known == byte).ok_or_else(invalid)? as u128;
-            let shift = 122 - 6 * place as i32;
+        for (index, byte) in text.bytes().enumerate() {
+            let digit = BASE64.iter().position(|known| *known == byte).ok_or_else(invalid)? as u128;
+            let shift = 122 - 6 * index as i32;
             if shift >= 0 {
-                bits |= six << shift;
-            } else if six & 0xf == 0 {
-                bits |= six >> -shift;
+                bits |= digit << shift;
+            } else if digit & 0xf == 0 {
+                bits |= digit >> -shift;
             } else {
-                return Err(invalid()); // two texts would name one id
+                return Err(invalid()); // nonzero padding would give one id two text forms
             }
         }
         Ok(Self(bits.to_be_bytes()))
@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uuid_is_written_as_kafka_writes_it() {
+    fn uuid_format_matches_kafka() {
         let id = Uuid([0x4d, 0x6b, 0x55, 0x33, 0x4f, 0x45, 0x56, 0x42, 0x4e, 0x54, 0x63, 0x77, 0x4e, 0x54, 0x4a, 0x45]);
         assert_eq!(id.to_string(), "TWtVM09FVkJOVGN3TlRKRQ");
         assert_eq!("TWtVM09FVkJOVGN3TlRKRQ".parse(), Ok(id));
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_names_no_uuid_is_refused() {
+    fn invalid_uuid_text_is_rejected() {
         for text in ["", "TWtVM09FVkJOVGN3TlRKRR", "TWtVM09FVkJOVGN3TlRK=Q", "TWtVM09FVkJOVGN3TlRKRQA", "ü"] {
             assert!(text.parse::<Uuid>().is_err(), "{text:?} was accepted");
         }
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn every_uuid_survives_its_own_text() {
+    fn uuid_round_trips_through_text() {
         for seed in 0..1000_u128 {
             let id = Uuid((seed.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)).to_be_bytes());
             assert_eq!(id.to_string().parse(), Ok(id));

@@ -1,571 +1,560 @@
-//! Every bound of the system, with its reason: what is not listed here is not bounded, and that is a bug.
+//! All size limits and timeouts, each with its reason. An unbounded resource that is missing here is a bug.
 
-/// How many of its last bytes a log without followers keeps in memory: consumers there want the last few records, and
-/// the page cache has the rest at no cost. Keeping more would make every append write to memory that is cold.
-pub const TAIL_BYTES_ALONE_MAX: usize = 64 * 1024;
+/// Bytes of its tail that a log without followers caches. Consumers need only the last few records, and the page cache
+/// holds the rest. A larger cache would make every append write to cold memory.
+pub const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
 
-/// What the ends of all logs take of a node's memory together. A follower that needs more finds it in the page cache.
-pub const TAIL_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Total memory for the cached tails of all logs on a node. Followers read older data from the page cache.
+pub const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
 
-/// Jobs that may wait for one worker. More would only hide that the disk cannot keep up.
-pub const WORKER_QUEUE_JOBS_MAX: usize = 1024;
+/// Capacity of a worker's job queue. A longer queue would only hide that the disk cannot keep up.
+pub const MAX_QUEUED_JOBS: usize = 1024;
 
-/// How long a new connection to the peer port may take to say which lane it is for.
-pub const LANE_GREETING_MS_MAX: u64 = 1_000;
+/// Timeout for a new connection to the peer port to send the byte that selects its lane.
+pub const LANE_HANDSHAKE_TIMEOUT_MS: u64 = 1_000;
 
-/// Accepted connections that may wait for their server; further ones wait in the kernel.
-pub const ACCEPTED_CONNECTIONS_QUEUE_MAX: usize = 64;
+/// Accepted connections queued for a server. Further connections wait in the kernel's backlog.
+pub const MAX_QUEUED_CONNECTIONS: usize = 64;
 
-/// Bytes of recent Raft entries kept in memory, where replication reads them without a disk.
-pub const RAFT_TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Bytes of recent Raft entries cached in memory, so that replication does not read them from disk.
+pub const MAX_RAFT_TAIL_BYTES: usize = 16 * 1024 * 1024;
 
-/// Entries that one read of the Raft log fetches from the store.
-pub const RAFT_READ_ENTRIES_MAX: usize = 1024;
+/// Maximum number of entries that one read of the Raft log fetches from the store.
+pub const MAX_RAFT_READ_ENTRIES: usize = 1024;
 
-/// Bytes of entries that one append to another controller, or one frame of the metadata feed, carries; a single entry
-/// may be larger. Little enough to get over a slow link in time, and enough that a fast one is not idle.
-pub const RAFT_APPEND_BYTES_MAX: usize = 256 * 1024;
+/// Size of the entries in one Raft append or metadata feed frame, although a single entry may be larger. It is small
+/// enough to cross a slow link in time, and large enough to keep a fast link busy.
+pub const MAX_RAFT_APPEND_BYTES: usize = 256 * 1024;
 
-/// Bytes from which on an append takes a connection of its own, so that heartbeats do not wait behind it.
-pub const RAFT_BULK_BYTES_MIN: usize = 32 * 1024;
+/// Raft appends of at least this size use a separate connection, so that they do not delay heartbeats.
+pub const MIN_RAFT_BULK_BYTES: usize = 32 * 1024;
 
-/// For how long after its last answer a connection whose calls time out counts as slow, and not as dead.
-pub const PEER_SLOW_MS_MAX: u64 = 500;
+/// A connection whose calls time out is treated as slow, not dead, for this long after its last response.
+pub const SLOW_PEER_GRACE_MS: u64 = 500;
 
-/// ... and how fast its bytes must get there.
-pub const RAFT_BYTES_PER_SECOND_MIN: u64 = 128 * 1024;
+/// The lowest expected transfer rate between controllers, used to extend the timeout of large Raft requests.
+pub const MIN_RAFT_BYTES_PER_SECOND: u64 = 128 * 1024;
 
-/// Bytes of a snapshot for another controller that are sent at once.
-pub const RAFT_SNAPSHOT_PART_BYTES: usize = 128 * 1024;
+/// Chunk size for sending a snapshot to another controller.
+pub const RAFT_SNAPSHOT_CHUNK_BYTES: usize = 128 * 1024;
 
-/// How long a snapshot may stand still on its way to another controller.
-pub const RAFT_SNAPSHOT_STALL_MS_MAX: u64 = 3_000;
+/// How long a snapshot transfer to another controller may make no progress.
+pub const SNAPSHOT_STALL_TIMEOUT_MS: u64 = 3_000;
 
-/// How fast another controller must install a snapshot, once that time is over.
-pub const RAFT_INSTALLED_BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
+/// The lowest expected rate at which a controller installs a snapshot. It extends the stall timeout.
+pub const MIN_INSTALL_BYTES_PER_SECOND: u64 = 1024 * 1024;
 
-/// Bytes of one message between nodes; metadata entries are far below, and what is above is not from one of us.
-pub const PEER_MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Maximum size of a message between nodes. Metadata entries are far smaller, so no valid peer exceeds it.
+pub const MAX_PEER_MESSAGE_BYTES: usize = 32 * 1024 * 1024;
 
-/// Bytes of one batch of records, and so the most that `max.message.bytes` can be: a follower gets it in one message,
-/// which all other partitions on its way have to wait for.
-pub const BATCH_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Maximum size of a record batch, and so the upper bound of `max.message.bytes`. A batch is replicated in one message,
+/// which delays all other partitions on the same connection.
+pub const MAX_BATCH_BYTES: usize = 32 * 1024 * 1024;
 
-/// Bytes of one message from a leader to its follower. A log may hold larger batches, from before they were bounded,
-/// and one that did not pass would end the connection between the two brokers again and again.
-pub const REPLICATION_MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+/// Maximum size of a message from a leader to a follower. Old logs may hold batches above `MAX_BATCH_BYTES`, and
+/// rejecting such a batch would break the connection between the two brokers repeatedly.
+pub const MAX_REPLICATION_MESSAGE_BYTES: usize = i32::MAX as usize;
 
-/// Connections to the peer port that may not have said yet which lane they are for.
-pub const PEER_GREETINGS_MAX: usize = 64;
+/// Maximum number of connections to the peer port that have not yet selected a lane.
+pub const MAX_PEER_HANDSHAKES: usize = 64;
 
-/// Pause after a connection could not be accepted: with no file descriptors left, trying at once only burns a core.
+/// Backoff after `accept` fails. Without free file descriptors, an immediate retry would only waste CPU.
 pub const ACCEPT_RETRY_MS: u64 = 50;
 
-/// Commands that may wait for the active controller; senders of further ones wait until there is room.
-pub const COMMANDS_QUEUE_MAX: usize = 1024;
+/// Capacity of the active controller's command queue. Senders wait while the queue is full.
+pub const MAX_QUEUED_COMMANDS: usize = 1024;
 
-/// Commands that one entry of the metadata log answers.
-pub const COMMANDS_PER_ENTRY_MAX: usize = 512;
+/// Maximum number of commands batched into one entry of the metadata log.
+pub const MAX_COMMANDS_PER_ENTRY: usize = 512;
 
-/// Bytes of facts after which an entry of the metadata log takes no further command. One command may exceed it ...
-pub const ENTRY_BYTES_MAX: usize = 1024 * 1024;
-/// ... up to this: an entry that no message between nodes can carry would stop the quorum for ever.
-pub const COMMAND_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX / 2;
+/// Size at which a metadata log entry accepts no further commands. A single command may exceed it.
+pub const MAX_ENTRY_BYTES: usize = 1024 * 1024;
+/// Maximum size of one command's records. An entry too large for a peer message would block the quorum forever.
+pub const MAX_COMMAND_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 
-/// Pause after a Raft leader failed to become the active controller, or to write an entry as such, before it tries
-/// again.
+/// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
 pub const ACTIVATION_RETRY_MS: u64 = 20;
 
-/// How long a voter waits for each one before it to be elected in a dead leader's place: some round trips.
+/// Delay between successive voters' attempts to replace a dead leader. It allows for a few round trips.
 pub const ELECTION_STAGGER_MS: u64 = 25;
 
-/// Pause before a connection to another voter that broke off, or could not be made, is made again.
-pub const FELLOW_REDIAL_MS: u64 = 20;
+/// Backoff before reconnecting to another voter.
+pub const VOTER_RECONNECT_MS: u64 = 20;
 
-/// How long a connection to another voter may take.
-pub const FELLOW_DIAL_MS_MAX: u64 = 1_000;
+/// Timeout for connecting to another voter.
+pub const VOTER_CONNECT_TIMEOUT_MS: u64 = 1_000;
 
-/// A voter that has said nothing to its leader for so long is not handed the leadership.
-pub const HEIR_SILENCE_MS_MAX: u64 = 500;
+/// Leadership is not transferred to a voter that has not responded to the leader for this long.
+pub const MAX_TRANSFER_TARGET_SILENCE_MS: u64 = 500;
 
-/// How long ago a quorum may have confirmed a Raft leader that still tells brokers that it leads.
-pub const RULE_CONFIRMED_MS_MAX: u64 = 1_000;
+/// A Raft leader reports itself as leader to brokers for this long after a quorum last confirmed it.
+pub const MAX_QUORUM_ACK_AGE_MS: u64 = 1_000;
 
-/// A voter that its leader has not heard for so long, or that has not heard a leader, does not take part in the quorum.
-pub const VOTER_SILENCE_MS_MAX: u64 = 1_000;
+/// A voter that has had no contact with the leader for this long counts as absent from the quorum.
+pub const MAX_VOTER_SILENCE_MS: u64 = 1_000;
 
-/// How old what a controller has applied may be before it tells brokers that others may know more.
-pub const FRESH_MS_MAX: u64 = 1_000;
+/// Age of its applied metadata at which a controller warns brokers that it may be stale.
+pub const MAX_STALENESS_MS: u64 = 1_000;
 
-/// How many entries a learner may lack and still become a voter: it gets them before its vote is needed.
-pub const LEARNER_LAG_MAX: u64 = 1_000;
+/// Entries that a learner may lag and still become a voter. It catches up before its vote is needed.
+pub const MAX_LEARNER_LAG: u64 = 1_000;
 
-/// How often the active controller looks whether other nodes should vote.
-pub const VOTERS_REVIEW_MS: u64 = 200;
+/// How often the active controller checks whether the voter set should change.
+pub const VOTER_CHECK_INTERVAL_MS: u64 = 200;
 
-/// How often a node with the controller role asks for a place among the controllers.
-pub const PLACE_ASKED_MS: u64 = 1_000;
+/// How often a node with the controller role asks to join the quorum.
+pub const QUORUM_JOIN_INTERVAL_MS: u64 = 1_000;
 
-/// How long a controller that is not to vote any more waits for another node to take its place: long enough for one to
-/// ask and to get the metadata log.
-pub const HEIR_AWAITED_MS: u64 = 5_000;
+/// How long an outgoing voter waits for a replacement, which needs time to join and copy the metadata log.
+pub const VOTER_REPLACEMENT_WAIT_MS: u64 = 5_000;
 
-/// How long a leader that stops waits for another to take over.
-pub const HAND_OVER_MS_MAX: u64 = 500;
+/// How long a stopping leader waits for the leadership transfer to complete.
+pub const LEADER_TRANSFER_TIMEOUT_MS: u64 = 500;
 
-/// How long a broker that stops goes on telling clients who leads now: a connection that closes says nothing, and they
-/// would have to find out.
-pub const FAREWELL_MS: u64 = 300;
+/// How long a stopping broker keeps redirecting clients to the new leaders. If it only closed their connections, the
+/// clients would have to discover the new leaders themselves.
+pub const SHUTDOWN_LINGER_MS: u64 = 300;
 
-/// How long a broker that stops waits for answers that are under way to its clients. Who waits for new records has a
-/// request open all the time.
-pub const LAST_ANSWERS_MS_MAX: u64 = 300;
+/// How long a stopping broker waits for in-flight responses. Long-polling consumers always have a request open.
+pub const SHUTDOWN_DRAIN_TIMEOUT_MS: u64 = 300;
 
-/// How long a broker that stops waits for the controllers to hear its goodbye.
-pub const GOODBYE_MS_MAX: u64 = 300;
+/// How long a stopping broker waits for the controllers to receive its shutdown notice.
+pub const SHUTDOWN_NOTICE_TIMEOUT_MS: u64 = 300;
 
-/// Entries that a subscriber of the metadata feed is sent at once.
-pub const FEED_ENTRIES_MAX: u64 = 64;
+/// Maximum number of entries sent to a subscriber of the metadata feed at once.
+pub const MAX_FEED_ENTRIES: u64 = 64;
 
-/// Facts of a snapshot in one frame; a fact holds some 50 kB at most.
-pub const FEED_SNAPSHOT_FACTS_MAX: usize = 64;
+/// Maximum number of metadata records in one snapshot frame. A record is at most about 50 kB.
+pub const MAX_SNAPSHOT_FRAME_RECORDS: usize = 64;
 
-/// How long a feed may be quiet before it says that there is no news.
-pub const FEED_QUIET_MS_MAX: u64 = 1_000;
+/// How long the metadata feed may be idle before the controller sends a keepalive.
+pub const FEED_KEEPALIVE_MS: u64 = 1_000;
 
-/// How long a broker stays at least with the feed of a controller that may lack news: while there is no active
-/// controller, all of them do.
-pub const FEED_STAY_MS_MIN: u64 = 1_000;
+/// Minimum time that a broker stays subscribed to a controller that may be stale. While no controller is active, all of
+/// them may be stale.
+pub const MIN_SUBSCRIPTION_MS: u64 = 1_000;
 
-/// Events of sessions that may wait to be counted. Every open session keeps one place, so that its end is never lost.
-pub const SESSION_EVENTS_QUEUE_MAX: usize = 16 * 1024;
+/// Capacity of the session event queue. Each open session reserves a slot, so its close event is never lost.
+pub const MAX_QUEUED_SESSION_EVENTS: usize = 16 * 1024;
 
-/// How long a probe of a node that may be dead waits for its port.
-pub const PROBE_MS_MAX: u64 = 500;
+/// Timeout for connecting to the port of a node that may be dead.
+pub const PORT_PROBE_TIMEOUT_MS: u64 = 500;
 
-/// Pause between two probes: a process that is being replaced refuses for a moment.
-pub const PROBE_PAUSE_MS: u64 = 10;
+/// Pause between two port probes, because a restarting process refuses connections for a moment.
+pub const PORT_PROBE_PAUSE_MS: u64 = 10;
 
-/// Pause before a node is probed again whose stream broke off, but whose port did not refuse: the system closes what a
-/// dead process had open one after the other, and its port may be the last.
-pub const PROBE_AGAIN_MS: u64 = 10;
+/// Delay before probing a node again if its stream broke but its port was still open. The kernel closes the sockets of
+/// a dead process one by one, and the listener may be the last.
+pub const PORT_PROBE_RETRY_MS: u64 = 10;
 
-/// How long one node waits for another to prove that its process runs: so many of its own ticks, because a node that
-/// gets no CPU time itself has not really waited.
-pub const INQUIRY_TICKS: u32 = 20;
-pub const INQUIRY_TICK_MS: u64 = 20;
+/// Timeout of a liveness probe. It is counted in ticks of the probing node, so that time during which that node gets no
+/// CPU does not count.
+pub const PROBE_TICKS: u32 = 20;
+pub const PROBE_TICK_MS: u64 = 20;
 
-/// Silent nodes that are inquired after at the same time; with more, it is the asking node's own network that has
-/// failed.
-pub const INQUIRIES_MAX: usize = 16;
+/// Maximum number of concurrent liveness probes. If more nodes are silent, the prober's own network has failed.
+pub const MAX_PROBES: usize = 16;
 
-/// How long a seed may take to answer while a cluster is being founded.
-pub const SEED_ANSWER_MS_MAX: u64 = 500;
+/// Timeout for a seed node's response during cluster bootstrap.
+pub const SEED_TIMEOUT_MS: u64 = 500;
 
 /// How long a sole seed listens for its former cluster before it bootstraps. Raft retries at least every 500 ms.
 pub const SOLE_SEED_WAIT_MS: u64 = 1_000;
 
 /// How many ids of deleted topics the metadata keeps: 1.6 MB in a snapshot. A replica whose tombstone was evicted is
 /// set aside instead of deleted.
-pub const TOPIC_TOMBSTONES_MAX: usize = 100_000;
+pub const MAX_TOPIC_TOMBSTONES: usize = 100_000;
 
-/// A broker that is more entries behind than this gets a snapshot of the metadata instead of the log.
-pub const FEED_REPLAY_ENTRIES_MAX: u64 = 10_000;
+/// A broker that lags by more entries than this receives a metadata snapshot instead of the log.
+pub const MAX_FEED_REPLAY_ENTRIES: u64 = 10_000;
 
-/// Partitions that one line of the log names; of more it says how many there are.
-pub const PARTITIONS_NAMED_MAX: usize = 10;
+/// Maximum number of partitions listed in one log message. The rest are only counted.
+pub const MAX_LOGGED_PARTITIONS: usize = 10;
 
-/// Refused partitions of one request that are logged, and characters of a name that a client has chosen.
-pub const REFUSALS_LOGGED_MAX: u8 = 10;
-pub const NAME_LOGGED_CHARS_MAX: usize = 255;
+/// Limits on logging: rejected partitions per request, and characters of a client-chosen name.
+pub const MAX_LOGGED_REJECTIONS: u8 = 10;
+pub const MAX_LOGGED_NAME_CHARS: usize = 255;
 
-/// Pause between two rounds of asking all seeds.
-pub const SEED_ROUND_MS: u64 = 50;
+/// Pause between two rounds of querying all seed nodes.
+pub const SEED_RETRY_MS: u64 = 50;
 
-/// Pause between two rounds of asking the seeds where the controllers are, while none of them is heard to lead: longer
-/// than an election takes when everybody is where they were.
-pub const SEEDS_ASKED_AGAIN_MS: u64 = 500;
+/// Interval for asking the seeds for the controllers' addresses while no leader is known. It is longer than an election
+/// takes when no address has changed.
+pub const REDISCOVERY_INTERVAL_MS: u64 = 500;
 
-/// How long each founder leaves founding to the ones before it: longer than they take, if they are there.
-pub const FOUNDER_TURN_MS: u64 = 2_000;
+/// How long each initial voter waits for the preceding ones to bootstrap the cluster. This is enough if they are up.
+pub const BOOTSTRAP_STAGGER_MS: u64 = 2_000;
 
-/// How long clients that come while a node starts are held; after that they are sent away to ask other nodes.
-pub const CLIENTS_HELD_MS_MAX: u64 = 5_000;
+/// How long client connections are held during startup. They are then closed, so that clients try other nodes.
+pub const MAX_STARTUP_HOLD_MS: u64 = 5_000;
 
-/// How often it is said what a node still waits for.
-pub const STILL_WAITING_MS: u64 = 5_000;
+/// How often a node logs what it is still waiting for.
+pub const WAIT_LOG_INTERVAL_MS: u64 = 5_000;
 
-/// Members of a cluster that is being founded; a Raft quorum of more would be slower and no safer.
-pub const FOUNDERS_MAX: usize = 15;
+/// Maximum number of initial voters. A larger Raft quorum would be slower and no safer.
+pub const MAX_INITIAL_VOTERS: usize = 15;
 
-/// Partitions that one request may create; Kafka's bound. More would make one log entry that delays all others.
-pub const PARTITIONS_PER_REQUEST_MAX: usize = 10_000;
+/// Partitions that one request may create, as in Kafka. A larger metadata entry would delay all other entries.
+pub const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
-/// For how long others lead rather than a broker that has returned. Clients leave a broker that refused them alone for
-/// a while: librdkafka up to 10 s, which it forgets when it has not tried for as long.
-pub const RETURNED_LATELY_MS: u64 = 15_000;
+/// How long other replicas are preferred as leaders after a broker restarts. Clients back off from a broker that
+/// refused their connections: librdkafka for up to 10 s, and it resets the backoff after as long without a retry.
+pub const RESTART_COOLDOWN_MS: u64 = 15_000;
 
-/// Partitions that change leader in one decision when many go back where they belong: brokers and clients follow in
-/// steps instead of all at once.
-pub const ELECTIONS_PER_DECISION_MAX: usize = 2_000;
+/// Leader changes per step of a preferred leader election, so that brokers and clients can follow gradually.
+pub const MAX_ELECTIONS_PER_DECISION: usize = 2_000;
 
-/// How often the active controller looks for partitions that their preferred replica should lead again, unless an
-/// operator has set `leader.imbalance.check.interval.seconds`.
-pub const REBALANCE_MS: u64 = 5_000;
+/// How often the active controller checks for partitions to return to their preferred leader, unless
+/// `leader.imbalance.check.interval.seconds` is set.
+pub const REBALANCE_INTERVAL_MS: u64 = 5_000;
 
-/// For how long a stream that copies too fast is left alone at most.
-pub const REPLICATION_POSTPONED_MS: u64 = 100;
+/// The longest time for which a throttled replication stream is postponed.
+pub const MAX_THROTTLE_DELAY_MS: u64 = 100;
 
-/// Partitions of an internal topic that get more replicas at the same time.
-pub const REASSIGNED_AT_ONCE: usize = 50;
+/// Number of partitions of an internal topic whose replication factor is raised at the same time.
+pub const REASSIGNMENT_BATCH_SIZE: usize = 50;
 
-/// Pause between the steps in which leadership goes back.
+/// Pause between the steps of a preferred leader election.
 pub const REBALANCE_PAUSE_MS: u64 = 1_000;
 
 /// Producers that one partition remembers, because clients choose their producer ids freely. Beyond this, those that
 /// have been idle the longest are evicted, but never one with an open transaction or an uncommitted batch.
-pub const PRODUCERS_PER_PARTITION_MAX: usize = 10_000;
+pub const MAX_PRODUCERS_PER_PARTITION: usize = 10_000;
 
-/// How long after a batch its producer may still repeat it: `delivery.timeout.ms` of Kafka's clients.
-pub const PRODUCER_RETRIES_MS: u64 = 120_000;
+/// How long a producer may keep retrying a batch: the `delivery.timeout.ms` of Kafka's clients.
+pub const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
 
-/// Of how many partitions a connection remembers a refused batch, so that the next one does not overtake it.
-pub const SEQUENCE_GAPS_MAX: usize = 4_096;
+/// Partitions per connection for which a rejected batch is tracked, so that later batches cannot overtake it.
+pub const MAX_SEQUENCE_GAPS: usize = 4_096;
 
-/// How long one attempt at a command to a controller may take before another controller is asked.
-pub const COMMAND_ATTEMPT_MS_MAX: u64 = 2_000;
+/// Timeout for one attempt to send a command to a controller. The next attempt uses another controller.
+pub const COMMAND_ATTEMPT_TIMEOUT_MS: u64 = 2_000;
 
-/// How long a broker waits for an active controller before it says so.
-pub const COMMAND_PATIENCE_MS: u64 = 5_000;
+/// How long a broker waits for an active controller before it reports that there is none.
+pub const COMMAND_TIMEOUT_MS: u64 = 5_000;
 
-/// Pause before a controller is asked again.
+/// Backoff before retrying a request to a controller.
 pub const CONTROLLER_RETRY_MS: u64 = 20;
 
-/// A controller that says nothing for so long on a feed or session is asked elsewhere, or anew.
-pub const FEED_SILENCE_MS_MAX: u64 = 2_000;
+/// A broker reconnects, possibly to another controller, if its feed or session is silent for this long.
+pub const FEED_TIMEOUT_MS: u64 = 2_000;
 
-/// A controller that has left heartbeats unanswered for so long is passed over as long as there is another.
-pub const CONTROLLER_DOUBT_MS: u64 = 600;
+/// A broker prefers other controllers if one has not responded to heartbeats for this long.
+pub const HEARTBEAT_TIMEOUT_MS: u64 = 600;
 
-/// How often a broker says that it is alive.
-pub const HEARTBEAT_MS: u64 = 200;
+/// Interval between a broker's heartbeats.
+pub const HEARTBEAT_INTERVAL_MS: u64 = 200;
 
-/// Messages of a session that may wait to be sent.
-pub const SESSION_MESSAGES_QUEUE_MAX: usize = 8;
+/// Capacity of a session's queue of outgoing messages.
+pub const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
 
-/// How long a broker is suspected of having died after a connection with it broke off, unless there is news of it.
+/// How long a broker is suspected to be dead after a connection to it broke, unless an update about it arrives.
 pub const SUSPICION_MS: u64 = 1_000;
 
-/// How long clients are still told of a broker that was fenced: until those that were connected to it have been told
-/// who leads and coordinates now. Kafka takes as long to notice a death, and clients have come to rely on it.
-pub const DEPARTED_TOLD_MS: u64 = 9_000;
+/// How long a fenced broker is still advertised, so that its clients can learn the new leaders and coordinators. Kafka
+/// takes this long to detect a dead broker, and clients rely on that.
+pub const FENCED_ADVERTISE_MS: u64 = 9_000;
 
-/// How long a replica that may soon lead holds what clients ask of it, instead of sending them to a dead leader.
-pub const PARKED_MS_MAX: u64 = 300;
+/// How long a replica that may soon lead holds client requests instead of redirecting them to a dead leader.
+pub const MAX_PARKED_MS: u64 = 300;
 
-/// Bytes of batches that one partition holds so; further ones are refused at once.
-pub const PARKED_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes of batches that one partition holds while it waits for a leader. Further batches are rejected.
+pub const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
 
-/// How long Metadata waits for news of a leader that may have died: for longer than an election takes on a busy
-/// machine.
-pub const METADATA_HELD_MS_MAX: u64 = 500;
+/// How long a Metadata request waits for an update on a suspected leader. It covers an election on a busy machine.
+pub const METADATA_ELECTION_WAIT_MS: u64 = 500;
 
-/// How long Metadata waits for a first sign that a leader has died. A client may hear of it a moment before this broker
-/// does, and ask at once.
-pub const METADATA_SIGN_MS_MAX: u64 = 10;
+/// How long a Metadata request waits for a first sign of a leader failure, which a client may detect slightly earlier
+/// than this broker.
+pub const METADATA_SUSPICION_WAIT_MS: u64 = 10;
 
-/// How long Metadata waits while no broker serves clients: as after a start, when the port is open and the broker still
-/// fenced. An answer without brokers is of no use to clients, but one that asks several nodes must not wait too long
-/// for one of them.
-pub const METADATA_UNSERVED_MS_MAX: u64 = 5_000;
+/// How long a Metadata request waits while all brokers are fenced, as they are after startup. A response without
+/// brokers is useless, but a client that tries several nodes must not wait too long for any one of them.
+pub const METADATA_BROKER_WAIT_MS: u64 = 5_000;
 
 /// How long ListOffsets relies on one check that the broker's metadata is current. It bounds the load that clients can
 /// put on the controller, and is shorter than it takes to replace a frozen leader.
 pub const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 
 /// How long ListOffsets waits for that check. It is the added latency while no controller is active.
-pub const METADATA_REFRESH_MS_MAX: u64 = 1_000;
+pub const METADATA_REFRESH_TIMEOUT_MS: u64 = 1_000;
 
-/// How often high watermarks and recovery points are written down; what comes after is found again in the logs.
-pub const CHECKPOINT_MS: u64 = 5_000;
+/// How often high watermarks and recovery points are checkpointed. Later progress is recovered from the logs.
+pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
 
-/// A log dir that was full has room again when so much of its disk is free: the smaller of the two.
-pub const ROOM_PERCENT_MIN: u64 = 5;
-pub const ROOM_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// A full log directory is usable again once the smaller of these two amounts of disk space is free.
+pub const MIN_FREE_PERCENT: u64 = 5;
+pub const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Disk space that is held back so that the metadata store can open on a full disk. RocksDB then flushes up to 24 MiB
 /// of recovered writes and preallocates 4 MiB for its manifest; later it preallocates 18 MiB for a new write-ahead log.
 pub const STORE_RESERVE_BYTES: u64 = 32 * 1024 * 1024;
 
-/// Pause between attempts to restore that reserve while the disk is too full.
+/// Pause between attempts to restore the metadata store's space reserve while the disk is too full.
 pub const STORE_RESERVE_RETRY_MS: u64 = 1_000;
 
-/// How long a record may wait to be flushed where durability=interval and flush.ms says nothing.
+/// The flush interval for `durability=interval` if `flush.ms` is not set.
 pub const FLUSH_INTERVAL_MS: u64 = 1_000;
 
-/// Threads that open logs, and recover them after a crash: one log waits for the disk while another's records are
-/// checked.
-pub const LOG_OPENERS: usize = 4;
+/// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
+pub const LOG_RECOVERY_THREADS: usize = 4;
 /// How long a broker delays new metadata so that the partitions which it creates are ready when clients learn of them.
-pub const DIRECTORY_WAIT_MS_MAX: u64 = 250;
+pub const MAX_DIRECTORY_WAIT_MS: u64 = 250;
 
-/// Threads that flush logs. A file system writes its journal once for all that ask at the same time.
-pub const FLUSHERS: usize = 4;
+/// Threads that flush logs. Concurrent flushes share one write of the file system's journal.
+pub const FLUSH_THREADS: usize = 4;
 
-/// Pause between two rounds of upkeep: what came in one moment is looked at in one round.
-pub const UPKEEP_PAUSE_MS: u64 = 100;
+/// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
+pub const MAINTENANCE_PAUSE_MS: u64 = 100;
 
-/// How long a partition goes unused before it gives back its memory and descriptors.
-pub const UPKEEP_IDLE_MS: u64 = 60_000;
+/// How long a partition must be idle before it releases its memory and file descriptors.
+pub const PARTITION_IDLE_MS: u64 = 60_000;
 
-/// After how long a partition with records is looked at again whatever its next time says: clocks are changed.
-pub const UPKEEP_MS_MAX: u64 = 3_600_000;
+/// The longest interval between maintenance checks of a non-empty partition, in case the clock was changed.
+pub const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;
 
 /// How long a broker waits for its registration, and then for a new block of producer ids.
-pub const PRODUCER_IDS_PATIENCE_MS: u64 = 5_000;
+pub const PRODUCER_IDS_TIMEOUT_MS: u64 = 5_000;
 
-/// Tasks that may wait to be started on one reactor.
-pub const REACTOR_QUEUE_TASKS_MAX: usize = 64;
+/// Maximum number of tasks waiting to be started on one reactor.
+pub const MAX_QUEUED_REACTOR_TASKS: usize = 64;
 
-/// Requests of one Kafka connection that may wait for their answers; then reading stops.
-pub const KAFKA_REQUESTS_IN_FLIGHT_MAX: usize = 64;
+/// In-flight requests per Kafka connection. The broker stops reading from a connection at this limit.
+pub const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 
-/// Bytes of one Kafka connection's requests and answers that may be on their way; then reading stops. One request or
-/// answer alone may be larger.
-pub const KAFKA_BYTES_IN_FLIGHT_MAX: usize = 32 * 1024 * 1024;
+/// Bytes of in-flight requests and responses per Kafka connection. The broker stops reading at this limit, but a single
+/// request or response may exceed it.
+pub const MAX_IN_FLIGHT_BYTES: usize = 32 * 1024 * 1024;
 
 /// Length of a string in a request, as in Kafka. Older protocol versions and coordinator records store the length in 16
 /// bits, so a longer string could not be returned to other clients or written to a log.
-pub const KAFKA_STRING_BYTES_MAX: usize = i16::MAX as usize;
+pub const MAX_KAFKA_STRING_BYTES: usize = i16::MAX as usize;
 
 /// Estimated memory that one array element of a request needs while it is handled, although it may take one byte on the
 /// wire.
 pub const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
 
 /// Estimated memory of all array elements of one request (see `wire/reader.rs`): about 250,000 topics and partitions.
-pub const KAFKA_REQUEST_EXPANDED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const MAX_DECODED_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 
 /// Size of an encoded message without its record batches, which `fetch.max.bytes` limits. This is Kafka's default limit
 /// on requests, and holds the metadata of more than a million partitions.
-pub const KAFKA_MESSAGE_BYTES_MAX: usize = 100 * 1024 * 1024;
+pub const MAX_KAFKA_MESSAGE_BYTES: usize = 100 * 1024 * 1024;
 
 /// Groups in one DescribeConfigs request. Any name is a valid group, and each adds kilobytes to the response.
-pub const KAFKA_DESCRIBED_GROUP_CONFIGS_MAX: usize = 2_000;
+pub const MAX_DESCRIBED_GROUP_CONFIGS: usize = 2_000;
 
 /// Rejected records that one Produce response explains. A compressed record takes a byte or two, its error hundreds.
-pub const KAFKA_RECORD_ERRORS_MAX: usize = 50_000;
+pub const MAX_KAFKA_RECORD_ERRORS: usize = 50_000;
 
-/// Appends to one partition that are made together, under its lock: what clients have on their way at once, and more.
-pub const APPENDS_TOGETHER_MAX: usize = 64;
+/// Appends to one partition that are batched under its lock. This exceeds what clients usually have in flight.
+pub const MAX_BATCHED_APPENDS: usize = 64;
 
-/// Threads that open large compressed batches. Each may hold what one of them expands to.
-pub const BATCH_OPENERS: usize = 4;
+/// Threads that decompress large batches. Each thread may hold one decompressed batch in memory.
+pub const DECOMPRESSION_THREADS: usize = 4;
 
-/// Bytes of requests that each Kafka connection may always hold: what is read at once, and some that wait.
-pub const KAFKA_CONNECTION_BYTES_FREE: usize = 192 * 1024;
+/// Request bytes that each Kafka connection may always buffer: one socket read plus a few queued requests.
+pub const REQUEST_ALLOWANCE_BYTES: usize = 192 * 1024;
 
-/// Bytes of requests that all Kafka connections together may hold beyond that; connections that need more wait.
-pub const KAFKA_REQUEST_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Request memory shared by all Kafka connections beyond their own allowance. Connections wait if it runs out.
+pub const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
 
-/// Bytes of answers to all Kafka connections together after which none gets a second one at a time, and reads are
-/// small.
-pub const KAFKA_ANSWER_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// The unsent response bytes that a connection may hold even when that budget is far exceeded.
-pub const KAFKA_UNREAD_BYTES_FREE: usize = 1 << 20;
+/// Response memory shared by all Kafka connections. Above it, each connection gets one response at a time and reads are
+/// kept small.
+pub const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
+/// Unsent response bytes that a connection may hold even when the shared response memory is far exceeded.
+pub const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 
-/// How long a Kafka connection may wait for a part of those bytes in the middle of a request. It holds some itself, so
-/// if all waited longer, none could go on.
-pub const KAFKA_MEMORY_WAIT_MS_MAX: u64 = 10_000;
+/// How long a Kafka connection may wait for memory in the middle of a request. Waiting connections already hold memory,
+/// so they could deadlock without this timeout.
+pub const REQUEST_MEMORY_TIMEOUT_MS: u64 = 10_000;
 
-/// How long a request may take to arrive, however small it is ...
-pub const KAFKA_FRAME_PATIENCE_MS: u64 = 30_000;
-/// ... and how fast the bytes of a large one must come.
-pub const KAFKA_FRAME_BYTES_PER_SECOND_MIN: usize = 1024;
+/// The base timeout for receiving a request, regardless of its size.
+pub const KAFKA_FRAME_TIMEOUT_MS: u64 = 30_000;
+/// The lowest rate at which a large request must arrive.
+pub const MIN_REQUEST_BYTES_PER_SECOND: usize = 1024;
 
-/// How often it is checked whether a Kafka connection is idle or slow.
-pub const KAFKA_WATCH_MS: u64 = 5_000;
+/// How often the broker checks whether a Kafka connection is idle or slow.
+pub const CONNECTION_CHECK_INTERVAL_MS: u64 = 5_000;
 
-/// Kafka connections of one broker, whatever `max.connections` says.
-pub const KAFKA_CONNECTIONS_MAX: usize = 1_000_000;
+/// Hard limit on Kafka connections per broker, regardless of `max.connections`.
+pub const MAX_KAFKA_CONNECTIONS: usize = 1_000_000;
 
-/// How long a client may have us wait for an active controller.
-pub const KAFKA_COMMAND_PATIENCE_MS_MAX: u64 = 5 * 60_000;
+/// Upper bound on the timeout that a client may request for an operation that needs the active controller.
+pub const MAX_COMMAND_TIMEOUT_MS: u64 = 5 * 60_000;
 
-/// A fetch session that was used within this time is not driven out by others; Kafka's number.
-pub const KAFKA_FETCH_SESSION_SAFE_MS: u64 = 120_000;
+/// A fetch session that was used within this time is not evicted. Kafka uses the same value.
+pub const FETCH_SESSION_EVICTION_MS: u64 = 120_000;
 
-/// Partitions of all fetch sessions together; each takes some 500 bytes. Beyond that, clients are served without a
-/// session.
-pub const KAFKA_FETCH_SESSION_PARTITIONS_MAX: usize = 1_000_000;
+/// Total partitions in all fetch sessions, at about 500 bytes each. Further clients are served without a session.
+pub const MAX_FETCH_SESSION_PARTITIONS: usize = 1_000_000;
 
-/// How long a change of configuration waits for an active controller: its requests do not say.
-pub const KAFKA_ALTER_PATIENCE_MS: i32 = 30_000;
+/// How long a configuration change waits for an active controller. These requests carry no timeout.
+pub const ALTER_CONFIGS_TIMEOUT_MS: i32 = 30_000;
 
-/// Protocols that a member of a classic group may offer: finding one in common takes their number squared.
-pub const GROUP_PROTOCOLS_MAX: usize = 64;
+/// Protocols that a member of a classic group may offer. Selecting a common protocol takes quadratic time.
+pub const MAX_GROUP_PROTOCOLS: usize = 64;
 
-/// Bytes that a member of a classic group may say of itself; they are kept until it leaves. Much more could not be
-/// written to the log anyway.
-pub const GROUP_MEMBER_BYTES_MAX: usize = 1024 * 1024;
+/// Size of the metadata of a classic group member, which is kept until the member leaves. Much more would not fit in
+/// the coordinator's log.
+pub const MAX_GROUP_MEMBER_BYTES: usize = 1024 * 1024;
 
 /// Bytes that a request may add to a group and still use the part of `dohle.group.member.memory.bytes` that is reserved
 /// for ordinary consumers. This is enough to subscribe to several hundred topics.
-pub const GROUP_MEMBER_SMALL_BYTES_MAX: usize = 64 * 1024;
+pub const MAX_SMALL_MEMBER_BYTES: usize = 64 * 1024;
 
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
 pub const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
 
 /// Distinct subscription patterns in one consumer group, and their total length. All of them are compiled and matched
 /// under the coordinator's lock when topics change. Members normally share one pattern, or two during a rollout.
-pub const GROUP_PATTERNS_MAX: usize = 16;
-pub const GROUP_PATTERN_BYTES_MAX: usize = 64 * 1024;
+pub const MAX_GROUP_PATTERNS: usize = 16;
+pub const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
 
-/// Members ids of one group that were given out and not joined with yet.
-pub const GROUP_PENDING_MEMBERS_MAX: usize = 10_000;
+/// Member ids per group that have been assigned but not yet used to join.
+pub const MAX_PENDING_GROUP_MEMBERS: usize = 10_000;
 
-/// How long a coordinator's answer waits for its records to be committed; Kafka's `offsets.commit.timeout.ms`.
-pub const COORDINATOR_COMMIT_MS_MAX: u64 = 5_000;
+/// How long a coordinator waits for its records to commit before responding: Kafka's `offsets.commit.timeout.ms`.
+pub const COORDINATOR_COMMIT_TIMEOUT_MS: u64 = 5_000;
 
-/// How long the question who coordinates a group waits for a leader that is alive.
-pub const COORDINATOR_FOUND_MS_MAX: u64 = 1_000;
+/// How long a FindCoordinator request waits for a live leader.
+pub const FIND_COORDINATOR_TIMEOUT_MS: u64 = 1_000;
 
 /// How long a request waits for a coordinator that is being loaded.
-pub const COORDINATOR_LOAD_MS_MAX: u64 = 1_000;
+pub const COORDINATOR_LOAD_TIMEOUT_MS: u64 = 1_000;
 
-/// Bytes that a coordinator replays at a time; it holds its lock while it takes them in.
+/// Bytes of its log that a coordinator replays at a time, while holding its lock.
 pub const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
 
-/// Records of a coordinator that may wait to be committed; beyond that, it refuses what has to be written.
-pub const COORDINATOR_UNCOMMITTED_RECORDS_MAX: i64 = 100_000;
+/// Maximum number of uncommitted records per coordinator. Further writes are rejected.
+pub const MAX_UNCOMMITTED_RECORDS: i64 = 100_000;
 
 /// Threads that load coordinators.
-pub const COORDINATOR_LOADERS: usize = 2;
+pub const COORDINATOR_LOAD_THREADS: usize = 2;
 
-/// Pause between two looks at what standbys may replay.
-pub const COORDINATOR_STANDBY_MS: u64 = 50;
+/// How often standby coordinators check for new records to replay.
+pub const STANDBY_REPLAY_INTERVAL_MS: u64 = 50;
 
-/// How long a broker waits for another one's answer to what clients could have asked: longer than a coordinator may
-/// take to load and to commit.
-pub const PEER_ANSWER_MS_MAX: u64 = 2 * COORDINATOR_LOAD_MS_MAX + COORDINATOR_COMMIT_MS_MAX;
+/// Timeout for a Kafka request between brokers. It is longer than a coordinator may take to load and commit.
+pub const PEER_REQUEST_TIMEOUT_MS: u64 = 2 * COORDINATOR_LOAD_TIMEOUT_MS + COORDINATOR_COMMIT_TIMEOUT_MS;
 
-/// Transactions whose markers are under way at the same time; others wait for their turn.
-pub const TRANSACTIONS_ENDED_TOGETHER_MAX: usize = 256;
+/// Transactions whose markers are written concurrently. Further transactions are queued.
+pub const MAX_COMPLETING_TRANSACTIONS: usize = 256;
 
-/// Partitions for which one request brings markers.
-pub const MARKERS_TOGETHER_MAX: usize = 1_000;
+/// Maximum number of partitions in one request to write transaction markers.
+pub const MAX_MARKERS_PER_REQUEST: usize = 1_000;
 
-/// Pause before markers that could not be written are tried again; it doubles up to the second value.
-pub const MARKERS_PAUSE_MS_MIN: u64 = 20;
-pub const MARKERS_PAUSE_MS_MAX: u64 = 500;
+/// Backoff before retrying failed transaction markers. It doubles from the minimum to the maximum.
+pub const MIN_MARKER_BACKOFF_MS: u64 = 20;
+pub const MAX_MARKER_BACKOFF_MS: u64 = 500;
 
-/// How long who needs an internal topic first waits for an active controller to create it.
-pub const INTERNAL_TOPIC_PATIENCE_MS: u64 = 5_000;
+/// How long the first request that needs an internal topic waits for an active controller to create it.
+pub const INTERNAL_TOPIC_TIMEOUT_MS: u64 = 5_000;
 
-/// How long that waits for the brokers of a young cluster, to put replicas on them.
-pub const INTERNAL_TOPIC_BROKERS_MS_MAX: u64 = 5_000;
+/// How long the creation of an internal topic waits for the brokers of a new cluster, to assign replicas to them.
+pub const INTERNAL_TOPIC_BROKER_WAIT_MS: u64 = 5_000;
 
-/// How long a question about the quorum waits for an active controller: its requests do not say either.
-pub const KAFKA_QUORUM_PATIENCE_MS: u64 = 5_000;
+/// How long a request about the quorum waits for an active controller. These requests carry no timeout.
+pub const KAFKA_QUORUM_TIMEOUT_MS: u64 = 5_000;
 
-/// How long a client that asks for a topic which is not there waits for its creation.
-pub const KAFKA_AUTO_CREATE_PATIENCE_MS: i32 = 2_000;
-/// Requests that may wait in one of our client's connections to be written.
-pub const CLIENT_PIPELINE_REQUESTS_MAX: usize = 64;
+/// How long a request waits for a missing topic to be created automatically.
+pub const KAFKA_AUTO_CREATE_TIMEOUT_MS: i32 = 2_000;
+/// Requests that the built-in client may queue for sending on one connection.
+pub const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
 
-/// Produce requests without an answer that one connection of our producer has: as many batches as a broker remembers
-/// per producer and partition. With more, it could no longer tell a repeated batch from a new one.
-pub const PRODUCE_REQUESTS_IN_FLIGHT_MAX: usize = 5;
+/// In-flight Produce requests per connection of the built-in producer. A broker remembers this many batches per
+/// producer and partition, so it could not detect duplicates among more.
+pub const MAX_IN_FLIGHT_PRODUCE_REQUESTS: usize = 5;
 
-/// Answers our client takes; a fetch asks for far less, but its first batch comes whole.
-pub const CLIENT_ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The largest response that the built-in client accepts. Fetches request far less, but a first batch is never split.
+pub const MAX_CLIENT_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
-/// Records that may be on their way from callers into our producer.
-pub const PRODUCER_INBOX_RECORDS_MAX: usize = 64 * 1024;
+/// Capacity of the built-in producer's input queue, in records.
+pub const MAX_PRODUCER_QUEUED_RECORDS: usize = 64 * 1024;
 
-/// Bytes of keys and values our producer holds until they are delivered.
-pub const PRODUCER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bytes of undelivered keys and values that the built-in producer buffers.
+pub const MAX_PRODUCER_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 
-/// Bytes our consumer asks of one broker, and of one partition, at a time.
-pub const CONSUMER_FETCH_BYTES_MAX: i32 = 4 * 1024 * 1024;
-pub const CONSUMER_PARTITION_BYTES_MAX: i32 = 1024 * 1024;
+/// Bytes that the built-in consumer fetches at a time from one broker, and from one partition.
+pub const MAX_CONSUMER_FETCH_BYTES: i32 = 4 * 1024 * 1024;
+pub const MAX_CONSUMER_PARTITION_BYTES: i32 = 1024 * 1024;
 
-/// Pieces of partitions that were fetched and wait for the caller; while they do, nothing more is fetched.
-pub const CONSUMER_FETCHED_MAX: usize = 64;
-/// Bytes of records that a leader may have sent on one replication lane and its follower not dealt with.
+/// Fetched chunks that the built-in consumer buffers for its caller. Fetching pauses at this limit.
+pub const MAX_CONSUMER_CHUNKS: usize = 64;
+/// Bytes of records that a leader may send on one replication lane before the follower has processed them.
 pub const REPLICATION_CREDIT_BYTES: u32 = 16 * 1024 * 1024;
 
-/// Bytes of records in one frame of replication, unless one batch is larger: enough that the cost of a frame does not
-/// count, and little enough that many partitions share a lane fairly.
+/// Bytes of records in one replication frame, unless a single batch is larger. It is large enough to make the overhead
+/// per frame negligible, and small enough for many partitions to share a lane fairly.
 pub const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
-/// The same of throttled copies: many short bursts of work delay clients less than a few long ones.
+/// The frame size for throttled replication. Many short bursts of work delay clients less than a few long ones.
 pub const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 
-/// HTTP/2's windows on a replication lane: at least the credit, so that the credit alone throttles.
+/// HTTP/2 window sizes on a replication lane. They cover the credit, so that only the credit limits the flow.
 pub const REPLICATION_STREAM_WINDOW_BYTES: u32 = REPLICATION_CREDIT_BYTES;
 pub const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STREAM_WINDOW_BYTES;
 
-/// HTTP/2's frames on a replication lane; its default of 16 KiB costs a quarter more CPU.
+/// HTTP/2 frame size on a replication lane. The default of 16 KiB uses 25% more CPU.
 pub const REPLICATION_HTTP2_FRAME_BYTES: u32 = 1024 * 1024;
 
-/// A connection between brokers that says nothing for this long is asked whether it is alive ...
+/// A replication connection is pinged after being idle for this long.
 pub const REPLICATION_KEEPALIVE_MS: u64 = 1_000;
-/// ... and given up when it does not answer for this long.
-pub const REPLICATION_KEEPALIVE_PATIENCE_MS: u64 = 3_000;
+/// A replication connection is closed if a ping gets no response for this long.
+pub const REPLICATION_KEEPALIVE_TIMEOUT_MS: u64 = 3_000;
 
-/// How long two brokers may take to connect and greet each other.
-pub const REPLICATION_HELLO_MS_MAX: u64 = 3_000;
+/// Timeout for two brokers to connect and complete the replication handshake.
+pub const REPLICATION_HELLO_TIMEOUT_MS: u64 = 3_000;
 
-/// How long a follower waits before it dials a leader again; doubled from the first to the last.
-pub const REPLICATION_REDIAL_MS: u64 = 20;
-pub const REPLICATION_REDIAL_MS_MAX: u64 = 1_000;
+/// Backoff before a follower reconnects to a leader. It doubles from the minimum to the maximum.
+pub const MIN_REPLICATION_BACKOFF_MS: u64 = 20;
+pub const MAX_REPLICATION_BACKOFF_MS: u64 = 1_000;
 
-/// How long a follower keeps a connection on which nothing is open.
+/// How long a follower keeps a connection that has no open streams.
 pub const REPLICATION_LINGER_MS: u64 = 10_000;
 
-/// Partitions that one lane may be about to open.
-pub const REPLICATION_OPENS_MAX: usize = 1024;
+/// Maximum number of partitions waiting to be opened on one replication lane.
+pub const MAX_PENDING_STREAM_OPENS: usize = 1024;
 
-/// Partitions in one frame of acknowledgements or marks.
-pub const REPLICATION_ROWS_MAX: usize = 4096;
+/// Maximum number of partitions in one frame of acknowledgements or high watermarks.
+pub const MAX_PARTITIONS_PER_FRAME: usize = 4096;
 
-/// How long news of the high watermark may wait for others, or for records to travel with.
-pub const REPLICATION_MARKS_DELAY_MS: u64 = 10;
+/// How long a high watermark update may be delayed to batch it with other updates or with records.
+pub const WATERMARK_UPDATE_DELAY_MS: u64 = 10;
 
-/// Reads from the disk that one lane may wait for at a time.
-pub const REPLICATION_COLD_READS_MAX: usize = 4;
-/// Events of the cluster that a node remembers for those who ask later; some 200 bytes each.
-pub const EVENTS_KEPT_MAX: usize = 4_096;
+/// Maximum number of concurrent disk reads per replication lane.
+pub const MAX_REPLICATION_COLD_READS: usize = 4;
+/// Cluster events that a node keeps for later readers, at about 200 bytes each.
+pub const MAX_RETAINED_EVENTS: usize = 4_096;
 
-/// Events that are told at once before others get their turn: a broker's end may be a hundred thousand of them.
-pub const EVENTS_AT_ONCE: usize = 256;
+/// Events published before yielding to other tasks. One broker failure may produce 100,000 events.
+pub const EVENT_BATCH_SIZE: usize = 256;
 
-/// Readers that may watch a node's events at the same time.
-pub const EVENT_READERS_MAX: usize = 64;
+/// Maximum number of clients that watch a node's events at the same time.
+pub const MAX_EVENT_READERS: usize = 64;
 
-/// How long a node asks for the active controller to tell how the quorum stands: longer than an election takes.
-pub const QUORUM_STATUS_MS_MAX: u64 = 1_000;
+/// How long a node tries to get the quorum status from the active controller. It is longer than an election.
+pub const QUORUM_STATUS_TIMEOUT_MS: u64 = 1_000;
 
-/// For how long no controller must be active before a node warns: elections are no news.
-pub const NO_CONTROLLER_WARNED_MS: u64 = 3_000;
+/// How long there must be no active controller before a node warns, so that normal elections cause no warning.
+pub const NO_CONTROLLER_WARNING_MS: u64 = 3_000;
 
-/// How often the health that a reader watches is looked at.
-pub const HEALTH_WATCH_MS: u64 = 1_000;
+/// How often cluster health is checked for clients that watch it.
+pub const HEALTH_POLL_MS: u64 = 1_000;
 
-/// How often it is looked whether a controller is active, while none is.
-pub const HEALTH_MISSED_WATCH_MS: u64 = 50;
+/// How often cluster health is checked while no controller is active.
+pub const NO_CONTROLLER_POLL_MS: u64 = 50;
 
-/// How long the command line waits for a node to accept its connection, and then for an answer: longer than a node
-/// waits for an active controller.
-pub const ADMIN_CONNECT_MS_MAX: u64 = 5_000;
-pub const ADMIN_ANSWER_MS_MAX: u64 = 15_000;
+/// Connect and response timeouts of the command line. They outlast a node's wait for an active controller.
+pub const ADMIN_CONNECT_TIMEOUT_MS: u64 = 5_000;
+pub const ADMIN_REQUEST_TIMEOUT_MS: u64 = 15_000;
 
-/// How many committed offsets a scrape tells, and of groups with how long an id: clients decide on both.
-pub const METRIC_OFFSETS_MAX: usize = 100_000;
-pub const METRIC_LABEL_BYTES_MAX: usize = 255;
+/// Limits on the committed offsets in a metrics scrape and on the length of group ids, since clients control both.
+pub const MAX_METRIC_OFFSETS: usize = 100_000;
+pub const MAX_METRIC_LABEL_BYTES: usize = 255;
 
 /// The number of partitions whose sizes a rebalance considers. The largest ones are taken.
-pub const REBALANCE_SIZES_MAX: usize = 10_000;
+pub const MAX_REBALANCE_SIZES: usize = 10_000;
 /// The number of exchanges of replicas in one rebalance. Each one takes a pass over all sizes.
-pub const REBALANCE_EXCHANGES_MAX: usize = 200;
+pub const MAX_REBALANCE_EXCHANGES: usize = 200;
 /// Replicas are not exchanged for a smaller gain than this.
-pub const REBALANCE_GAIN_BYTES_MIN: u64 = 64 << 20;
+pub const MIN_REBALANCE_GAIN_BYTES: u64 = 64 << 20;

@@ -1,41 +1,40 @@
-//! Replicated state machines: a [`Machine`] judges a request against its state and answers with facts.
+//! The trait for replicated state machines, which turn requests into log records and apply those records.
 //!
 //! ```text
-//! request ─► decide(&state) ─► facts ─► a log that survives ─► apply(&mut state) ─► reply
-//!                         └──► reply, held back until its facts are in the log
+//! request ─► decide(&state) ─► records ─► durable log ─► apply(&mut state) ─► reply
+//!                         └──► reply, held back until its records are in the log
 //! ```
 //!
-//! The controller's log is Raft's; a coordinator's is a partition of an internal topic. In both:
-//! - only `apply` changes the state, and every node that reads the log applies the same facts in the same order;
-//! - facts say what is now so. Ids, epochs and random choices are inside, so a newer program replays an older log to
-//!   the same state, whatever it would decide today;
-//! - `apply` cannot refuse. A fact that cannot be true is a bug or a broken disk, and stops the node at its position;
-//! - a state is cheap to clone, so a service that decides ahead of its log does so on a clone, and drops that when the
-//!   facts are not logged.
+//! The controller uses the Raft log, and a coordinator uses a partition of an internal topic. In both cases:
+//! - Only `apply` changes the state, and every node applies the same records in the same order.
+//! - Records describe results, including ids, epochs and random choices. A newer release therefore replays an old log
+//!   to the same state, even if it would decide differently.
+//! - `apply` cannot fail. An inconsistent record means a bug or a corrupt disk, and stops the node.
+//! - The state is cheap to clone. A service that runs ahead of its log uses a clone, and discards it if the write
+//!   fails.
 
-/// A state that requests are judged against.
+/// A deterministic state machine that is replicated through a log.
 pub trait Machine {
     type Request;
-    /// What a decision needs besides the state: time, randomness, limits. Passed in, so that the same input gives the
-    /// same decision.
+    /// The other inputs of a decision: time, randomness and limits. Passing them in keeps decisions deterministic.
     type Env<'a>;
-    type Fact;
+    type Record;
     type Reply;
-    /// A place in the log.
+    /// A position in the log.
     type Position;
 
-    fn decide(&self, request: &Self::Request, env: &Self::Env<'_>) -> Decision<Self::Fact, Self::Reply>;
+    fn decide(&self, request: &Self::Request, env: &Self::Env<'_>) -> Decision<Self::Record, Self::Reply>;
 
-    /// Applies a fact.
+    /// Applies a record to the state.
     ///
     /// # Panics
-    /// When the fact cannot be true of this state; the message names the position.
-    fn apply(&mut self, at: Self::Position, fact: &Self::Fact);
+    /// Panics if the record is inconsistent with the state. The message includes the position.
+    fn apply(&mut self, position: Self::Position, record: &Self::Record);
 }
 
-/// What was decided: what is to be written, and what to answer once it is.
+/// The result of a request: the records to write, and the reply to send once they are written.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Decision<Fact, Reply> {
-    pub facts: Vec<Fact>,
+pub struct Decision<Record, Reply> {
+    pub records: Vec<Record>,
     pub reply: Reply,
 }

@@ -1,14 +1,10 @@
-//! The lowest layer: types that all modules share, and the traits behind which the operating system lies.
+//! The lowest layer: shared types, and the traits that abstract the operating system.
 //!
-//! A *seam* is a place where the program touches the world outside: the network, the disk, the metadata store, other
-//! threads, the wall clock, randomness. There are six, each a small trait, gathered in one [`World`] that is
-//! built once (by `cli` from `host`, or by the simulator) and passed down. Nothing else touches the outside, which is
-//! why a whole cluster can run in one thread from one seed.
+//! Six small traits cover the network, the disk, the metadata store, threads, the wall clock and randomness. They are
+//! bundled in a [`World`], which `cli` (using `host`) or the simulator builds once and passes down. Nothing else
+//! accesses the operating system, so a whole cluster can run deterministically in one thread from one seed.
 //!
-//! Monotonic time is not a seam: `tokio::time` is used directly and is paused by the simulator.
-//!
-//! Reading order: ids, time and limits, the trait of replicated state machines, then the seams, then the world that
-//! holds them.
+//! Monotonic time needs no trait: the code uses `tokio::time` directly, and the simulator pauses it.
 
 pub mod ids;
 pub mod limits;

@@ -1,98 +1,98 @@
-//! Planted bugs, to prove that the simulator would find them.
+//! Deliberately injected bugs (mutants), which prove that the simulator can detect them.
 //!
-//! Only a build with the feature `mutants` has them, and only one lives at a time, chosen by the simulator when a run
-//! begins. In every other build [`Mutant::lives`] is the constant `false`, and nothing is left of any of this.
+//! They exist only with the `mutants` feature, and the simulator enables at most one per run. In other builds,
+//! [`Mutant::is_enabled`] is the constant `false`, so the compiler removes them.
 //!
-//! Absent on purpose: assertions beside a mutant that would notice it; what it breaks has to show outside.
+//! Do not add an assertion next to a mutant to catch it. The bug must be detected through its external effects.
 
-/// A bug, and what it breaks. The names are what the simulator is told.
+/// A bug that can be injected. The simulator selects it by its variant name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
-    /// A producer is answered before any follower has its records.
+    /// The leader acknowledges a write before any follower has replicated it.
     AckBeforeReplication,
-    /// An acknowledgement on a follower's older stream counts (R6).
+    /// The leader accepts an acknowledgement from a follower's outdated stream (R6).
     AckOfOldStream,
-    /// A follower joins the ISR without what the leader's epoch started with (R8).
+    /// A follower joins the ISR before it has reached the start offset of the leader's epoch (R8).
     JoinBelowEpochStart,
-    /// A follower of a new leader cuts its log at its high watermark, which lags (KIP-101).
+    /// After a leader change, a follower truncates its log to its lagging high watermark (KIP-101).
     TruncateToHighWatermark,
     /// Records are committed while the ISR is smaller than `min.insync.replicas` (R7).
     MinIsrSkipped,
-    /// A broker that has lost what it had not synced stays in the ISR (KIP-966).
+    /// A broker that has lost unsynced data stays in the ISR (KIP-966).
     MachineCrashUnnoticed,
-    /// A flush says that it is done without having synced.
+    /// A flush reports success without syncing.
     FlushWithoutSync,
     /// Consumers read past the high watermark.
     ReadUncommitted,
-    /// A follower remembers no producers: as a leader it takes repeated batches for new ones.
+    /// A follower does not track producer state, so it accepts duplicate batches once it becomes the leader.
     ProducersForgotten,
-    /// A controller forgets in a machine's crash for whom it voted.
+    /// A controller does not sync its vote, and loses it in a machine crash.
     VoteNotSynced,
-    /// With `durability=fsync`, what is only written counts as committed.
+    /// With `durability=fsync`, unflushed records count as committed.
     UnflushedCounted,
-    /// The controller takes a replica into the ISR as a run that is over (KIP-903).
+    /// The controller adds a replica to the ISR despite a stale broker epoch (KIP-903).
     StaleBrokerEpoch,
-    /// After a machine's crash, half a batch is kept: its checksum is not looked at.
+    /// Recovery after a machine crash skips the checksum and keeps a partially written batch.
     TornBatchAccepted,
-    /// A snapshot is put away in two steps, and counts as whole after the first.
+    /// A snapshot is stored in two steps, and is treated as complete after the first.
     HalfSnapshotKept,
-    /// Facts that a controller decided before it lost the leadership are proposed again in its next term.
+    /// A controller that lost the leadership proposes its outdated metadata records again in its next term.
     StaleProposal,
-    /// A controller whose disk was wiped goes on as the voter that it was.
+    /// A controller whose disk was wiped keeps voting under its old identity.
     WipedVoterVotes,
     /// Compaction deletes the old segments before the cleaned ones are durable in their place.
     SwapWithoutSync,
     /// A broker whose metadata feed has broken off does not subscribe again, and reports no error.
     FeedNotResumed,
-    /// The log of a deleted topic goes on writing to its folder, which may by then be that of a new topic of that name.
+    /// A deleted topic's log keeps writing to its directory, which may now belong to a new topic of the same name.
     RemovedLogGoesOn,
-    /// Compaction counts records as cleaned although it had no room to remember their keys.
+    /// Compaction marks records as cleaned although their keys did not fit in the key map.
     KeysNotRemembered,
-    /// A replica that comes back after an unclean election does not give up what the new leader lacked (R3).
+    /// A replica that returns after an unclean election keeps records that the new leader lacks (R3).
     UncleanElectionForgotten,
-    /// A broker goes on listening to a controller that has lost the quorum.
+    /// A broker stays subscribed to a controller that has lost the quorum.
     StaleFeedKept,
-    /// A group's client is told that its offsets are committed when they are only written.
+    /// An offset commit is acknowledged before its records are committed.
     OffsetsNotAwaited,
-    /// A group coordinator takes over when it has replayed what it knows to be committed, and not the rest of the log.
+    /// A new group coordinator replays its log only up to the known high watermark instead of to the end.
     CoordinatorLoadsHalf,
-    /// A group coordinator that leads again goes on with what it knew when it led last.
+    /// A re-elected group coordinator reuses the state from its previous term.
     CoordinatorStateKept,
-    /// A member of a group stays although nothing has been heard of it for a session.
+    /// A group member is not removed when its session times out.
     SilentMemberKept,
     /// Members of earlier generations may commit offsets.
     OldGenerationCommits,
-    /// A member of a group gets a partition before its owner has given it up (KIP-848).
+    /// A group member is assigned a partition before the previous owner has released it (KIP-848).
     OwnerNotAwaited,
-    /// A transaction whose producer is gone stays open for ever.
+    /// An abandoned transaction never times out.
     TransactionTimeoutIgnored,
-    /// The marker of a transaction is not written again where it could not be written at once.
+    /// A failed write of a transaction marker is not retried.
     MarkersTriedOnce,
-    /// Markers are written before it is committed how a transaction ends.
+    /// Transaction markers are written before the decision to commit or abort is itself committed.
     MarkersBeforeDecision,
-    /// A producer that was replaced may go on with transactions.
+    /// A fenced producer can still use transactions.
     ReplacedProducerGoesOn,
-    /// A transaction counts as ended in a partition when its marker is only written.
+    /// A transaction counts as complete in a partition before its marker is committed.
     MarkersNotAwaited,
-    /// A partition takes a batch without asking whether its transaction is still open (KIP-890).
+    /// A partition accepts a batch without verifying that its transaction is still open (KIP-890).
     LateBatchTaken,
-    /// Consumers of committed records are not told of transactions that were given up in a later segment.
+    /// A `read_committed` fetch omits transactions that were aborted in a later segment.
     AbortedInOneSegment,
-    /// Whoever wants stable offsets is shown those that a transaction is about to replace.
+    /// A request for stable offsets returns offsets that an open transaction is about to replace.
     PendingOffsetsIgnored,
-    /// A group coordinator forgets the offsets of open transactions when it takes over.
+    /// A new group coordinator loses the pending offsets of open transactions.
     PendingOffsetsForgotten,
-    /// Compaction takes a record that was given up for the last one of its key.
+    /// Compaction treats an aborted record as the latest record for its key.
     AbortedRecordsCompacted,
-    /// A replica that a move brings is in the ISR before it has copied anything.
+    /// A replica added by a reassignment joins the ISR before it has copied anything.
     NewReplicaInSync,
-    /// Whether a move leaves enough replicas in sync is judged with those that it removes.
+    /// A reassignment counts the replicas being removed when it checks that enough replicas stay in sync.
     LeavingReplicaCounted,
-    /// A replica that is to leave is deleted when the move begins: if that is called off, its records are gone.
+    /// A replica is deleted when its reassignment starts, so its records are lost if the reassignment is cancelled.
     LeavingReplicaDeleted,
-    /// Controllers are told only of the new voters while the old ones count too, so that two change at a time.
+    /// During joint consensus, controllers see only the new voter set, so two voters change at once.
     JointVotersSkipped,
-    /// Controllers take learners for voters.
+    /// Controllers treat learners as voters.
     LearnerVotes,
     /// A broker deletes replicas of topics that the metadata does not know.
     UnknownTopicDeleted,
@@ -161,27 +161,27 @@ impl Mutant {
         Self::RolledBackMoveDeleted,
     ];
 
-    /// Whether this bug is the one that was planted.
+    /// Returns whether this mutant is enabled.
     #[cfg(feature = "mutants")]
-    pub fn lives(self) -> bool {
-        PLANTED.get() == Some(&self)
+    pub fn is_enabled(self) -> bool {
+        ENABLED.get() == Some(&self)
     }
 
-    /// Whether this bug is the one that was planted.
+    /// Returns `false`, because this build has no mutants.
     #[cfg(not(feature = "mutants"))]
-    pub const fn lives(self) -> bool {
+    pub const fn is_enabled(self) -> bool {
         false
     }
 
-    /// Plants the bug in this process, for as long as it lives.
+    /// Enables this mutant for the lifetime of the process.
     ///
     /// # Panics
-    /// When there is one already.
+    /// Panics if a mutant is already enabled.
     #[cfg(feature = "mutants")]
-    pub fn plant(self) {
-        assert!(PLANTED.set(self).is_ok(), "one bug at a time, or nobody could say which was found");
+    pub fn enable(self) {
+        assert!(ENABLED.set(self).is_ok(), "only one mutant can be enabled at a time");
     }
 }
 
 #[cfg(feature = "mutants")]
-static PLANTED: std::sync::OnceLock<Mutant> = std::sync::OnceLock::new();
+static ENABLED: std::sync::OnceLock<Mutant> = std::sync::OnceLock::new();

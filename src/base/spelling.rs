@@ -1,13 +1,14 @@
-//! What somebody most likely meant who misspelt a name.
+//! Suggestions for misspelled names.
 
-/// The known name that is nearest to `name`, unless all of them are far from it.
+/// Returns the known name that is most similar to `name`, or `None` if none is close.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let far = name.len() / 4;
-    let near = known.into_iter().map(|known| (distance(name, known), known)).filter(|(steps, _)| *steps <= far);
-    near.min().map(|(_, known)| known)
+    let max_distance = name.len() / 4;
+    let candidates =
+        known.into_iter().map(|known| (distance(name, known), known)).filter(|(steps, _)| *steps <= max_distance);
+    candidates.min().map(|(_, known)| known)
 }
 
-/// How many bytes must be put in, taken out or changed to turn one text into the other (Levenshtein).
+/// Returns the Levenshtein distance between two strings, in bytes.
 fn distance(from: &str, to: &str) -> usize {
     let mut row: Vec<usize> = (0..=to.len()).collect();
     for (line, a) in from.bytes().enumerate() {

@@ -1,76 +1,76 @@
-//! The metadata store: an ordered map of bytes to bytes that survives crashes; RocksDB, or a journal on the disk seam.
+//! The interface of the metadata store, a durable ordered key-value map. It is implemented by RocksDB, and by a journal
+//! on top of `Disk`.
 //!
-//! It holds the Raft log, the hard state and the metadata image of one node. Never partition data: that lives in files
-//! of Kafka's format.
+//! The store holds a node's Raft log, hard state and metadata image. Partition data is kept in Kafka-format files.
 //!
-//! Invariants every implementation keeps:
-//! - a batch is all there or not there at all, also after a crash;
-//! - batches are kept in the order they were written: if one survives a crash, so do all before it;
-//! - a written batch can be read at once, and survives the machine once `sync` has returned.
+//! Every implementation provides these guarantees:
+//! - A batch is atomic, even across a crash.
+//! - Batches are ordered: if a batch survives a crash, so do all earlier batches.
+//! - A written batch is readable immediately, and survives a machine crash once `sync` has returned.
 
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Opens stores.
-pub trait Stores: Send + Sync + 'static {
-    /// Opens the store in this folder, or makes an empty one.
-    fn open(&self, folder: &Path) -> io::Result<Arc<dyn Store>>;
+/// A factory that opens metadata stores.
+pub trait StoreFactory: Send + Sync + 'static {
+    /// Opens the store in the given directory, or creates an empty one.
+    fn open(&self, dir: &Path) -> io::Result<Arc<dyn Store>>;
 }
 
-/// An open store. Calls block; writes and syncs belong on a worker.
+/// An open metadata store. Calls block, so writes and syncs should run on a worker.
 pub trait Store: Send + Sync + 'static {
     fn read(&self, table: Table, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
-    /// The pairs with keys in this range, in the order of their keys, at most `most`.
-    fn scan(&self, table: Table, keys: RangeInclusive<&[u8]>, most: usize) -> io::Result<Vec<Pair>>;
+    /// Returns up to `limit` key-value pairs in the range, in key order.
+    fn scan(&self, table: Table, keys: RangeInclusive<&[u8]>, limit: usize) -> io::Result<Vec<KeyValue>>;
 
-    /// The pair with the greatest key.
-    fn last(&self, table: Table) -> io::Result<Option<Pair>>;
+    /// Returns the pair with the greatest key.
+    fn last(&self, table: Table) -> io::Result<Option<KeyValue>>;
 
-    /// Writes a batch, in one step.
-    fn write(&self, batch: Batch) -> io::Result<()>;
+    /// Writes a batch atomically.
+    fn write(&self, batch: StoreBatch) -> io::Result<()>;
 
     /// Makes every batch written so far durable.
     fn sync(&self) -> io::Result<()>;
 }
 
 /// A key and its value.
-pub type Pair = (Vec<u8>, Vec<u8>);
+pub type KeyValue = (Vec<u8>, Vec<u8>);
 
-/// The maps of a store.
+/// A separate key space within the metadata store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Table {
     /// Raft entries by index.
     Log,
-    /// The vote, what is purged, what is committed, what is applied.
-    Hard,
+    /// Raft's hard state: the vote, and the purged, committed and applied positions.
+    HardState,
     /// The metadata image.
     Image,
 }
 
 impl Table {
-    pub const ALL: [Self; 3] = [Self::Log, Self::Hard, Self::Image];
+    pub const ALL: [Self; 3] = [Self::Log, Self::HardState, Self::Image];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Log => "log",
-            Self::Hard => "hard",
+            Self::HardState => "hard",
             Self::Image => "image",
         }
     }
 }
 
-/// Changes that are made in one step.
+/// A list of changes that are written atomically.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Batch {
-    pub changes: Vec<Change>,
+pub struct StoreBatch {
+    pub changes: Vec<StoreChange>,
 }
 
-/// One change of one table.
+/// A change to one table.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum StoreChange {
     Put {
         table: Table,
         key: Vec<u8>,
@@ -88,16 +88,16 @@ pub enum Change {
     },
 }
 
-impl Batch {
+impl StoreBatch {
     pub fn put(&mut self, table: Table, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
-        self.changes.push(Change::Put { table, key: key.into(), value: value.into() });
+        self.changes.push(StoreChange::Put { table, key: key.into(), value: value.into() });
     }
 
     pub fn delete(&mut self, table: Table, key: impl Into<Vec<u8>>) {
-        self.changes.push(Change::Delete { table, key: key.into() });
+        self.changes.push(StoreChange::Delete { table, key: key.into() });
     }
 
     pub fn delete_range(&mut self, table: Table, from: impl Into<Vec<u8>>, until: impl Into<Vec<u8>>) {
-        self.changes.push(Change::DeleteRange { table, from: from.into(), until: until.into() });
+        self.changes.push(StoreChange::DeleteRange { table, from: from.into(), until: until.into() });
     }
 }

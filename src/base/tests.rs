@@ -1,19 +1,21 @@
-//! For the tests of any module: how long a search for bad inputs goes on. A few rounds by default, or as many seconds
-//! as `DOHLE_FUZZ_SECONDS` says; with `DOHLE_SEED` it begins elsewhere.
+//! Seeds for randomized tests. A test runs a few rounds by default, or for `DOHLE_FUZZ_SECONDS` seconds. `DOHLE_SEED`
+//! sets the first seed.
 
-#![allow(clippy::disallowed_methods, reason = "a search is told its time from outside, and reads a real clock")]
-#![allow(clippy::print_stdout, reason = "a seed is printed, so that a failure can be repeated")]
+#![allow(clippy::disallowed_methods, reason = "fuzzing reads environment variables and the real clock")]
+#![allow(clippy::print_stdout, reason = "seeds are printed so that a failure can be reproduced")]
 
 use std::time::{Duration, Instant};
 
-/// Hands out seeds as long as the search goes on.
+/// Yields seeds until the rounds or the time limit are used up.
 pub fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
-    let asked = |name| std::env::var(name).ok().map(|value: String| value.parse::<u64>().expect("a number"));
-    let (first, seconds) = (asked("DOHLE_SEED").unwrap_or(1), asked("DOHLE_FUZZ_SECONDS"));
+    let read_var = |name| {
+        std::env::var(name).ok().map(|value: String| value.parse::<u64>().expect("the variable must be a number"))
+    };
+    let (first, seconds) = (read_var("DOHLE_SEED").unwrap_or(1), read_var("DOHLE_FUZZ_SECONDS"));
     let end = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    println!("seeds from {first} on");
-    let goes_on = move |seed: &u64| end.map_or(*seed - first < rounds, |end| Instant::now() < end);
-    (first..).take_while(goes_on).inspect(move |seed| {
+    println!("starting at seed {first}");
+    let should_continue = move |seed: &u64| end.map_or(*seed - first < rounds, |end| Instant::now() < end);
+    (first..).take_while(should_continue).inspect(move |seed| {
         if seed % 1_000_000 == 0 {
             println!("seed {seed}");
         }

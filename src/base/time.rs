@@ -1,9 +1,9 @@
-//! Monotonic time as the cores see it: a number that is passed in.
+//! Monotonic time as a plain number, which is passed to the state machines.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Milliseconds since some moment of this process; never goes back, means nothing to another process.
+/// Monotonic milliseconds since an arbitrary start. Values from different processes are not comparable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Millis(pub u64);
 
@@ -12,12 +12,12 @@ impl Millis {
         Self(self.0.saturating_add(ms))
     }
 
-    /// How long ago `earlier` was; nothing if it is yet to come.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is in the future.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.ms_since(earlier))
     }
 
-    /// Like `since`, as a number of milliseconds.
+    /// Returns the milliseconds elapsed since `earlier`, or zero if `earlier` is in the future.
     pub fn ms_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }

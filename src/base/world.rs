@@ -1,4 +1,4 @@
-//! The world a node lives in: the six seams, gathered.
+//! [`World`], which bundles the six traits through which a node accesses the operating system.
 
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use super::disk::Disk;
 use super::entropy::Entropy;
 use super::executor::Executor;
 use super::network::Network;
-use super::store::Stores;
+use super::store::StoreFactory;
 
-/// Everything outside that a node may touch. Built once, cloned freely, passed down; there is no global.
+/// A node's access to the operating system. It is built once and passed down as clones, instead of being global.
 #[derive(Clone)]
 pub struct World {
     pub network: Arc<dyn Network>,
     pub disk: Arc<dyn Disk>,
-    pub stores: Arc<dyn Stores>,
+    pub stores: Arc<dyn StoreFactory>,
     pub executor: Arc<dyn Executor>,
     pub clock: Arc<dyn WallClock>,
     pub entropy: Arc<dyn Entropy>,

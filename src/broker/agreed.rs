@@ -1,38 +1,39 @@
-//! What becomes of settings that all nodes must read alike (`config/agreed.rs`), when a broker starts with them.
+//! Reconciles a starting broker's values of cluster-wide settings (`config/agreed.rs`) with the cluster's values.
 
 use std::time::Duration;
 
 use tracing::warn;
 
 use super::Broker;
-use super::link::{SubmitError, itself};
-use crate::base::limits::COMMAND_PATIENCE_MS;
-use crate::config::agreed_settings;
+use super::link::{SubmitError, broker_origin};
+use crate::base::limits::COMMAND_TIMEOUT_MS;
+use crate::config::cluster_settings;
 use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget};
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 
-/// Has the cluster take those that it has none of, and warns of those that it overrules. No file can allow unclean
-/// elections in this way: an operator may have taken that away since.
-pub(super) async fn tell_of_settings(broker: &Broker, image: &Image) -> Result<(), SubmitError> {
+/// Submits the settings that the cluster has no value for, and warns about those that the cluster overrides.
+/// A configuration file cannot enable unclean elections this way, because an operator may have disabled them since.
+pub(super) async fn sync_cluster_settings(broker: &Broker, image: &Image) -> Result<(), SubmitError> {
     let mut operations = Vec::new();
-    for (key, value) in agreed_settings(broker.settings()) {
-        let of_cluster = image.configs().value(&ConfigScope::Cluster, &key);
-        match of_cluster.or((key == UNCLEAN_LEADER_ELECTION).then_some("false")) {
+    for (key, value) in cluster_settings(broker.settings()) {
+        let cluster_value = image.configs().value(&ConfigScope::Cluster, &key);
+        match cluster_value.or((key == UNCLEAN_LEADER_ELECTION).then_some("false")) {
             None => operations.push((key, ConfigOperation::Set(value))),
-            Some(in_force) if in_force == value => {}
-            Some(in_force) => warn!(
-                event = "config.overruled",
+            Some(effective) if effective == value => {}
+            Some(effective) => warn!(
+                event = "config.overridden_by_cluster",
                 key,
                 value,
-                in_force,
-                "the cluster's value counts: change it with kafka-configs --entity-type brokers --entity-default"
+                effective,
+                "ignored a local setting that differs from the cluster's value. Change it with kafka-configs \
+                 --entity-type brokers --entity-default"
             ),
         }
     }
     if operations.is_empty() {
         return Ok(());
     }
-    let request = Command::AlterConfigs(AlterConfigs::of(ConfigTarget::Cluster, operations));
-    broker.submit(&request, &itself("AlterConfigs"), Duration::from_millis(COMMAND_PATIENCE_MS)).await.map(drop)
+    let request = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Cluster, operations));
+    broker.submit(&request, &broker_origin("AlterConfigs"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
 }

@@ -1,8 +1,8 @@
-//! Compacts one log after another, the dirtiest first, on a worker of its own, at most at
+//! Compacts logs one at a time on a dedicated worker, dirtiest first, throttled to
 //! `log.cleaner.io.max.bytes.per.second`.
 //!
-//! Upkeep finds what is dirty; here is only the queue and the work. After a pass the log is looked at again by upkeep,
-//! because one pass may not have been enough. A log that could not be compacted waits until it has changed.
+//! Log maintenance (`upkeep.rs`) finds the dirty logs, and checks each again after a pass because one pass may not be
+//! enough. A log whose compaction failed is not retried until it has changed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,44 +17,46 @@ use tracing::{debug, warn};
 use super::Broker;
 use crate::base::executor::Worker;
 use crate::base::ids::{PartitionIndex, TopicId};
-use crate::log::{Compaction, Retired, Step};
+use crate::log::{Compaction, CompactionStep, DeletedFiles};
 use crate::partition::Partition;
 
-/// Logs that wait to be compacted.
-pub(super) struct Compactions {
+/// The queue of logs to compact, and the compaction pass in progress.
+pub(super) struct CompactionQueue {
     broker: Broker,
     worker: Arc<dyn Worker>,
-    /// By how dirty they are, in millionths.
-    waiting: BTreeMap<(Reverse<u32>, TopicId, PartitionIndex), Weak<Partition>>,
-    under_way: Option<BoxFuture<'static, Vec<(Retired, Duration)>>>,
+    /// The queued logs, ordered by descending dirty ratio in parts per million.
+    queued: BTreeMap<(Reverse<u32>, TopicId, PartitionIndex), Weak<Partition>>,
+    current_pass: Option<BoxFuture<'static, Vec<(DeletedFiles, Duration)>>>,
 }
 
-impl Compactions {
+impl CompactionQueue {
     pub(super) fn new(broker: &Broker) -> Self {
         let worker = broker.world().executor.worker("log-compaction");
-        Self { broker: broker.clone(), worker, waiting: BTreeMap::new(), under_way: None }
+        Self { broker: broker.clone(), worker, queued: BTreeMap::new(), current_pass: None }
     }
 
-    /// Queues a log that is worth a pass.
-    pub(super) fn ask(&mut self, partition: &Arc<Partition>, millionths: u32) {
+    /// Queues a log for compaction, replacing any earlier entry for it.
+    pub(super) fn enqueue(&mut self, partition: &Arc<Partition>, dirty_ppm: u32) {
         let (topic, index) = (partition.topic, partition.index);
-        self.waiting.retain(|(_, other, at), _| (*other, *at) != (topic, index));
-        self.waiting.insert((Reverse(millionths), topic, index), Arc::downgrade(partition));
+        self.queued.retain(|(_, other, at), _| (*other, *at) != (topic, index));
+        self.queued.insert((Reverse(dirty_ppm), topic, index), Arc::downgrade(partition));
     }
 
-    /// Compacts what waits. Returns, after each pass, the files that it has replaced, each with the delay before its
-    /// removal.
-    pub(super) async fn next(&mut self) -> Vec<(Retired, Duration)> {
+    /// Runs the next compaction pass. Returns the files that it replaced, each with its deletion delay.
+    pub(super) async fn next(&mut self) -> Vec<(DeletedFiles, Duration)> {
         loop {
-            if let Some(pass) = &mut self.under_way {
-                let retired = pass.await;
-                self.under_way = None;
-                return retired;
+            if let Some(pass) = &mut self.current_pass {
+                let obsolete = pass.await;
+                self.current_pass = None;
+                return obsolete;
             }
-            match self.waiting.pop_first() {
+            match self.queued.pop_first() {
                 Some((_, partition)) => {
-                    let Some(partition) = partition.upgrade().filter(|it| self.broker.has(it)) else { continue };
-                    self.under_way = Some(Box::pin(compact(self.broker.clone(), partition, Arc::clone(&self.worker))));
+                    let Some(partition) = partition.upgrade().filter(|it| self.broker.has_partition(it)) else {
+                        continue;
+                    };
+                    self.current_pass =
+                        Some(Box::pin(compact(self.broker.clone(), partition, Arc::clone(&self.worker))));
                 }
                 None => std::future::pending().await,
             }
@@ -62,98 +64,98 @@ impl Compactions {
     }
 }
 
-async fn compact(broker: Broker, partition: Arc<Partition>, worker: Arc<dyn Worker>) -> Vec<(Retired, Duration)> {
+async fn compact(broker: Broker, partition: Arc<Partition>, worker: Arc<dyn Worker>) -> Vec<(DeletedFiles, Duration)> {
     let settings = broker.settings();
     let key_bytes = usize::try_from(settings.number("log.cleaner.dedupe.buffer.size")).unwrap_or(usize::MAX);
     let bytes_per_second = settings.double("log.cleaner.io.max.bytes.per.second").max(1.0);
-    let mut retired = Vec::new();
+    let mut obsolete = Vec::new();
     let (topic, index) = (&partition.name, partition.index);
-    let begun = {
+    let started = {
         let (broker, partition) = (broker.clone(), Arc::clone(&partition));
         let begin = move || {
-            let Some(dirt) = partition.dirt()? else { return Ok(None) };
-            // A compacted log has gaps. A restart takes them for damage unless they lie below the recovery point that
-            // it finds, so that one is written first.
-            let unwritten = broker.write_checkpoints_of(std::iter::once(&partition));
+            let Some(dirty_range) = partition.dirty_range()? else { return Ok(None) };
+            // Recovery treats the offset gaps in a compacted log as corruption unless they are below the checkpointed
+            // recovery point, so write the checkpoint first.
+            let unwritten = broker.write_checkpoints_for(std::iter::once(&partition));
             let is_written = !unwritten.contains(&partition.log_dir());
-            if is_written { partition.begin_compaction(&dirt, key_bytes) } else { Ok(None) }
+            if is_written { partition.begin_compaction(&dirty_range, key_bytes) } else { Ok(None) }
         };
         worker.call(begin).await
     };
-    let mut pass = match begun {
+    let mut pass = match started {
         Ok(Some(pass)) => pass,
-        Ok(None) => return retired,
+        Ok(None) => return obsolete,
         Err(error) => {
-            tell_uncompacted(&partition, &error);
-            return retired;
+            log_failure(&partition, &error);
+            return obsolete;
         }
     };
     loop {
-        let (again, outcome) = {
+        let (next_pass, outcome) = {
             let partition = Arc::clone(&partition);
             worker.call(move || step(&partition, pass)).await
         };
         match outcome {
-            Ok(Went::On { bytes, replaced }) => {
-                retired.extend(replaced.map(|replaced| (replaced, partition.delete_delay())));
-                sleep(Duration::from_secs_f64((bytes as f64 / bytes_per_second).min(PAUSE_SECONDS_MAX))).await;
+            Ok(StepOutcome::Progress { bytes, replaced }) => {
+                obsolete.extend(replaced.map(|replaced| (replaced, partition.delete_delay())));
+                sleep(Duration::from_secs_f64((bytes as f64 / bytes_per_second).min(MAX_PAUSE_SECONDS))).await;
             }
-            Ok(Went::Through) => {
-                debug!(event = "log.compacted", topic = %topic, partition = %index, "a pass has ended");
-                return retired;
+            Ok(StepOutcome::Finished) => {
+                debug!(event = "log.compacted", topic = %topic, partition = %index, "finished a compaction pass");
+                return obsolete;
             }
             Err(error) => {
-                tell_uncompacted(&partition, &error);
-                return retired;
+                log_failure(&partition, &error);
+                return obsolete;
             }
         }
-        match again {
-            Some(again) => pass = again,
-            None => return retired,
+        match next_pass {
+            Some(next_pass) => pass = next_pass,
+            None => return obsolete,
         }
     }
 }
 
-fn tell_uncompacted(partition: &Partition, error: &dyn Display) {
+fn log_failure(partition: &Partition, error: &dyn Display) {
     let (topic, index) = (&partition.name, partition.index);
     if !partition.is_removed() {
-        warn!(event = "log.not_compacted", topic = %topic, partition = %index, %error, "it stays as it is");
+        warn!(event = "log.compaction_failed", topic = %topic, partition = %index, %error, "log compaction failed");
     }
 }
 
-/// How long a slow limit holds up one step at most.
-const PAUSE_SECONDS_MAX: f64 = 60.0;
+/// The longest pause that throttling may add after one compaction step.
+const MAX_PAUSE_SECONDS: f64 = 60.0;
 
-enum Went {
-    On {
+enum StepOutcome {
+    Progress {
         bytes: u64,
-        replaced: Option<Retired>,
+        replaced: Option<DeletedFiles>,
     },
-    /// The pass is over, or was broken off because the log has changed: upkeep looks at the log again.
-    Through,
+    /// The pass finished, or was aborted because the log changed. Log maintenance then checks the log again.
+    Finished,
 }
 
-/// One step of a pass, and the pass if it can go on.
-fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>, Result<Went, String>) {
-    let went = match pass.step() {
-        Ok(Step::More { bytes }) => Ok(Went::On { bytes, replaced: None }),
-        Ok(Step::Swap(cleaned)) => match partition.swap(*cleaned) {
-            Ok(None) => return (None, Ok(Went::Through)),
-            Ok(replaced) => Ok(Went::On { bytes: 0, replaced }),
+/// Runs one step of a compaction pass. Also returns the pass if it can continue.
+fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>, Result<StepOutcome, String>) {
+    let outcome = match pass.step() {
+        Ok(CompactionStep::More { bytes }) => Ok(StepOutcome::Progress { bytes, replaced: None }),
+        Ok(CompactionStep::Swap(cleaned)) => match partition.swap_segments(*cleaned) {
+            Ok(None) => return (None, Ok(StepOutcome::Finished)),
+            Ok(replaced) => Ok(StepOutcome::Progress { bytes: 0, replaced }),
             Err(error) => Err(error.to_string()),
         },
-        Ok(Step::Done { cleaned_to }) => {
-            partition.compacted(&pass, cleaned_to);
-            return (None, Ok(Went::Through));
+        Ok(CompactionStep::Done { cleaned_to }) => {
+            partition.finish_compaction(&pass, cleaned_to);
+            return (None, Ok(StepOutcome::Finished));
         }
         Err(error) => Err(error.to_string()),
     };
-    match went {
-        Ok(went) => (Some(pass), Ok(went)),
-        Err(why) => {
-            partition.not_compacted();
-            let freed = pass.give_up().map_err(|error| format!("{why}; and {error}"));
-            (None, Err(freed.err().unwrap_or(why)))
+    match outcome {
+        Ok(outcome) => (Some(pass), Ok(outcome)),
+        Err(reason) => {
+            partition.on_compaction_failed();
+            let cleanup = pass.abort().map_err(|error| format!("{reason}; cleanup also failed: {error}"));
+            (None, Err(cleanup.err().unwrap_or(reason)))
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::base::ids::{PartitionIndex, TopicId};
 
-pub(super) type Key = (TopicId, PartitionIndex);
+pub(super) type PartitionKey = (TopicId, PartitionIndex);
 
 /// Partitions become available in groups of this size while a large topic is being created.
 const OPENS_PER_BATCH: usize = 256;
@@ -27,8 +27,8 @@ struct Pending {
     is_enabled: bool,
     is_batch_running: bool,
     /// The topic name of each partition to remove.
-    removals: BTreeMap<Key, Arc<str>>,
-    opens: BTreeSet<Key>,
+    removals: BTreeMap<PartitionKey, Arc<str>>,
+    opens: BTreeSet<PartitionKey>,
 }
 
 impl Pending {
@@ -39,18 +39,18 @@ impl Pending {
 
 impl DirectoryQueue {
     /// Queues the opening of a log. Returns false if the queue is not running, so that the caller must do it.
-    pub fn push_open(&self, key: Key) -> bool {
+    pub fn push_open(&self, key: PartitionKey) -> bool {
         self.0.send_if_modified(|pending| pending.is_enabled && pending.opens.insert(key));
         self.0.borrow().is_enabled
     }
 
     /// Queues the removal of a directory. Returns false if the queue is not running, so that the caller must do it.
-    pub fn push_removal(&self, key: Key, name: &Arc<str>) -> bool {
+    pub fn push_removal(&self, key: PartitionKey, name: &Arc<str>) -> bool {
         self.0.send_if_modified(|pending| pending.is_enabled && pending.removals.insert(key, name.clone()).is_none());
         self.0.borrow().is_enabled
     }
 
-    pub fn has_removal(&self, key: Key) -> bool {
+    pub fn has_removal(&self, key: PartitionKey) -> bool {
         self.0.borrow().removals.contains_key(&key)
     }
 
@@ -76,7 +76,7 @@ impl DirectoryQueue {
     }
 
     /// Takes all removals and some of the opens.
-    pub fn start_batch(&self) -> (BTreeMap<Key, Arc<str>>, Vec<Key>) {
+    pub fn start_batch(&self) -> (BTreeMap<PartitionKey, Arc<str>>, Vec<PartitionKey>) {
         let mut batch = Default::default();
         self.0.send_modify(|pending| {
             pending.is_batch_running = true;

@@ -1,4 +1,4 @@
-//! `Broker`: what the APIs ask of this node's broker, how it acts on new metadata, and how it hands over.
+//! The `Broker` handle, which API handlers use. It also applies new metadata and performs controlled shutdown.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,38 +11,38 @@ use tokio::time::timeout;
 use tracing::{error, info, warn};
 
 use super::coordinators::{ChangedTopics, Coordinators};
-use super::emptied::warn_of_emptied;
-use super::joining::Joining;
-use super::link::{ControllerLink, SubmitError, itself};
-use super::log_dirs::{DirReport, LogDirs};
-use super::partitions::{Offline, Partitions};
+use super::emptied::warn_about_wiped;
+use super::joining::JoinInfo;
+use super::link::{ControllerLink, SubmitError, broker_origin};
+use super::log_dirs::{LogDirReport, LogDirs};
+use super::partitions::{OfflineReplica, Partitions};
 use super::peers::Peers;
 use super::producer_ids::ProducerIds;
 use super::recently_fenced::RecentlyFenced;
-use super::settled::settled;
+use super::settled::wait_for_suspects;
 use crate::base::World;
 use crate::base::executor::{Reactor, Worker};
 use crate::base::ids::{BrokerEpoch, ClusterId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
 use crate::base::limits::{
-    DIRECTORY_WAIT_MS_MAX, HAND_OVER_MS_MAX, METADATA_UNSERVED_MS_MAX, PRODUCER_IDS_PATIENCE_MS,
+    LEADER_TRANSFER_TIMEOUT_MS, MAX_DIRECTORY_WAIT_MS, METADATA_BROKER_WAIT_MS, PRODUCER_IDS_TIMEOUT_MS,
 };
-use crate::config::Resolved;
+use crate::config::ResolvedConfig;
 use crate::controller::{Command, ProducerIdBlock, Reply};
-use crate::coordinator::group::Groups;
-use crate::coordinator::transaction::Transactions;
+use crate::coordinator::group::GroupCoordinatorShard;
+use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::log::LogError;
 use crate::metadata::nodes::Node;
-use crate::metadata::record::Origin;
+use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, NotLeaderReason, Partition, PartitionError, TrafficCounts};
-use crate::replication::{Following, Leading};
+use crate::replication::{ReplicationFollower, ReplicationLeader};
 use crate::rpc::controller::{Member, QuorumState};
 
-/// From this many changed partitions on, all `openers` share the work; fewer are not worth waking their threads.
-const OPENED_AT_ONCE: usize = 8;
+/// The number of changed partitions from which all `openers` share the work. Fewer do not justify waking the threads.
+const MIN_PARALLEL_OPENS: usize = 8;
 
-/// This node's broker. Clones are the same one.
+/// A shared handle to this node's broker.
 #[derive(Clone)]
 pub struct Broker(pub(super) Arc<Inner>);
 
@@ -50,30 +50,30 @@ pub(super) struct Inner {
     pub(super) context: Arc<BrokerContext>,
     pub(super) log_dirs: Arc<LogDirs>,
     pub(super) partitions: Arc<Partitions>,
-    pub(super) leading: Arc<Leading>,
-    pub(super) following: Following,
+    pub(super) leading: Arc<ReplicationLeader>,
+    pub(super) following: ReplicationFollower,
     pub(super) link: ControllerLink,
-    /// What this node has applied and acts on.
+    /// The latest metadata that this broker has applied and published.
     pub(super) image: watch::Sender<Arc<Image>>,
-    /// The image from which the partitions have their roles. It is locked while roles change, and published afterwards.
+    /// The image that the partitions' roles come from. It is locked while roles change, and published afterwards.
     pub(super) applied: Mutex<Arc<Image>>,
     /// When the last completed [`Broker::refresh_metadata`] started, by [`BrokerContext::now`].
     pub(super) metadata_refreshed_at: AtomicU64,
     pub(super) recently_fenced: RecentlyFenced,
     pub(super) peers: Peers,
-    pub(super) groups: Arc<Coordinators<Groups>>,
-    pub(super) transactions: Arc<Coordinators<Transactions>>,
-    /// This run's registration, once it has one.
+    pub(super) groups: Arc<Coordinators<GroupCoordinatorShard>>,
+    pub(super) transactions: Arc<Coordinators<TxnCoordinatorShard>>,
+    /// The broker epoch, which is `None` until this process has registered.
     pub(super) epoch: watch::Sender<Option<BrokerEpoch>>,
     pub(super) stopping: watch::Sender<bool>,
-    pub(super) joining: Joining,
-    pub(super) node: Resolved,
+    pub(super) join_info: JoinInfo,
+    pub(super) node: ResolvedConfig,
     pub(super) producer_ids: Arc<ProducerIds>,
-    /// Held by whoever creates an internal topic, so that others wait for it instead of trying too.
+    /// Held while an internal topic is being created, so that concurrent requests wait instead of also creating it.
     pub(super) creating_internal_topics: Mutex<()>,
-    /// Open and remove logs, in the order in which metadata says so.
+    /// The workers that open and remove logs, in metadata order.
     pub(super) openers: Vec<Arc<dyn Worker>>,
-    /// Removes the files of partitions that are gone, which may take long.
+    /// The worker that deletes the files of removed partitions, which can be slow.
     pub(super) remover: Arc<dyn Worker>,
 }
 
@@ -82,7 +82,7 @@ impl Broker {
         self.0.context.me
     }
 
-    /// This run's registration, once there is one.
+    /// Returns the broker epoch, or `None` until this process has registered.
     pub fn epoch(&self) -> Option<BrokerEpoch> {
         *self.0.epoch.borrow()
     }
@@ -91,13 +91,13 @@ impl Broker {
         self.0.link.cluster().id
     }
 
-    /// The leader's side of replication, for the gRPC API that followers call.
-    pub fn leading(&self) -> Arc<Leading> {
+    /// Returns the leader side of replication, which serves the gRPC calls of followers.
+    pub fn leading(&self) -> Arc<ReplicationLeader> {
         Arc::clone(&self.0.leading)
     }
 
-    /// The settings this node was started with.
-    pub fn settings(&self) -> &Resolved {
+    /// Returns the configuration that this node was started with.
+    pub fn settings(&self) -> &ResolvedConfig {
         &self.0.node
     }
 
@@ -105,161 +105,167 @@ impl Broker {
         &self.0.context.world
     }
 
-    /// One of the threads that clients are served on, in turn.
+    /// Returns one of the threads that serve clients, chosen round-robin.
     pub fn reactor(&self) -> Option<Arc<dyn Reactor>> {
-        self.0.context.reactor()
+        self.0.context.next_reactor()
     }
 
-    /// The metadata that this node has applied and acts on.
+    /// Returns the latest metadata that this broker has applied.
     pub fn image(&self) -> Arc<Image> {
         Arc::clone(&self.0.image.borrow())
     }
 
-    /// Like `image`, but notified of every newer one.
+    /// Subscribes to the metadata images that this broker publishes.
     pub fn images(&self) -> watch::Receiver<Arc<Image>> {
         self.0.image.subscribe()
     }
 
-    /// Like `image`, but waits a little: until it has a broker that serves clients, and then until no broker in it is
-    /// active that may just have died.
-    pub async fn settled_image(&self) -> Arc<Image> {
-        drop(timeout(Duration::from_millis(METADATA_UNSERVED_MS_MAX), self.served()).await);
+    /// Returns the image after a bounded wait for it to list a serving broker and no active broker that is suspected
+    /// dead.
+    pub async fn stable_image(&self) -> Arc<Image> {
+        drop(timeout(Duration::from_millis(METADATA_BROKER_WAIT_MS), self.wait_for_serving_broker()).await);
         let context = &self.0.context;
-        settled(self.0.image.subscribe(), &context.suspects, || context.now()).await;
+        wait_for_suspects(self.0.image.subscribe(), &context.suspects, || context.now()).await;
         self.image()
     }
 
-    /// Waits until the image contains this run's registration, and therefore everything that was committed before the
-    /// broker started. Until then, topics that exist may be missing from it.
-    pub async fn caught_up(&self) {
-        let is_registered = |image: &Arc<Image>| image.nodes().get(self.node()).is_some_and(|me| self.is_this_run(me));
+    /// Waits until the image contains this process's registration, and therefore everything that was committed before
+    /// the broker started. Until then, existing topics may be missing from the image.
+    pub async fn wait_until_caught_up(&self) {
+        let is_registered =
+            |image: &Arc<Image>| image.nodes().get(self.node()).is_some_and(|me| self.is_this_incarnation(me));
         // The sender lives as long as the broker.
         drop(self.images().wait_for(is_registered).await);
     }
 
-    /// Waits until this node knows a broker that serves clients.
-    async fn served(&self) {
+    /// Waits until the image lists a broker that serves clients.
+    async fn wait_for_serving_broker(&self) {
         let serves = |node: &Node| match node.id == self.node() {
-            true => !node.is_fenced() && self.is_this_run(node),
-            false => self.tells_of(node),
+            true => !node.is_fenced() && self.is_this_incarnation(node),
+            false => self.is_advertised(node),
         };
         drop(self.0.image.subscribe().wait_for(|image| image.nodes().iter().any(serves)).await);
     }
 
-    fn is_this_run(&self, node: &Node) -> bool {
-        node.registration.incarnation == self.0.joining.registration.incarnation
+    fn is_this_incarnation(&self, node: &Node) -> bool {
+        node.registration.incarnation == self.0.join_info.registration.incarnation
     }
 
-    /// Returns the registration of this run, if `image` contains it.
+    /// Returns the registration of this process, if `image` contains it.
     pub(super) fn registration_in<'a>(&self, image: &'a Image) -> Option<&'a Node> {
-        image.nodes().get(self.node()).filter(|me| self.is_this_run(me))
+        image.nodes().get(self.node()).filter(|me| self.is_this_incarnation(me))
     }
 
-    /// Whether clients are told of a broker: it serves, or did a moment ago.
-    pub fn tells_of(&self, node: &Node) -> bool {
-        self.0.recently_fenced.tells_of(node, self.0.context.now())
+    /// Returns whether a broker is listed to clients, which is the case if it is unfenced or was fenced very recently.
+    pub fn is_advertised(&self, node: &Node) -> bool {
+        self.0.recently_fenced.is_advertised(node, self.0.context.now())
     }
 
-    /// Whether clients may still take a broker for a coordinator that has gone since.
-    pub fn has_lost_a_broker(&self) -> bool {
-        self.0.recently_fenced.is_any_remembered(self.0.context.now())
-            || self.image().nodes().iter().any(Node::is_fenced)
+    /// Returns whether clients may still have a fenced or removed broker cached as their coordinator.
+    pub fn may_have_stale_coordinators(&self) -> bool {
+        self.0.recently_fenced.may_be_cached(self.0.context.now()) || self.image().nodes().iter().any(Node::is_fenced)
     }
 
-    /// Waits until this node acts on everything up to here.
-    pub async fn image_at(&self, index: MetadataIndex) {
+    /// Waits until this broker has applied the metadata log through `index`.
+    pub async fn wait_for_index(&self, index: MetadataIndex) {
         let mut images = self.0.image.subscribe();
-        // The sender lives in this very broker.
+        // This cannot fail, because `self` holds the sender.
         drop(images.wait_for(|image| image.applied() >= index).await);
     }
 
-    /// The next image after the one that reached up to here.
+    /// Waits for an image that is newer than `index`, and returns it.
     pub async fn image_after(&self, index: MetadataIndex) -> Arc<Image> {
         let mut images = self.0.image.subscribe();
         let newer = images.wait_for(|image| image.applied() > index).await.map(|image| Arc::clone(&image));
-        newer.expect("the sender lives in this very broker")
+        newer.expect("the broker holds the sender")
     }
 
-    /// Has a command decided by the active controller; returns when this node acts on the outcome, or `patience` ends.
-    pub async fn submit(&self, command: &Command, origin: &Origin, patience: Duration) -> Result<Reply, SubmitError> {
-        let (reply, index) = self.0.link.submit(command, origin, patience).await?;
-        // The command is committed: it has succeeded even if this node does not act on it in time.
+    /// Submits a command to the active controller, then waits up to `max_wait` for this broker to apply the result.
+    pub async fn submit(
+        &self,
+        command: &Command,
+        origin: &RecordOrigin,
+        max_wait: Duration,
+    ) -> Result<Reply, SubmitError> {
+        let (reply, index) = self.0.link.submit(command, origin, max_wait).await?;
+        // The command is committed, so it has succeeded even if this broker does not apply it in time.
         let applied = async {
-            self.image_at(index).await;
+            self.wait_for_index(index).await;
             // A client that has created partitions should find them ready.
             if matches!(command, Command::CreateTopics(_) | Command::CreatePartitions(_) | Command::AdoptStrays(_)) {
                 self.0.partitions.directories.wait_until_idle().await;
             }
         };
-        drop(timeout(patience, applied).await);
+        drop(timeout(max_wait, applied).await);
         Ok(reply)
     }
 
-    /// Whether the active controller was heard a moment ago.
-    pub fn hears_controller(&self) -> bool {
+    /// Returns whether this broker has recently received a heartbeat response from the active controller.
+    pub fn has_controller_contact(&self) -> bool {
         self.0.context.lease.is_held(self.0.context.now())
     }
 
-    /// The controllers as one of them has told last; none before that.
+    /// Returns the quorum members as last reported by a controller. The list is empty before the first report.
     pub fn controllers(&self) -> Vec<Member> {
         self.0.link.controllers()
     }
 
-    pub(super) fn note_controllers(&self, controllers: Vec<Member>) {
-        self.0.link.note_controllers(controllers, &self.image());
+    pub(super) fn set_controllers(&self, controllers: Vec<Member>) {
+        self.0.link.set_controllers(controllers, &self.image());
     }
 
-    /// Where this broker looks for controllers.
+    /// Returns the addresses at which this broker tries to reach the controllers.
     pub fn controller_addresses(&self) -> Vec<String> {
         self.0.link.addresses()
     }
 
-    /// Has this broker look for a controller at this address, too.
-    pub fn look_for_controller_at(&self, address: String) {
-        self.0.link.add(address);
+    /// Adds an address at which this broker tries to reach a controller.
+    pub fn add_controller_address(&self, address: String) {
+        self.0.link.add_address(address);
     }
 
-    /// How the quorum of controllers stands.
-    pub async fn describe_quorum(&self, patience: Duration) -> Result<QuorumState, SubmitError> {
-        self.0.link.describe_quorum(patience).await
+    /// Queries the active controller for the state of the quorum.
+    pub async fn describe_quorum(&self, max_wait: Duration) -> Result<QuorumState, SubmitError> {
+        self.0.link.describe_quorum(max_wait).await
     }
 
-    /// An id for a new producer, from a block that the controller gave this broker.
+    /// Allocates a producer id, requesting a new block from the controller if necessary.
     pub async fn producer_id(&self) -> Result<ProducerId, SubmitError> {
         loop {
             if let Some(id) = self.0.producer_ids.take() {
                 return Ok(id);
             }
-            self.have_producer_ids().await?;
+            self.ensure_producer_ids().await?;
         }
     }
 
-    /// Has ids for new producers at hand, for a coordinator: it cannot wait for one.
-    pub async fn have_producer_ids(&self) -> Result<(), SubmitError> {
-        self.0.producer_ids.fill(Box::pin(self.allocate_producer_ids())).await
+    /// Fetches a block of producer ids if none are left, so that the transaction coordinator can take one without
+    /// waiting.
+    pub async fn ensure_producer_ids(&self) -> Result<(), SubmitError> {
+        self.0.producer_ids.refill(Box::pin(self.allocate_producer_ids())).await
     }
 
     async fn allocate_producer_ids(&self) -> Result<ProducerIdBlock, SubmitError> {
-        let patience = Duration::from_millis(PRODUCER_IDS_PATIENCE_MS);
+        let max_wait = Duration::from_millis(PRODUCER_IDS_TIMEOUT_MS);
         let mut registered = self.0.epoch.subscribe();
-        let epoch = timeout(patience, registered.wait_for(Option::is_some)).await;
+        let epoch = timeout(max_wait, registered.wait_for(Option::is_some)).await;
         let Some(epoch) = epoch.ok().and_then(|epoch| *epoch.ok()?) else {
             return Err(SubmitError::NotReady("this broker is not registered yet".to_owned()));
         };
         let command = Command::AllocateProducerIds { node: self.node(), epoch };
-        match self.0.link.submit(&command, &itself("AllocateProducerIds"), patience).await?.0 {
+        match self.0.link.submit(&command, &broker_origin("AllocateProducerIds"), max_wait).await?.0 {
             Reply::ProducerIds(block) => Ok(block),
-            other => unreachable!("AllocateProducerIds is not answered by {other:?}"),
+            other => unreachable!("unexpected reply to AllocateProducerIds: {other:?}"),
         }
     }
 
-    /// The partition, if this node has a replica of it; otherwise why not.
+    /// Returns this broker's replica of a partition, or an error that explains why it has no usable one.
     pub fn partition(&self, topic: TopicId, index: PartitionIndex) -> Result<Arc<Partition>, PartitionError> {
         if let Some(partition) = self.0.partitions.get(topic, index) {
             return Ok(partition);
         }
-        if let Some(why) = self.0.partitions.why_offline(topic, index) {
-            return Err(PartitionError::Storage(why.to_string()));
+        if let Some(reason) = self.0.partitions.offline_reason(topic, index) {
+            return Err(PartitionError::Storage(reason.to_string()));
         }
         let image = self.image();
         let Some(known) = image.topics().get(topic) else { return Err(PartitionError::UnknownTopicId) };
@@ -272,16 +278,16 @@ impl Broker {
     ///
     /// If `may_wait` is set, a change that creates or deletes partitions waits briefly for their directories, so that
     /// new partitions are normally ready when clients learn of them. Waiting clears the flag.
-    pub(super) async fn act_on(&self, image: Image, delta: Delta, may_wait: &mut bool) {
+    pub(super) async fn apply_metadata(&self, image: Image, delta: Delta, may_wait: &mut bool) {
         let old = self.image();
         let new = Arc::new(image);
-        self.0.link.locate(&new);
+        self.0.link.update_addresses(&new);
         self.0.recently_fenced.on_metadata(&old, &new, &delta, self.0.context.now());
-        let is_ours = |image: &Image| self.registration_in(image).is_some();
+        let is_registered = |image: &Image| self.registration_in(image).is_some();
         let topics = changed_topics(&old, &new, &delta);
-        if is_ours(&new) {
-            // What came before this run was registered has not been acted on yet: now all of it is.
-            let (before, delta) = match is_ours(&old) {
+        if is_registered(&new) {
+            // Metadata from before this process registered has not been applied to partitions yet, so apply it all now.
+            let (before, delta) = match is_registered(&old) {
                 true => (Arc::clone(&old), delta),
                 false => (Arc::default(), Delta::between(&Image::default(), &new)),
             };
@@ -294,7 +300,7 @@ impl Broker {
             }
             directories.enable();
             if topics.any && was_idle && std::mem::take(may_wait) {
-                drop(timeout(Duration::from_millis(DIRECTORY_WAIT_MS_MAX), directories.wait_until_idle()).await);
+                drop(timeout(Duration::from_millis(MAX_DIRECTORY_WAIT_MS), directories.wait_until_idle()).await);
             }
         }
         self.publish(Some(new), &topics);
@@ -303,8 +309,8 @@ impl Broker {
     /// Makes the open partitions and the `new` image, if there is one, visible to coordinators and replication.
     fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
         let image = new.clone().unwrap_or_else(|| self.image());
-        self.0.groups.renew(&image, &self.0.partitions, &self.0.image);
-        self.0.transactions.renew(&image, &self.0.partitions, &self.0.image);
+        self.0.groups.sync_shards(&image, &self.0.partitions, &self.0.image);
+        self.0.transactions.sync_shards(&image, &self.0.partitions, &self.0.image);
         if let Some(new) = new {
             self.0.image.send_replace(new);
         }
@@ -313,52 +319,56 @@ impl Broker {
         self.0.transactions.on_metadata(topics);
     }
 
-    /// Tries again to open the partitions that found no room on the disk.
-    pub(super) fn open_what_wants_room(&self) {
-        for key in self.0.partitions.wanting_room() {
+    /// Retries opening the partitions that failed because their disk was full.
+    pub(super) fn retry_no_space_opens(&self) {
+        for key in self.0.partitions.no_space_replicas() {
             self.0.partitions.directories.push_open(key);
         }
     }
 
-    /// Brings the partitions in line with an image. Logs are opened, and after a crash recovered, on several threads:
-    /// each partition serves as soon as its own log is open.
+    /// Updates the partitions to match a new image. Logs are opened and recovered on several threads, and each
+    /// partition starts serving as soon as its own log is open.
     async fn reconcile(&self, old: Arc<Image>, new: Arc<Image>, delta: Delta) {
         let changed = delta.topics.iter();
         let changed = changed.flat_map(|(id, changed)| changed.partitions.iter().map(move |index| (*id, *index)));
         let changed: Vec<_> = changed.collect();
-        let is_start = old.applied() == MetadataIndex::default(); // after a crash, each may take long
-        let openers = if is_start || changed.len() >= OPENED_AT_ONCE { self.0.openers.len() } else { 1 };
+        let is_start = old.applied() == MetadataIndex::default(); // crash recovery of each log can be slow
+        let openers = if is_start || changed.len() >= MIN_PARALLEL_OPENS { self.0.openers.len() } else { 1 };
         let openers = &self.0.openers[..openers];
         let (broker, delta) = (self.clone(), Arc::new(delta));
         let (image, changes) = (Arc::clone(&new), Arc::clone(&delta));
         let prepare = move || {
             if is_start {
-                warn_of_emptied(&image, broker.node(), &broker.0.log_dirs);
+                warn_about_wiped(&image, broker.node(), &broker.0.log_dirs);
             }
             broker.0.partitions.remove_deleted(&changes);
             broker.0.partitions.configure(&image, &changes);
         };
         openers[0].call(prepare).await;
         let part = changed.len().div_ceil(openers.len()).max(1);
-        let taken_over = join_all(openers.iter().zip(changed.chunks(part)).map(|(opener, part)| {
+        let new_leaders = join_all(openers.iter().zip(changed.chunks(part)).map(|(opener, part)| {
             let (broker, image, part) = (self.clone(), Arc::clone(&new), part.to_vec());
             opener.call(move || broker.0.partitions.apply_metadata(&image, &part))
         }))
         .await
         .into_iter()
         .sum::<usize>();
-        if taken_over > 0 {
-            info!(event = "broker.took_over", partitions = taken_over, "this broker leads more partitions");
+        if new_leaders > 0 {
+            info!(
+                event = "broker.leadership_acquired",
+                partitions = new_leaders,
+                "became the leader of more partitions"
+            );
         }
         let (broker, image) = (self.clone(), Arc::clone(&new));
-        let settle = move || {
-            broker.0.partitions.settle(&old, &new, &delta);
+        let finish = move || {
+            broker.0.partitions.apply_node_changes(&old, &new, &delta);
             if is_start {
                 broker.0.partitions.remove_strays(&new, broker.0.link.cluster().recovery);
             }
         };
-        openers[0].call(settle).await;
-        self.0.log_dirs.settle();
+        openers[0].call(finish).await;
+        self.0.log_dirs.mark_loaded();
         self.clean_log_dirs(image).await;
     }
 
@@ -374,126 +384,139 @@ impl Broker {
         }
     }
 
-    /// Controlled shutdown: has others lead what this broker leads. Returns when this broker acts on that, or when no
-    /// controller has decided it in time. True if others lead anything now that this broker led before.
-    pub async fn hand_over(&self) -> bool {
-        let led_before = self.led();
+    /// Performs a controlled shutdown, in which the controller moves this broker's leaderships to other brokers. Waits
+    /// until the result is applied or the request times out. Returns whether any leadership moved.
+    pub async fn controlled_shutdown(&self) -> bool {
+        let led_before = self.leader_count();
         let Some(epoch) = self.epoch() else { return false };
         let command = Command::ShutDown { node: self.node(), epoch };
-        let (origin, patience) = (itself("ControlledShutdown"), Duration::from_millis(HAND_OVER_MS_MAX));
-        info!(event = "broker.hands_over", partitions = led_before, "others are to lead what this broker leads");
-        if let Err(error) = self.submit(&command, &origin, patience).await {
-            warn!(event = "broker.leads_still", %error, "this broker stops while it leads");
+        let (origin, max_wait) =
+            (broker_origin("ControlledShutdown"), Duration::from_millis(LEADER_TRANSFER_TIMEOUT_MS));
+        info!(event = "broker.handover_started", partitions = led_before, "started a controlled shutdown");
+        if let Err(error) = self.submit(&command, &origin, max_wait).await {
+            warn!(
+                event = "broker.handover_incomplete",
+                %error,
+                "controlled shutdown failed; stopping while still a leader"
+            );
         }
-        let still_led = self.led();
-        info!(event = "broker.handed_over", still_led, "what others can lead, others lead");
+        let still_led = self.leader_count();
+        info!(event = "broker.handover_completed", still_led, "finished the controlled shutdown");
         still_led < led_before
     }
 
-    /// How many partitions it leads.
-    fn led(&self) -> usize {
-        self.0.partitions.all().iter().filter(|partition| partition.led_epoch().is_some()).count()
+    /// Returns the number of partitions that this broker leads.
+    fn leader_count(&self) -> usize {
+        self.0.partitions.all().iter().filter(|partition| partition.epoch_if_leader().is_some()).count()
     }
 
-    /// Records this run in every log dir. Waits for the disk.
+    /// Records the broker epoch and shutdown state in every log directory. Blocks on disk I/O.
     pub(super) fn record_run(&self, epoch: BrokerEpoch, stopped_cleanly: bool) {
-        self.0.log_dirs.note_run(epoch, None, stopped_cleanly);
-        self.write_checkpoints_of(std::iter::empty());
+        self.0.log_dirs.record_run(epoch, None, stopped_cleanly);
+        self.write_checkpoints_for(std::iter::empty());
     }
 
     pub(super) fn write_checkpoints(&self) {
         let image = self.image();
         if let Some(me) = self.registration_in(&image) {
-            self.0.log_dirs.note_run(me.epoch, Some(&image), false);
+            self.0.log_dirs.record_run(me.epoch, Some(&image), false);
         }
-        self.write_checkpoints_of(self.0.partitions.all().iter());
+        self.write_checkpoints_for(self.0.partitions.all().iter());
     }
 
-    /// Writes the checkpoints of these partitions, and says in which log dirs that did not succeed.
-    pub(super) fn write_checkpoints_of<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<&Path> {
-        let unwritten = self.0.log_dirs.checkpoint(partitions);
-        for (dir, error) in &unwritten {
+    /// Writes the checkpoints of these partitions. Returns the log directories in which the write failed.
+    pub(super) fn write_checkpoints_for<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<&Path> {
+        let failed = self.0.log_dirs.checkpoint(partitions);
+        for (dir, error) in &failed {
             if let LogError::NoSpace { .. } = error {
-                self.0.context.full_log_dirs.on_full(dir);
+                self.0.context.full_log_dirs.mark_full(dir);
                 continue;
             }
-            warn!(event = "log.checkpoint_failed", %error, "a restart will read more of the logs than it had to");
+            warn!(
+                event = "log.checkpoint_failed",
+                %error,
+                "failed to write a checkpoint; the next start may be slower"
+            );
             if !error.is_retriable() {
-                self.give_up_log_dir(dir, error);
+                self.fail_log_dir(dir, error);
             }
         }
-        unwritten.into_iter().map(|(dir, _)| dir).collect()
+        failed.into_iter().map(|(dir, _)| dir).collect()
     }
 
-    /// Refuses work that must not stop halfway, such as a truncation, while the partition's log dir is full.
-    pub(super) fn check_room(&self, partition: &Partition) -> Result<(), PartitionError> {
+    /// Fails if the partition's log directory is full. Guards work that must not stop halfway, such as a truncation.
+    pub(super) fn check_free_space(&self, partition: &Partition) -> Result<(), PartitionError> {
         match self.0.context.full_log_dirs.is_full(partition.log_dir()) {
             true => Err(PartitionError::NoSpace),
             false => Ok(()),
         }
     }
 
-    /// Resumes the replicas in log dirs that were full; also where there is no room yet, because a follower learns only
-    /// from its leader what it may delete to make some. Waits for the disk.
-    pub(super) fn look_for_room(&self) {
+    /// Rechecks full log directories and resumes their replicas. Replicas resume even if the disk is still full,
+    /// because a follower learns only from its leader which records it may delete. Blocks on disk I/O.
+    pub(super) fn recheck_full_dirs(&self) {
         let full_log_dirs = &self.0.context.full_log_dirs;
         for dir in &full_log_dirs.full() {
-            if self.0.log_dirs.has_room(dir) {
-                full_log_dirs.on_room(dir);
+            if self.0.log_dirs.has_free_space(dir) {
+                full_log_dirs.mark_available(dir);
             }
             let partitions = self.0.partitions.all();
-            partitions.iter().filter(|partition| partition.log_dir() == dir).for_each(Partition::on_room);
+            partitions.iter().filter(|partition| partition.log_dir() == dir).for_each(Partition::on_space_freed);
         }
     }
 
-    /// A write or sync failed: what the kernel still had for this disk may be gone without another word. So nothing in
-    /// the log dir is trusted or written any more: others lead what this broker led there. It goes on with its other
-    /// log dirs; without any it ends this run. Waits for the disk.
-    pub(super) fn give_up_log_dir(&self, dir: &Path, cause: &LogError) {
-        // Mark the dir first: a partition that is just being opened in it then either finds the mark, or is in the
-        // table in time for `give_up_dir`.
+    /// Marks a log directory as failed after a write or sync error, because the kernel may have silently dropped its
+    /// dirty pages. The directory is never trusted or written again, and its leaderships move to other brokers. The
+    /// node stops if no other log directory is left. Blocks on disk I/O.
+    pub(super) fn fail_log_dir(&self, dir: &Path, cause: &LogError) {
+        // Mark the directory first, so that a partition being opened concurrently either sees the mark or enters the
+        // table in time for `fail_dir`.
         if !self.0.log_dirs.fail(dir, &cause.to_string()) {
             return;
         }
-        self.0.partitions.give_up_dir(dir, cause);
-        self.0.context.full_log_dirs.forget(dir);
-        self.disown();
+        self.0.partitions.fail_dir(dir, cause);
+        self.0.context.full_log_dirs.remove(dir);
+        self.mark_untrusted();
         let dir = dir.display();
-        error!(event = "log_dir.failed", %dir, %cause, "its replicas are offline; mend the disk, then restart");
+        error!(event = "log_dir.failed", %dir, %cause, "a log directory failed; repair the disk and restart");
         if self.0.log_dirs.all_failed() {
-            self.end(&format!("the last log dir failed: {cause}"));
+            self.abort(&format!("all log directories have failed: {cause}"));
         }
     }
 
-    /// Has this run end, because it cannot go on.
-    pub(super) fn end(&self, why: &str) {
-        self.world().executor.failure().tell(why.to_owned());
+    /// Stops the node because of a fatal error.
+    pub(super) fn abort(&self, reason: &str) {
+        self.world().executor.failure().report(reason.to_owned());
     }
 
-    /// Notes on the disk that the next start cannot trust what this run has written, because a log dir has failed.
-    /// Waits for the disk.
-    pub(super) fn disown(&self) {
-        if let Some(Err(error)) = self.epoch().map(|epoch| (self.0.joining.disown)(epoch)) {
-            error!(event = "log.not_disowned", %error, "the next start will trust what this disk has lost");
+    /// Records that a log directory failed, so that the next start distrusts what this process wrote. Blocks on disk
+    /// I/O.
+    pub(super) fn mark_untrusted(&self) {
+        if let Some(Err(error)) = self.epoch().map(|epoch| (self.0.join_info.mark_untrusted)(epoch)) {
+            error!(
+                event = "log_dir.failure_not_recorded",
+                %error,
+                "failed to record a disk failure; the next start will miss it"
+            );
         }
     }
 
-    /// Whether this very partition is still one of this node's.
-    pub(super) fn has(&self, partition: &Arc<Partition>) -> bool {
-        self.0.partitions.has(partition)
+    /// Returns whether this `Partition` instance is still in the broker's partition table.
+    pub(super) fn has_partition(&self, partition: &Arc<Partition>) -> bool {
+        self.0.partitions.contains(partition)
     }
 
-    /// The replicas that it should have and cannot use.
-    pub fn offline(&self) -> Vec<Offline> {
+    /// Returns the replicas that are assigned to this broker but cannot be used.
+    pub fn offline_replicas(&self) -> Vec<OfflineReplica> {
         self.0.partitions.all_offline()
     }
 
-    /// The partitions that this node has a replica of, and can use.
+    /// Returns the partitions for which this broker has a usable replica.
     pub fn partitions(&self) -> Vec<Arc<Partition>> {
         self.0.partitions.all()
     }
 
-    /// What clients wrote to partitions that are no more, and read from them, since this node started.
+    /// Returns the client traffic, since startup, of partitions that have been removed from this broker.
     pub fn traffic_of_deleted(&self) -> TrafficCounts {
         self.0.partitions.traffic_of_deleted()
     }
@@ -502,27 +525,27 @@ impl Broker {
         self.0.log_dirs.failed_count()
     }
 
-    /// The log dirs, with what lies in them. Waits for the disk.
-    pub fn log_dirs(&self) -> Vec<DirReport> {
+    /// Describes each log directory and its partitions. Blocks on disk I/O.
+    pub fn log_dirs(&self) -> Vec<LogDirReport> {
         self.0.log_dirs.report(&self.0.partitions.all())
     }
 
     pub(super) fn close_logs(&self) -> Option<BrokerEpoch> {
-        // Logs that this run has not come to open are as the run before has left them, which may have crashed.
-        let all_opened = self.0.log_dirs.is_settled() && self.0.partitions.directories.is_idle();
+        // Logs that were never opened are still as the previous process left them, possibly after a crash.
+        let all_opened = self.0.log_dirs.is_loaded() && self.0.partitions.directories.is_idle();
         let partitions = self.0.partitions.all();
         let all_closed = partitions.iter().all(|partition| match partition.close() {
             Ok(()) => true,
             Err(error) => {
                 let (topic, index) = (&partition.name, partition.index);
-                warn!(event = "log.close_failed", topic = %topic, partition = %index, %error, "to be recovered");
+                warn!(event = "log.close_failed", topic = %topic, partition = %index, %error, "failed to close a log");
                 false
             }
         });
         self.write_checkpoints();
         // Offline replicas were not closed: while there are any, the next start must recover the logs.
-        let is_whole = !self.0.log_dirs.any_failed() && self.offline().is_empty();
-        let epoch = self.epoch().filter(|_| all_opened && all_closed && is_whole)?;
+        let is_healthy = !self.0.log_dirs.any_failed() && self.offline_replicas().is_empty();
+        let epoch = self.epoch().filter(|_| all_opened && all_closed && is_healthy)?;
         self.record_run(epoch, true);
         self.0.log_dirs.mark_clean_stop(epoch);
         Some(epoch)
@@ -555,7 +578,7 @@ pub(super) async fn process_directory_queue(broker: Broker) {
     }
 }
 
-/// Which topics were created or deleted, or have more partitions now.
+/// Returns the topics that were created, deleted or given more partitions.
 fn changed_topics(old: &Image, new: &Image, delta: &Delta) -> ChangedTopics {
     let count = |image: &Image, id: &TopicId| image.topics().get(*id).map(Topic::partition_count);
     let deleted = delta.topics.iter().filter(|(_, changed)| changed.deleted);

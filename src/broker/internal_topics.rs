@@ -1,7 +1,7 @@
-//! Internal topics, in which coordinators keep their state: made when one is first needed.
+//! Creates the internal topics that store coordinator state, on first use.
 //!
-//! A topic has as many replicas as there are brokers, up to the configured number. The controller sees to it that it
-//! gets more as brokers come, but who needs it first waits a little for those that a young cluster is about to have.
+//! A topic gets one replica per broker, up to the configured replication factor, and the controller adds replicas as
+//! more brokers join. In a new cluster, creation first waits briefly for the brokers that are expected to join.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,31 +9,31 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::link::{SubmitError, itself};
+use super::link::{SubmitError, broker_origin};
 use super::{Broker, InternalTopic};
-use crate::base::limits::{INTERNAL_TOPIC_BROKERS_MS_MAX, INTERNAL_TOPIC_PATIENCE_MS};
+use crate::base::limits::{INTERNAL_TOPIC_BROKER_WAIT_MS, INTERNAL_TOPIC_TIMEOUT_MS};
 use crate::config::table::topic_key;
-use crate::config::{Resolved, Value};
-use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, Refusal, Reply};
+use crate::config::{ResolvedConfig, Value};
+use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
 
 impl Broker {
-    /// Metadata in which this topic is; creates it if need be.
-    pub async fn with_internal_topic(&self, topic: &InternalTopic) -> Result<Arc<Image>, SubmitError> {
-        let is_there = |image: &Image| image.topics().named(topic.name).is_some();
-        if is_there(&self.image()) {
+    /// Returns an image that contains the internal topic, creating the topic if necessary.
+    pub async fn ensure_internal_topic(&self, topic: &InternalTopic) -> Result<Arc<Image>, SubmitError> {
+        let exists = |image: &Image| image.topics().named(topic.name).is_some();
+        if exists(&self.image()) {
             return Ok(self.image());
         }
-        let _alone = self.0.creating_internal_topics.lock().await;
-        if !is_there(&self.image()) {
+        let _guard = self.0.creating_internal_topics.lock().await;
+        if !exists(&self.image()) {
             self.create_internal_topic(topic).await?;
         }
         Ok(self.image())
     }
 
     async fn create_internal_topic(&self, topic: &InternalTopic) -> Result<(), SubmitError> {
-        let replication_factor = self.replicas_to_have(topic).await?;
+        let replication_factor = self.choose_replication_factor(topic).await?;
         let settings = self.settings();
         let new = NewTopic {
             name: topic.name.to_owned(),
@@ -43,33 +43,33 @@ impl Broker {
             configs: configs(topic, settings, replication_factor),
         };
         let command = Command::CreateTopics(CreateTopics { topics: vec![new], validate_only: false });
-        let patience = Duration::from_millis(INTERNAL_TOPIC_PATIENCE_MS);
-        let created = match self.submit(&command, &itself("CreateTopics"), patience).await? {
+        let max_wait = Duration::from_millis(INTERNAL_TOPIC_TIMEOUT_MS);
+        let created = match self.submit(&command, &broker_origin("CreateTopics"), max_wait).await? {
             Reply::CreatedTopics(created) => created,
-            other => unreachable!("CreateTopics is not answered by {other:?}"),
+            other => unreachable!("unexpected reply to CreateTopics: {other:?}"),
         };
-        created.into_iter().try_for_each(unless_there)?;
-        info!(event = "internal_topic.created", topic = topic.name, replication_factor, "coordinators can begin");
+        created.into_iter().try_for_each(ignore_already_exists)?;
+        info!(event = "internal_topic.created", topic = topic.name, replication_factor, "created an internal topic");
         Ok(())
     }
 
-    /// How many replicas the topic can have: once the brokers are there that are needed for as many as are configured,
-    /// or as many as there are controllers or known brokers; or after some time.
-    async fn replicas_to_have(&self, topic: &InternalTopic) -> Result<i16, SubmitError> {
+    /// Chooses the replication factor from the number of active brokers. First waits a bounded time until that number
+    /// reaches the configured factor or the expected cluster size (the number of voters or of registered brokers).
+    async fn choose_replication_factor(&self, topic: &InternalTopic) -> Result<i16, SubmitError> {
         let configured = usize::try_from(self.settings().number(topic.replicas)).unwrap_or(1);
-        let patience = Duration::from_millis(INTERNAL_TOPIC_PATIENCE_MS);
-        let founders = self.describe_quorum(patience).await?.voters.len();
+        let max_wait = Duration::from_millis(INTERNAL_TOPIC_TIMEOUT_MS);
+        let voters = self.describe_quorum(max_wait).await?.voters.len();
         let mut images = self.images();
         let known = self.image().nodes().iter().filter(|node| node.is_broker()).count();
-        let has_enough = |image: &Arc<Image>| active_brokers(image) >= configured.min(founders.max(known));
-        let patience = Duration::from_millis(INTERNAL_TOPIC_BROKERS_MS_MAX);
-        drop(timeout(patience, images.wait_for(has_enough)).await);
-        let there = active_brokers(&self.image()).clamp(1, configured.max(1));
-        Ok(i16::try_from(there).unwrap_or(i16::MAX))
+        let has_enough = |image: &Arc<Image>| active_brokers(image) >= configured.min(voters.max(known));
+        let max_wait = Duration::from_millis(INTERNAL_TOPIC_BROKER_WAIT_MS);
+        drop(timeout(max_wait, images.wait_for(has_enough)).await);
+        let replicas = active_brokers(&self.image()).clamp(1, configured.max(1));
+        Ok(i16::try_from(replicas).unwrap_or(i16::MAX))
     }
 }
 
-fn configs(topic: &InternalTopic, settings: &Resolved, replication_factor: i16) -> Vec<(String, String)> {
+fn configs(topic: &InternalTopic, settings: &ResolvedConfig, replication_factor: i16) -> Vec<(String, String)> {
     let min_isr = topic.min_isr_with(usize::try_from(replication_factor).unwrap_or(1), settings);
     let min_isr = min_isr.map(|min_isr| ("min.insync.replicas", min_isr.to_string()));
     let fixed = topic.configs.iter().map(|(key, value)| (*key, (*value).to_owned()));
@@ -77,15 +77,15 @@ fn configs(topic: &InternalTopic, settings: &Resolved, replication_factor: i16) 
     fixed.chain([segment_bytes]).chain(min_isr).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// The configured size, or the nearest that a topic may have: Kafka takes smaller ones here than for other topics.
-fn segment_bytes(topic: &InternalTopic, settings: &Resolved) -> i64 {
+/// Returns the configured segment size, clamped to the valid range. Kafka allows smaller sizes for internal topics.
+fn segment_bytes(topic: &InternalTopic, settings: &ResolvedConfig) -> i64 {
     let configured = settings.number(topic.segment_bytes);
     let nearest = topic_key("segment.bytes").and_then(|key| key.parse_stored(&configured.to_string()));
-    let Some(Value::Whole(nearest)) = nearest.filter(|nearest| *nearest != Value::Whole(configured)) else {
+    let Some(Value::Integer(nearest)) = nearest.filter(|nearest| *nearest != Value::Integer(configured)) else {
         return configured;
     };
     let key = topic.segment_bytes;
-    warn!(event = "internal_topic.segment_size", key, configured, used = nearest, "no segment may be of this size");
+    warn!(event = "internal_topic.invalid_segment_size", key, configured, used = nearest, "adjusted the segment size");
     nearest
 }
 
@@ -93,10 +93,10 @@ fn active_brokers(image: &Image) -> usize {
     image.nodes().iter().filter(|node| node.is_broker() && Node::is_active(node)).count()
 }
 
-/// Another broker may have been first.
-fn unless_there(created: CreatedTopic) -> Result<(), SubmitError> {
+/// Ignores TOPIC_ALREADY_EXISTS, because another broker may have created the topic first.
+fn ignore_already_exists(created: CreatedTopic) -> Result<(), SubmitError> {
     match created.outcome {
-        Err(refused) if refused.refusal != Refusal::TopicAlreadyExists => Err(refused.into()),
+        Err(error) if error.code != RejectionCode::TopicAlreadyExists => Err(error.into()),
         _ => Ok(()),
     }
 }
@@ -105,16 +105,16 @@ fn unless_there(created: CreatedTopic) -> Result<(), SubmitError> {
 mod tests {
     use super::*;
     use crate::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-    use crate::config::{Given, load};
+    use crate::config::{RawSetting, load};
 
     fn configured(topic: &InternalTopic, settings: &[&str], replicas: i16) -> Vec<String> {
-        let given: Vec<_> = settings.iter().map(|setting| Given::set(setting).unwrap()).collect();
+        let given: Vec<_> = settings.iter().map(|setting| RawSetting::from_set_arg(setting).unwrap()).collect();
         let (settings, _) = load(None, [], &given);
         configs(topic, &settings, replicas).into_iter().map(|(key, value)| format!("{key}={value}")).collect()
     }
 
     #[test]
-    fn internal_topic_has_a_segment_size_that_topics_may_have() {
+    fn segment_size_is_clamped_to_the_valid_range() {
         let small = configured(&CONSUMER_OFFSETS, &["offsets.topic.segment.bytes=1000"], 3);
         assert!(small.contains(&"segment.bytes=1048576".to_owned()), "{small:?}");
         let large = configured(&CONSUMER_OFFSETS, &["offsets.topic.segment.bytes=2000000"], 3);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn internal_topic_does_not_need_more_replicas_than_it_has() {
+    fn min_isr_does_not_exceed_the_replication_factor() {
         for (replicas, needed) in [(1, "min.insync.replicas=1"), (3, "min.insync.replicas=2")] {
             let configs = configured(&TRANSACTION_STATE, &[], replicas);
             assert!(configs.contains(&needed.to_owned()), "{configs:?}");

@@ -1,4 +1,4 @@
-//! What a broker says of itself when it joins, and what it notes of that on its disk.
+//! The data that a broker registers with, and the callbacks that persist its broker epoch.
 
 use std::io;
 use std::sync::Arc;
@@ -6,23 +6,25 @@ use std::sync::Arc;
 use crate::base::ids::{BrokerEpoch, DirectoryId};
 use crate::metadata::nodes::Registration;
 
-/// What a broker says of itself when it joins.
+/// The information that a broker needs to register with the controller.
 #[derive(Clone)]
-pub struct Joining {
+pub struct JoinInfo {
     pub registration: Registration,
-    /// The registration of the run before this one, as it is noted on the disk.
+    /// The broker epoch of the previous process, as stored on disk.
     pub previous_epoch: Option<BrokerEpoch>,
-    /// Notes this run's registration on the disk, before anything is written in its name.
-    pub note: Note,
-    /// Replaces `note` if the logs may be torn. The next start then recovers them again, unless this run finishes.
-    pub note_unrecovered: Note,
-    /// Notes that what this run has written cannot be relied on: the next start is one after a crash of the machine.
-    pub disown: Note,
+    /// Persists the new broker epoch. Called before anything is written in that epoch.
+    pub save_epoch: EpochWriter,
+    /// Replaces `save_epoch` if the logs may be torn. The next start recovers them again unless this process stops
+    /// cleanly.
+    pub save_unrecovered: EpochWriter,
+    /// Records that this process's writes are unreliable, so that the next start recovers as after a machine crash.
+    pub mark_untrusted: EpochWriter,
 }
 
-impl Joining {
-    /// With the disks that this node has. If one is missing the next time, everything this node had is in doubt.
-    pub(super) fn with_disks(mut self, ids: impl Iterator<Item = DirectoryId>) -> Self {
+impl JoinInfo {
+    /// Adds directory ids to the registration. If one is missing at the next start, all of this node's replicas are
+    /// suspect.
+    pub(super) fn with_directories(mut self, ids: impl Iterator<Item = DirectoryId>) -> Self {
         let known = &mut self.registration.directories;
         for id in ids {
             if !known.contains(&id) {
@@ -33,5 +35,5 @@ impl Joining {
     }
 }
 
-/// Notes a registration. Waits for the disk.
-pub type Note = Arc<dyn Fn(BrokerEpoch) -> io::Result<()> + Send + Sync>;
+/// A callback that persists a broker epoch. It blocks on disk I/O.
+pub type EpochWriter = Arc<dyn Fn(BrokerEpoch) -> io::Result<()> + Send + Sync>;

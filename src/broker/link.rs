@@ -1,9 +1,9 @@
-//! The way to the controllers: commands to the active one, wherever it is.
+//! Finds the active controller and sends commands to it.
 //!
-//! A controller that leaves heartbeats unanswered is passed over, and whatever it was asked is asked elsewhere: a
-//! process that is stopped keeps its connections, so calls to it would take all the time they have.
+//! A controller that stops responding to heartbeats becomes a suspect, and its pending calls are retried elsewhere. A
+//! frozen process keeps its connections open, so those calls would otherwise run until they time out.
 //!
-//! Invariants: a command is sent again only if it was certainly not done, or may be done twice without harm.
+//! A command is retried only if it certainly had no effect, or if it is idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -17,252 +17,256 @@ use tonic::{Response, Status};
 
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
-use crate::base::limits::{COMMAND_ATTEMPT_MS_MAX, CONTROLLER_RETRY_MS, PEER_MESSAGE_BYTES_MAX};
+use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT_MS, CONTROLLER_RETRY_MS, MAX_PEER_MESSAGE_BYTES};
 use crate::controller::codec::{decode_reply, encode_command};
-use crate::controller::{Command, DeleteTopics, Refused, Reply, TopicName};
+use crate::controller::{Command, DeleteTopics, Rejection, Reply, TopicRef};
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
-use crate::metadata::record::Origin;
+use crate::metadata::record::RecordOrigin;
 use crate::net::{Lane, Peer};
 use crate::rpc::controller as proto;
 use crate::rpc::controller::controller_client::ControllerClient;
 
-/// Every controller this broker knows, and which of them is active.
+/// The broker's client for the controller quorum. It tracks the known controllers and which one is active.
 pub struct ControllerLink {
     world: World,
     cluster: ClusterIdentity,
-    known: Mutex<Known>,
-    /// The controllers that leave heartbeats unanswered.
-    doubted: watch::Sender<BTreeSet<String>>,
-    /// Notified when there are other controllers than before.
-    news: watch::Sender<()>,
+    state: Mutex<LinkState>,
+    /// The addresses of the controllers that are not responding to heartbeats.
+    suspects: watch::Sender<BTreeSet<String>>,
+    /// Notified when the quorum membership changes.
+    membership: watch::Sender<()>,
 }
 
 #[derive(Default)]
-struct Known {
-    /// As a controller has told of them last.
+struct LinkState {
+    /// The quorum members, as last reported by a controller.
     controllers: Vec<proto::Member>,
-    /// Where they are: the order in which they are tried when none is known to be active.
+    /// The controller addresses, in the order in which they are tried while the active controller is unknown.
     addresses: Vec<String>,
     active: Option<String>,
-    /// Connections for commands and the feed. A doubted controller's is given up, with all calls on it.
+    /// Connections for commands and the metadata feed. A suspected controller's connection is closed, failing its
+    /// calls.
     peers: BTreeMap<String, Arc<Peer>>,
-    /// Connections for sessions. They stay open to a doubted controller, to notice when it answers again.
+    /// Connections for sessions. These stay open to a suspected controller, to detect when it responds again.
     sessions: BTreeMap<String, Arc<Peer>>,
-    turn: usize,
+    cursor: usize,
 }
 
-/// Why a command was not done, as far as is known.
+/// The reason that a controller command failed or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError {
     #[error(transparent)]
-    Refused(#[from] Refused),
-    #[error("it is unknown whether this was done: {0}")]
+    Rejected(#[from] Rejection),
+    #[error("the outcome of the request is unknown: {0}")]
     Unknown(String),
-    #[error("the cluster was not ready for it in time: {0}")]
+    #[error("timed out waiting for the cluster to be ready: {0}")]
     NotReady(String),
 }
 
 impl ControllerLink {
     pub fn new(world: World, cluster: ClusterIdentity, addresses: Vec<String>) -> Self {
-        let known = Mutex::new(Known { addresses, ..Known::default() });
-        Self { world, cluster, known, doubted: watch::Sender::default(), news: watch::Sender::default() }
+        let state = Mutex::new(LinkState { addresses, ..LinkState::default() });
+        Self { world, cluster, state, suspects: watch::Sender::default(), membership: watch::Sender::default() }
     }
 
-    /// Has a command decided and committed, waiting for an active controller, and for what else passes by itself, as
-    /// long as `patience` lasts.
+    /// Submits a command and waits for it to commit. Retries for up to `timeout` while there is no active controller or
+    /// the error is transient.
     pub async fn submit(
         &self,
         command: &Command,
-        origin: &Origin,
-        patience: Duration,
+        origin: &RecordOrigin,
+        timeout: Duration,
     ) -> Result<(Reply, MetadataIndex), SubmitError> {
         match command {
-            Command::DeleteTopics(request) => self.delete_topics(request, origin, patience).await,
-            _ => self.submit_as_it_is(command, origin, patience).await,
+            Command::DeleteTopics(request) => self.delete_topics(request, origin, timeout).await,
+            _ => self.submit_with_retries(command, origin, timeout).await,
         }
     }
 
-    /// Deletes topics by their ids: when a command is sent again, another topic may have the name.
+    /// Resolves topic names to ids and deletes by id, because a retry could otherwise delete a new topic of the same
+    /// name.
     async fn delete_topics(
         &self,
         request: &DeleteTopics,
-        origin: &Origin,
-        patience: Duration,
+        origin: &RecordOrigin,
+        timeout: Duration,
     ) -> Result<(Reply, MetadataIndex), SubmitError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let find = Command::DeleteTopics(DeleteTopics { validate_only: true, ..request.clone() });
-        let (reply, _) = self.submit_as_it_is(&find, origin, patience).await?;
-        let Reply::DeletedTopics(found) = &reply else { unreachable!("DeleteTopics is not answered by {reply:?}") };
+        let (reply, _) = self.submit_with_retries(&find, origin, timeout).await?;
+        let Reply::DeletedTopics(found) = &reply else { unreachable!("unexpected DeleteTopics reply: {reply:?}") };
         let ids = found.iter().filter(|topic| topic.outcome.is_ok()).filter_map(|topic| topic.id);
-        let delete = DeleteTopics { topics: ids.map(TopicName::Id).collect(), validate_only: request.validate_only };
-        let left = patience.saturating_sub(begun.elapsed());
-        let (_, index) = self.submit_as_it_is(&Command::DeleteTopics(delete), origin, left).await?;
-        // What was found is gone now. If it was gone before, then perhaps by an attempt whose answer was lost.
+        let delete = DeleteTopics { topics: ids.map(TopicRef::Id).collect(), validate_only: request.validate_only };
+        let remaining = timeout.saturating_sub(started.elapsed());
+        let (_, index) = self.submit_with_retries(&Command::DeleteTopics(delete), origin, remaining).await?;
+        // Report success even for topics that were already gone: an attempt whose reply was lost may have deleted them.
         Ok((reply, index))
     }
 
-    async fn submit_as_it_is(
+    async fn submit_with_retries(
         &self,
         command: &Command,
-        origin: &Origin,
-        patience: Duration,
+        origin: &RecordOrigin,
+        timeout: Duration,
     ) -> Result<(Reply, MetadataIndex), SubmitError> {
         let request = proto::SubmitRequest {
             cluster_id: self.cluster.encode(),
-            origin: Some(written(origin)),
-            command: Some(encode_command(command).expect("a broker sends only commands of brokers")),
+            origin: Some(encode_origin(origin)),
+            command: Some(encode_command(command).expect("brokers only send encodable commands")),
         };
-        let (mut attempts, mut is_repeated) = (Attempts::within(patience), false);
+        let (mut retries, mut is_retry) = (Retries::new(timeout), false);
         loop {
-            match self.attempt(&request, attempts.left()?).await {
-                // R10: whom an earlier attempt has named may yet become a member, so the leader has to wait for it.
-                Ok(Ok((Reply::AlteredPartitions(all), _)))
-                    if is_repeated && all.iter().any(|it| it.outcome.is_err()) =>
-                {
-                    return Err(SubmitError::Unknown("refused, but an earlier attempt may be on its way".to_owned()));
+            match self.try_submit(&request, retries.next_timeout()?).await {
+                // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
+                // them.
+                Ok(Ok((Reply::AlteredPartitions(all), _))) if is_retry && all.iter().any(|it| it.outcome.is_err()) => {
+                    return Err(SubmitError::Unknown("rejected, but an earlier attempt may still apply".to_owned()));
                 }
                 Ok(done) => return done,
-                Err(why) => attempts.failed(why).await,
+                Err(reason) => retries.back_off(reason).await,
             }
-            is_repeated = true;
+            is_retry = true;
         }
     }
 
-    /// How the quorum stands, waiting for an active controller as long as `patience` lasts.
-    pub async fn describe_quorum(&self, patience: Duration) -> Result<proto::QuorumState, SubmitError> {
+    /// Returns the state of the quorum, waiting up to `timeout` for an active controller.
+    pub async fn describe_quorum(&self, timeout: Duration) -> Result<proto::QuorumState, SubmitError> {
         let request = proto::DescribeRequest { cluster_id: self.cluster.encode() };
-        let mut attempts = Attempts::within(patience);
+        let mut retries = Retries::new(timeout);
         loop {
-            match self.attempt_to_describe(&request, attempts.left()?).await {
+            match self.try_describe(&request, retries.next_timeout()?).await {
                 Ok(state) => return Ok(state),
-                Err(why) => attempts.failed(why).await,
+                Err(reason) => retries.back_off(reason).await,
             }
         }
     }
 
-    async fn attempt_to_describe(
+    async fn try_describe(
         &self,
         request: &proto::DescribeRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<proto::QuorumState, String> {
         use proto::describe_reply::Result as Described;
         let call = |channel| async move { client(channel).describe(request.clone()).await };
-        let (address, reply) = self.ask(patience, call).await?;
+        let (address, reply) = self.call_controller(timeout, call).await?;
         match reply.result {
             Some(Described::State(state)) => Ok(state),
-            Some(Described::NotActive(elsewhere)) => Err(self.sent_on(&address, elsewhere)),
-            None => Err(format!("{address} answered nothing")),
+            Some(Described::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),
+            None => Err(format!("{address} sent an empty reply")),
         }
     }
 
-    /// One attempt; the outer error says why another one is in order.
-    async fn attempt(
+    /// Sends a command once. The outer error means that it should be retried.
+    async fn try_submit(
         &self,
         request: &proto::SubmitRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Result<(Reply, MetadataIndex), SubmitError>, String> {
         use proto::submit_reply::Result as Kind;
         let call = |channel| async move { client(channel).submit(request.clone()).await };
-        // Every command is judged by epochs or finds that it was done before, so a second one does no harm.
-        let (address, reply) = self.ask(patience, call).await?;
+        // Retrying is safe, because every command is either guarded by an epoch or detects that it was already applied.
+        let (address, reply) = self.call_controller(timeout, call).await?;
         let index = MetadataIndex(reply.index);
         match reply.result {
-            Some(Kind::NotActive(elsewhere)) => Err(self.sent_on(&address, elsewhere)),
-            Some(Kind::Unknown(unknown)) => Ok(Err(SubmitError::Unknown(unknown.message))),
+            Some(Kind::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),
+            Some(Kind::UnknownOutcome(unknown)) => Ok(Err(SubmitError::Unknown(unknown.message))),
             other => match decode_reply(other) {
                 Ok(Ok(reply)) => Ok(Ok((reply, index))),
-                Ok(Err(refused)) if refused.refusal.passes() => Err(refused.message),
-                Ok(Err(refused)) => Ok(Err(refused.into())),
-                Err(malformed) => Ok(Err(SubmitError::Unknown(format!("{address} answered nonsense: {malformed}")))),
+                Ok(Err(error)) if error.code.is_transient() => Err(error.message),
+                Ok(Err(error)) => Ok(Err(error.into())),
+                Err(malformed) => Ok(Err(SubmitError::Unknown(format!("invalid reply from {address}: {malformed}")))),
             },
         }
     }
 
-    /// Calls the controller that `next` chooses; returns its address and its answer.
-    async fn ask<T, F>(&self, patience: Duration, call: impl FnOnce(Channel) -> F) -> Result<(String, T), String>
+    /// Calls the controller that `pick` chooses, and returns its address and response.
+    async fn call_controller<T, F>(
+        &self,
+        timeout: Duration,
+        call: impl FnOnce(Channel) -> F,
+    ) -> Result<(String, T), String>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let (address, peer) = self.next();
-        let answer = self.unless_doubted(&address, peer.call(patience, call)).await;
-        match answer.and_then(|answer| answer.map_err(|error| error.to_string())) {
-            Ok(answer) => Ok((address, answer)),
-            Err(why) => {
-                self.forget_active(&address);
-                Err(why)
+        let (address, peer) = self.pick();
+        let response = self.unless_suspected(&address, peer.call(timeout, call)).await;
+        match response.and_then(|response| response.map_err(|error| error.to_string())) {
+            Ok(response) => Ok((address, response)),
+            Err(reason) => {
+                self.clear_active(&address);
+                Err(reason)
             }
         }
     }
 
-    /// Notes who is active instead of the one that was asked.
-    fn sent_on(&self, asked: &str, elsewhere: proto::NotActive) -> String {
-        self.note_active(Some(elsewhere.leader_address).filter(|leader| !leader.is_empty()));
-        format!("{asked} is not active")
+    /// Records the active controller named in a redirect, and returns the reason for the retry.
+    fn follow_redirect(&self, address: &str, redirect: proto::NotActive) -> String {
+        self.set_active(Some(redirect.leader_address).filter(|leader| !leader.is_empty()));
+        format!("{address} is not the active controller")
     }
 
-    /// The controller to ask: the active one if it is known, else round-robin. Doubted ones only if there are no
-    /// others.
-    fn next(&self) -> (String, Arc<Peer>) {
-        self.next_but(&[])
+    /// Picks the active controller if it is known, or else the next one round-robin. Suspects are the last resort.
+    fn pick(&self) -> (String, Arc<Peer>) {
+        self.pick_excluding(&[])
     }
 
-    /// Like `next`, but also avoids the controllers at the addresses `but`, unless there are no others.
-    pub(super) fn next_but(&self, but: &[String]) -> (String, Arc<Peer>) {
-        let mut doubted = self.doubted.borrow().clone();
-        doubted.extend(but.iter().cloned());
-        let mut known = self.known();
-        let active = known.active.clone().filter(|active| !doubted.contains(active));
-        let address = active.unwrap_or_else(|| known.in_turn(&doubted));
-        let peer = peer(&mut known.peers, &address, &self.world);
+    /// Like `pick`, but also avoids the `excluded` addresses unless there are no others.
+    pub(super) fn pick_excluding(&self, excluded: &[String]) -> (String, Arc<Peer>) {
+        let mut suspects = self.suspects.borrow().clone();
+        suspects.extend(excluded.iter().cloned());
+        let mut state = self.state();
+        let active = state.active.clone().filter(|active| !suspects.contains(active));
+        let address = active.unwrap_or_else(|| state.next_address(&suspects));
+        let peer = peer(&mut state.peers, &address, &self.world);
         (address, peer)
     }
 
-    /// Whether there is a controller that is not doubted, apart from these.
-    pub(super) fn has_trusted_but(&self, but: &[String]) -> bool {
-        self.addresses().iter().any(|address| !but.contains(address) && !self.doubted.borrow().contains(address))
+    /// Returns whether any controller is neither suspected nor in `excluded`.
+    pub(super) fn has_healthy_except(&self, excluded: &[String]) -> bool {
+        self.addresses().iter().any(|address| !excluded.contains(address) && !self.suspects.borrow().contains(address))
     }
 
-    /// Waits for a controller's answer; fails when that controller becomes doubted and there are others to ask.
-    pub(super) async fn unless_doubted<T>(&self, address: &str, asked: impl Future<Output = T>) -> Result<T, String> {
-        let mut doubted = self.doubted.subscribe();
-        // Doubts about a controller that has moved since are never taken back: they must not count against the others.
-        let has_others = |doubted: &BTreeSet<String>| self.addresses().iter().any(|known| !doubted.contains(known));
-        let is_passed_over = |doubted: &BTreeSet<String>| doubted.contains(address) && has_others(doubted);
+    /// Awaits a call to a controller. Fails early if that controller becomes a suspect and another one is available.
+    pub(super) async fn unless_suspected<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, String> {
+        let mut suspects = self.suspects.subscribe();
+        // The old address of a controller that has moved stays suspected forever, so only check current addresses.
+        let has_others = |suspects: &BTreeSet<String>| self.addresses().iter().any(|other| !suspects.contains(other));
+        let should_skip = |suspects: &BTreeSet<String>| suspects.contains(address) && has_others(suspects);
         tokio::select! {
             biased;
-            answer = asked => Ok(answer),
-            Ok(_) = doubted.wait_for(is_passed_over) => Err(format!("{address} leaves heartbeats unanswered")),
+            response = call => Ok(response),
+            Ok(_) = suspects.wait_for(should_skip) => Err(format!("{address} is not responding to heartbeats")),
         }
     }
 
-    /// A controller leaves heartbeats unanswered, or the opening of a session.
-    pub(super) fn doubt(&self, address: &str) {
-        let is_news = self.doubted.send_if_modified(|doubted| doubted.insert(address.to_owned()));
-        if is_news && let Some(peer) = self.known().peers.get(address) {
-            peer.give_up();
+    /// Marks a controller as a suspect because it is not responding to heartbeats or to a new session.
+    pub(super) fn suspect(&self, address: &str) {
+        let is_new = self.suspects.send_if_modified(|suspects| suspects.insert(address.to_owned()));
+        if is_new && let Some(peer) = self.state().peers.get(address) {
+            peer.disconnect();
         }
     }
 
-    /// A controller has answered.
-    pub(super) fn trust(&self, address: &str) {
-        self.doubted.send_if_modified(|doubted| doubted.remove(address));
+    /// Clears the suspicion of a controller that has responded.
+    pub(super) fn clear_suspicion(&self, address: &str) {
+        self.suspects.send_if_modified(|suspects| suspects.remove(address));
     }
 
-    /// A controller's peer, for a session.
+    /// Returns the session connection to a controller.
     pub(super) fn session(&self, address: &str) -> Arc<Peer> {
-        peer(&mut self.known().sessions, address, &self.world)
+        peer(&mut self.state().sessions, address, &self.world)
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.known().addresses.clone()
+        self.state().addresses.clone()
     }
 
-    /// Takes it from elsewhere that a controller is at this address.
-    pub fn add(&self, address: String) {
-        let mut known = self.known();
-        if !known.addresses.contains(&address) {
-            known.addresses.push(address);
+    /// Adds a controller address that was learned from a source other than the controllers.
+    pub fn add_address(&self, address: String) {
+        let mut state = self.state();
+        if !state.addresses.contains(&address) {
+            state.addresses.push(address);
         }
     }
 
@@ -270,128 +274,128 @@ impl ControllerLink {
         self.cluster
     }
 
-    pub(super) fn note_active(&self, address: Option<String>) {
-        self.known().active = address;
+    pub(super) fn set_active(&self, address: Option<String>) {
+        self.state().active = address;
     }
 
-    pub(super) fn forget_active(&self, address: &str) {
-        let mut known = self.known();
-        if known.active.as_deref() == Some(address) {
-            known.active = None;
+    pub(super) fn clear_active(&self, address: &str) {
+        let mut state = self.state();
+        if state.active.as_deref() == Some(address) {
+            state.active = None;
         }
     }
 
-    /// A controller has told who the controllers are, if it had news.
-    pub(super) fn note_controllers(&self, controllers: Vec<proto::Member>, image: &Image) {
+    /// Stores the quorum membership that a controller reported. An empty list means that nothing changed.
+    pub(super) fn set_controllers(&self, controllers: Vec<proto::Member>, image: &Image) {
         if !controllers.is_empty() {
-            let mut known = self.known();
-            known.controllers = controllers;
-            known.locate(image);
-            self.news.send_replace(());
+            let mut state = self.state();
+            state.controllers = controllers;
+            state.update_addresses(image);
+            self.membership.send_replace(());
         }
     }
 
-    /// Notified when there are other controllers than before.
-    pub(super) fn news(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
+    /// Subscribes to changes in the quorum membership.
+    pub(super) fn watch_membership(&self) -> watch::Receiver<()> {
+        self.membership.subscribe()
     }
 
-    /// Follows controllers that have moved.
-    pub(super) fn locate(&self, image: &Image) {
-        self.known().locate(image);
+    /// Updates the addresses of controllers that have moved.
+    pub(super) fn update_addresses(&self, image: &Image) {
+        self.state().update_addresses(image);
     }
 
-    /// The controllers as one of them has told last; none before that.
+    /// Returns the quorum members as last reported by a controller. The list is empty before the first report.
     pub(super) fn controllers(&self) -> Vec<proto::Member> {
-        self.known().controllers.clone()
+        self.state().controllers.clone()
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, LinkState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Attempts to have the active controller answer, with pauses between them.
-struct Attempts {
+/// The retry state of one request to the active controller.
+struct Retries {
     deadline: Instant,
-    /// Why the last one failed.
-    last: String,
+    /// The reason that the last attempt failed.
+    last_error: String,
 }
 
-impl Attempts {
-    fn within(patience: Duration) -> Self {
-        Self { deadline: Instant::now() + patience, last: "no controller was reached".to_owned() }
+impl Retries {
+    fn new(timeout: Duration) -> Self {
+        Self { deadline: Instant::now() + timeout, last_error: "no controller is reachable".to_owned() }
     }
 
-    /// How long the next one may take.
-    fn left(&self) -> Result<Duration, SubmitError> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(SubmitError::NotReady(self.last.clone()));
+    /// Returns the timeout for the next attempt, or an error if the deadline has passed.
+    fn next_timeout(&self) -> Result<Duration, SubmitError> {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            return Err(SubmitError::NotReady(self.last_error.clone()));
         }
-        Ok(left.min(Duration::from_millis(COMMAND_ATTEMPT_MS_MAX)))
+        Ok(remaining.min(Duration::from_millis(COMMAND_ATTEMPT_TIMEOUT_MS)))
     }
 
-    async fn failed(&mut self, why: String) {
-        self.last = why;
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        sleep(Duration::from_millis(CONTROLLER_RETRY_MS).min(left)).await;
+    async fn back_off(&mut self, reason: String) {
+        self.last_error = reason;
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        sleep(Duration::from_millis(CONTROLLER_RETRY_MS).min(remaining)).await;
     }
 }
 
-fn written(origin: &Origin) -> crate::rpc::metadata::Origin {
+fn encode_origin(origin: &RecordOrigin) -> crate::rpc::metadata::Origin {
     crate::rpc::metadata::Origin {
         principal: origin.principal.clone(),
         api: origin.api.clone(),
         client_id: origin.client_id.clone(),
-        facts: 0, // the controller counts them
+        records: 0, // filled in by the controller
     }
 }
 
-impl Known {
-    /// Looks for the controllers where they are: a node that has moved is where it has registered. Nothing is known of
-    /// them before a controller has told; until then they are looked for where they were at the start.
-    fn locate(&mut self, image: &Image) {
-        let place = |member: &proto::Member| match image.nodes().get(NodeId(member.node_id)) {
+impl LinkState {
+    /// Rebuilds the address list from the quorum members, preferring the address that each node last registered. The
+    /// startup addresses remain in use until a controller has reported the membership.
+    fn update_addresses(&mut self, image: &Image) {
+        let address_of = |member: &proto::Member| match image.nodes().get(NodeId(member.node_id)) {
             Some(node) if has_disk_of(node, member) => Some(node.registration.peer_address.clone()),
-            Some(_) => None, // its disk was replaced, and with it went the controller
+            Some(_) => None, // the controller's disk was replaced, so it is no longer a quorum member
             None => Some(member.address.clone()),
         };
-        let mut addresses: Vec<String> = self.controllers.iter().filter_map(place).collect();
+        let mut addresses: Vec<String> = self.controllers.iter().filter_map(address_of).collect();
         addresses.dedup();
         if !addresses.is_empty() {
             self.addresses = addresses;
         }
     }
 
-    /// The next address, round-robin; doubted ones only if there are no others.
-    fn in_turn(&mut self, doubted: &BTreeSet<String>) -> String {
-        let trusted: Vec<&String> = self.addresses.iter().filter(|address| !doubted.contains(*address)).collect();
-        let candidates = if trusted.is_empty() { self.addresses.iter().collect() } else { trusted };
-        self.turn += 1;
-        candidates[self.turn % candidates.len()].clone()
+    /// Returns the next address round-robin. Suspects are used only if there are no others.
+    fn next_address(&mut self, suspects: &BTreeSet<String>) -> String {
+        let healthy: Vec<&String> = self.addresses.iter().filter(|address| !suspects.contains(*address)).collect();
+        let candidates = if healthy.is_empty() { self.addresses.iter().collect() } else { healthy };
+        self.cursor += 1;
+        candidates[self.cursor % candidates.len()].clone()
     }
 }
 
-/// Whether the node still has the disk on which the controller was.
+/// Returns whether the node still has the directory with which it joined the quorum.
 fn has_disk_of(node: &Node, member: &proto::Member) -> bool {
     node.registration.directories.iter().any(|directory| directory.0.0 == *member.directory_id)
 }
 
-fn peer(of: &mut BTreeMap<String, Arc<Peer>>, address: &str, world: &World) -> Arc<Peer> {
+fn peer(peers: &mut BTreeMap<String, Arc<Peer>>, address: &str, world: &World) -> Arc<Peer> {
     let new = || Arc::new(Peer::new(Arc::clone(&world.network), address, Lane::Control));
-    Arc::clone(of.entry(address.to_owned()).or_insert_with(new))
+    Arc::clone(peers.entry(address.to_owned()).or_insert_with(new))
 }
 
 pub(super) fn client(channel: Channel) -> ControllerClient<Channel> {
     ControllerClient::new(channel)
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-/// Commands of a broker in its own name.
-pub(super) fn itself(api: &str) -> Origin {
-    Origin { principal: "broker".to_owned(), api: api.to_owned(), ..Origin::default() }
+/// Returns the `Origin` for a command that the broker sends on its own behalf.
+pub(super) fn broker_origin(api: &str) -> RecordOrigin {
+    RecordOrigin { principal: "broker".to_owned(), api: api.to_owned(), ..RecordOrigin::default() }
 }
 
 #[cfg(test)]
@@ -399,14 +403,14 @@ mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
     use crate::base::ids::{BrokerEpoch, DirectoryId, Uuid};
-    use crate::metadata::Fact;
+    use crate::metadata::MetadataRecord;
     use crate::metadata::nodes::Registration;
 
     fn member(number: u8, address: &str) -> proto::Member {
         proto::Member { node_id: number.into(), directory_id: vec![number; 16].into(), address: address.to_owned() }
     }
 
-    /// A node registers with the disk of this number.
+    /// Registers node `number` with the directory id derived from `disk`.
     fn register(image: &mut Image, number: u8, disk: u8, address: &str) {
         let (node, directory) = (NodeId(number.into()), DirectoryId(Uuid([disk; 16])));
         let registration = Registration {
@@ -415,22 +419,22 @@ mod tests {
             ..Registration::example(number)
         };
         if image.nodes().get(node).is_none() {
-            image.apply(MetadataIndex(1), &Fact::NodeIdAllocated { node, directory });
+            image.apply(MetadataIndex(1), &MetadataRecord::NodeIdAllocated { node, directory });
         }
         let (epoch, registration) = (BrokerEpoch(2), Box::new(registration));
-        image.apply(MetadataIndex(2), &Fact::NodeRegistered { node, epoch, at: WallMillis(0), registration });
+        image.apply(MetadataIndex(2), &MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration });
     }
 
     #[test]
-    fn controllers_are_looked_for_where_they_are() {
+    fn addresses_follow_node_registrations() {
         let mut image = Image::default();
-        let mut known = Known { addresses: vec!["seed:9093".to_owned()], ..Known::default() };
-        known.locate(&image);
-        assert_eq!(known.addresses, ["seed:9093"], "nobody has told of others");
-        known.controllers = vec![member(1, "a:9093"), member(2, "b:9093"), member(3, "c:9093")];
+        let mut state = LinkState { addresses: vec!["seed:9093".to_owned()], ..LinkState::default() };
+        state.update_addresses(&image);
+        assert_eq!(state.addresses, ["seed:9093"], "no controller has reported the membership yet");
+        state.controllers = vec![member(1, "a:9093"), member(2, "b:9093"), member(3, "c:9093")];
         register(&mut image, 1, 1, "d:9093");
         register(&mut image, 2, 9, "b:9093");
-        known.locate(&image);
-        assert_eq!(known.addresses, ["d:9093", "c:9093"], "node 1 has moved, and node 2 lost its disk");
+        state.update_addresses(&image);
+        assert_eq!(state.addresses, ["d:9093", "c:9093"], "node 1 has moved, and node 2 lost its disk");
     }
 }

@@ -1,15 +1,16 @@
-//! The log dirs of this node: where partitions lie, and the checkpoints that say how far they can be trusted.
+//! Manages this node's log directories: which one holds each partition, and the checkpoints in each.
 //!
-//! A log dir whose disk fails, at the start or later, is used no more; this node goes on with the others.
+//! If a log directory fails, at startup or later, the node continues with the others. Calls block on disk I/O, so make
+//! them on a worker or during startup. The invariants are:
 //!
-//! Invariants: a folder is used only for the topic whose id is in it, and what was durable is not removed because that
-//! id is damaged; a checkpoint never says more than is durable, and only of the partition that has the name now; the
-//! mark of a clean stop is there only while nothing is open; a partition has one log, in one dir.
+//! - A partition directory is used only for the topic whose id it contains.
+//! - Durable data is never removed because that id is corrupt.
+//! - A checkpoint never claims more than is durable, and describes only the partition that currently has its name.
+//! - The clean shutdown marker exists only while no log is open.
+//! - A partition has one log, in one log directory.
 //!
-//! A partition is removed in this order: its log is told that it has no folder any more (`Partition::mark_removed`),
-//! the folder gets another name, the checkpoints forget it, and later its files go.
-//!
-//! Calls wait for the disk: for workers, and for the start of a node.
+//! To remove a partition, the broker detaches its log (`Partition::mark_removed`), renames its directory, drops it from
+//! the checkpoints, and later deletes its files.
 
 mod dir;
 mod last_run;
@@ -24,43 +25,44 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use crate::base::disk::Space;
+use crate::base::disk::DiskSpace;
 use crate::base::ids::{BrokerEpoch, DirectoryId, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
-use crate::log::{DirMeta, Known, LastShutdown, Log, LogError};
+use crate::log::{DirMeta, LastShutdown, Log, LogError, RecoveryParams};
 use crate::metadata::reports::Strays;
-use crate::partition::{BrokerContext, FullLogDirs, Partition, PartitionError, ProducersFound, TopicSettings};
-use dir::{Dir, Marks};
+use crate::partition::{BrokerContext, FullLogDirs, Partition, PartitionError, ProducerLoader, TopicSettings};
+use dir::{CheckpointEntry, Dir};
 pub use noted_ids::{MissingLogDir, check_for_missing_log_dirs};
 
-/// All log dirs of a node.
+/// All log directories of a node.
 pub struct LogDirs {
     world: World,
     dirs: Vec<Dir>,
-    after: LastShutdown,
-    /// What this node had at its start has been looked for.
-    is_settled: AtomicBool,
-    /// Folders wait for their removal; at first, those that the last run has left.
+    last_shutdown: LastShutdown,
+    /// Set once the broker has tried to open every replica that it had at startup.
+    is_loaded: AtomicBool,
+    /// Set while directories await deletion. It starts as true, because the previous process may have left some.
     has_discarded: AtomicBool,
     /// The stray replicas as of the last review.
     strays: watch::Sender<Option<Arc<Strays>>>,
     are_strays_changed: AtomicBool,
-    /// False if no log dir had a stray replica at any time in this run.
+    /// False if no log directory has had a stray replica since startup.
     may_have_strays: AtomicBool,
     last_run: Mutex<last_run::LastRun>,
 }
 
-/// A log dir as it is found.
-pub struct DirReport {
+/// The disk usage and partitions of one log directory.
+pub struct LogDirReport {
     pub path: PathBuf,
-    /// Nothing if the dir failed or its disk does not answer.
-    pub space: Option<Space>,
+    /// The disk space, or `None` if the directory has failed or the query did.
+    pub space: Option<DiskSpace>,
     pub partitions: Vec<Arc<Partition>>,
 }
 
 impl LogDirs {
-    /// Opens the log dirs, or makes them; one at least must be readable. `crashed` says how the last run ended, unless
-    /// every dir knows that it was clean. `meta` says whose they are; each dir has an id of its own.
+    /// Opens or creates the log directories, at least one of which must be readable. `crashed` is how the previous
+    /// process is assumed to have ended unless every directory has a clean shutdown marker. `meta` identifies the
+    /// owning node; each directory gets its own id.
     pub fn open(world: &World, paths: &[PathBuf], meta: &DirMeta, crashed: LastShutdown) -> Result<Self, LogError> {
         let mut dirs = Vec::new();
         let mut first_failure = None;
@@ -69,7 +71,12 @@ impl LogDirs {
                 Ok(dir) => dirs.push(dir),
                 Err(error @ (LogError::Io { .. } | LogError::NoSpace { .. })) => {
                     let dir = path.display();
-                    error!(event = "log_dir.not_opened", %dir, %error, "this node does without it; mend it, restart");
+                    error!(
+                        event = "log_dir.open_failed",
+                        %dir,
+                        %error,
+                        "failed to open a log directory; fix it and restart"
+                    );
                     dirs.push(Dir::failed(world, path, &error));
                     first_failure.get_or_insert(error);
                 }
@@ -77,15 +84,15 @@ impl LogDirs {
             }
         }
         let after = if dirs.iter().all(|dir| dir.was_clean) { LastShutdown::CleanStop } else { crashed };
-        let (is_settled, has_discarded) = (AtomicBool::new(false), AtomicBool::new(true));
+        let (is_loaded, has_discarded) = (AtomicBool::new(false), AtomicBool::new(true));
         let (strays, are_strays_changed) = (watch::Sender::new(None), AtomicBool::new(true));
         let may_have_strays = dirs.iter().any(|dir| !dir.files.stray_topics().is_ok_and(|topics| topics.is_empty()));
         let (world, may_have_strays) = (world.clone(), AtomicBool::new(may_have_strays));
         let log_dirs = Self {
             world,
             dirs,
-            after,
-            is_settled,
+            last_shutdown: after,
+            is_loaded,
             has_discarded,
             strays,
             are_strays_changed,
@@ -98,21 +105,21 @@ impl LogDirs {
         }
     }
 
-    /// Recalls the ids of the dirs that could not be opened, because their disks are not gone, and notes those of the
-    /// others for the next time. To be called before the node is registered.
-    pub fn with_ids_noted_in(mut self, data_dir: &Path) -> Self {
+    /// Restores the saved ids of directories that failed to open, so that their disks do not count as lost, and saves
+    /// all ids for the next start. Must be called before the node registers.
+    pub fn with_saved_ids(mut self, data_dir: &Path) -> Self {
         let disk = &*self.world.disk;
-        let noted = noted_ids::read(disk, data_dir);
+        let saved = noted_ids::read(disk, data_dir);
         for dir in &mut self.dirs {
-            dir.id = dir.id.or_else(|| noted.get(dir.files.path()).copied());
+            dir.id = dir.id.or_else(|| saved.get(dir.files.path()).copied());
         }
         let ids = self.dirs.iter().filter_map(|dir| Some((dir.files.path().to_owned(), dir.id?))).collect();
-        // Each log dir gets a copy, in case the volume with the data directory is the one that goes missing.
+        // Each log directory gets a copy, in case it is the data directory's volume that goes missing.
         for path in self.usable().map(|dir| dir.files.path()).chain([data_dir]) {
             if ids != noted_ids::read(disk, path)
                 && let Err(error) = noted_ids::write(disk, path, &ids)
             {
-                warn!(event = "log_dir.not_noted", %error, "failed to record the ids of the log dirs");
+                warn!(event = "log_dir.id_write_failed", %error, "failed to save the log directory ids");
             }
         }
         self
@@ -120,90 +127,92 @@ impl LogDirs {
 
     /// Returns whether the logs must be recovered as after a power loss.
     pub(super) fn may_be_torn(&self) -> bool {
-        self.after == LastShutdown::MachineCrash
+        self.last_shutdown == LastShutdown::MachineCrash
     }
 
-    /// The disks that this node has: a partition may be on any of them.
+    /// Returns the ids of all log directories, including failed ones whose id is known.
     pub fn ids(&self) -> impl Iterator<Item = DirectoryId> {
         self.dirs.iter().filter_map(|dir| dir.id)
     }
 
-    /// How large the disks that can be used are together. Each log dir is taken to have its own.
+    /// Returns the total size of the usable disks, assuming that each log directory is on a separate disk.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.usable().map(|dir| dir.disk_bytes).fold(0, u64::saturating_add)
     }
 
-    /// Whether a log dir could not be opened or has failed since.
+    /// Returns whether any log directory failed to open or has failed since.
     pub fn any_failed(&self) -> bool {
-        self.dirs.iter().any(|dir| dir.why_failed().is_some())
+        self.dirs.iter().any(|dir| dir.failure_reason().is_some())
     }
 
     pub fn failed_count(&self) -> usize {
-        self.dirs.iter().filter(|dir| dir.why_failed().is_some()).count()
+        self.dirs.iter().filter(|dir| dir.failure_reason().is_some()).count()
     }
 
-    /// Uses a log dir no more. False if it was so before.
-    pub fn fail(&self, path: &Path, why: &str) -> bool {
-        self.dirs.iter().filter(|dir| dir.files.path() == path).any(|dir| dir.fail(why))
+    /// Marks a log directory as failed. Returns false if it had already failed.
+    pub fn fail(&self, path: &Path, reason: &str) -> bool {
+        self.dirs.iter().filter(|dir| dir.files.path() == path).any(|dir| dir.fail(reason))
     }
 
     pub fn all_failed(&self) -> bool {
         self.usable().next().is_none()
     }
 
-    /// Whether a log dir that was full has room again.
-    pub(super) fn has_room(&self, path: &Path) -> bool {
+    /// Returns whether a log directory that was full has enough free space again.
+    pub(super) fn has_free_space(&self, path: &Path) -> bool {
         let mut dirs = self.usable().filter(|dir| dir.files.path() == path);
-        dirs.any(|dir| dir.has_room(&*self.world.disk).unwrap_or(false))
+        dirs.any(|dir| dir.has_free_space(&*self.world.disk).unwrap_or(false))
     }
 
-    /// Why the log dir of a partition is not used any more, if so.
-    pub fn why_failed(&self, partition: &Partition) -> Option<&Arc<str>> {
-        self.dir_of(partition).why_failed()
+    /// Returns the reason that a partition's log directory failed, if it has.
+    pub fn failure_reason(&self, partition: &Partition) -> Option<&Arc<str>> {
+        self.dir_of(partition).failure_reason()
     }
 
-    /// Everything that this node had when it started has been looked for. What is not found from now on is new.
-    pub fn settle(&self) {
-        self.is_settled.store(true, Ordering::Release);
+    /// Records that the broker has tried to open all replicas that it had at startup. Any replica not found later is
+    /// new.
+    pub fn mark_loaded(&self) {
+        self.is_loaded.store(true, Ordering::Release);
     }
 
-    pub(super) fn is_settled(&self) -> bool {
-        self.is_settled.load(Ordering::Acquire)
+    pub(super) fn is_loaded(&self) -> bool {
+        self.is_loaded.load(Ordering::Acquire)
     }
 
-    /// Whether a partition lies in one of the dirs; one that failed may have it. Waits for the disk.
-    pub(super) fn may_have(&self, name: &str, index: PartitionIndex) -> bool {
-        let is_gone = |dir: &Dir| {
-            let found = self.world.disk.list(&dir.files.folder(name, index));
+    /// Returns whether a partition's directory exists, or might exist in a failed log directory. Blocks on disk I/O.
+    pub(super) fn may_contain(&self, name: &str, index: PartitionIndex) -> bool {
+        let is_missing = |dir: &Dir| {
+            let found = self.world.disk.list(&dir.files.partition_path(name, index));
             found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         };
-        self.dirs.iter().any(|dir| dir.why_failed().is_some() || !is_gone(dir))
+        self.dirs.iter().any(|dir| dir.failure_reason().is_some() || !is_missing(dir))
     }
 
-    /// Returns whether it is certain that no log dir holds a replica. Waits for the disk.
+    /// Returns whether it is certain that no log directory holds the replica. Blocks on disk I/O.
     pub(super) fn lacks(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<bool, PartitionError> {
         Ok(!self.any_failed() && self.dir_for_existing(topic, name, index)?.is_none())
     }
 
-    /// Whether a checkpoint tells of records in a folder that is gone. Waits for the disk.
+    /// Returns whether a checkpoint shows records for a partition whose directory is gone. Blocks on disk I/O.
     pub(super) fn has_lost(&self, topic: TopicId, name: &str, index: PartitionIndex) -> bool {
-        let had_records =
-            |marks: Marks| marks.may_belong_to(topic) && (marks.vouch() || marks.high_watermark > marks.log_start);
-        self.usable().any(|dir| dir.marks_of(name, index).is_some_and(had_records)) && !self.may_have(name, index)
+        let had_records = |entry: CheckpointEntry| {
+            entry.may_belong_to(topic) && (entry.has_durable_records() || entry.high_watermark > entry.log_start)
+        };
+        self.usable().any(|dir| dir.entry(name, index).is_some_and(had_records)) && !self.may_contain(name, index)
     }
 
-    /// Opens a partition's log, or makes an empty one.
+    /// Opens a partition's log, or creates an empty one.
     pub fn open_partition(
         &self,
         context: &Arc<BrokerContext>,
         (topic, name, index): (TopicId, Arc<str>, PartitionIndex),
         settings: TopicSettings,
     ) -> Result<Arc<Partition>, PartitionError> {
-        let (dir, is_there) = self.dir_for(&context.full_log_dirs, topic, &name, index)?;
-        let opened = self.open_in(dir, is_there, context, (topic, name, index), settings);
+        let (dir, exists) = self.dir_for(&context.full_log_dirs, topic, &name, index)?;
+        let opened = self.open_in(dir, exists, context, (topic, name, index), settings);
         opened.inspect_err(|error| {
             if *error == PartitionError::NoSpace {
-                context.full_log_dirs.on_full(dir.files.path());
+                context.full_log_dirs.mark_full(dir.files.path());
             }
         })
     }
@@ -211,46 +220,57 @@ impl LogDirs {
     fn open_in(
         &self,
         dir: &Dir,
-        is_there: bool,
+        exists: bool,
         context: &Arc<BrokerContext>,
         (topic, name, index): (TopicId, Arc<str>, PartitionIndex),
         settings: TopicSettings,
     ) -> Result<Arc<Partition>, PartitionError> {
-        let path = dir.files.folder(&name, index);
+        let path = dir.files.partition_path(&name, index);
         let now = self.world.clock.now();
         let disk = &self.world.disk;
-        let mut found = ProducersFound::new(context.moment());
-        let (log, high_watermark) = match is_there {
+        let mut found = ProducerLoader::new(context.moment());
+        let (log, high_watermark) = match exists {
             true => {
-                let marks = dir.marks_of(&name, index).unwrap_or_default();
-                let after = if marks.is_restored { LastShutdown::MachineCrash } else { self.after };
-                let known = Known { after, recovery_point: marks.recovery_point, log_start: marks.log_start };
+                let entry = dir.entry(&name, index).unwrap_or_default();
+                let after = if entry.is_restored { LastShutdown::MachineCrash } else { self.last_shutdown };
+                let known = RecoveryParams {
+                    shutdown: after,
+                    recovery_point: entry.recovery_point,
+                    log_start: entry.log_start,
+                };
                 let mut opened = Log::open(Arc::clone(disk), &path, settings.log, known, &mut found, now)?;
-                opened.log.set_cleaned_to(marks.cleaned_to);
-                if settings.keep.compact.is_some() {
+                opened.log.set_cleaned_to(entry.cleaned_to);
+                if settings.cleanup.compact.is_some() {
                     opened.log.assume_compacted();
                 }
-                if let Some(cut) = &opened.cut {
-                    let (end, bytes, why) = (cut.end, cut.bytes, &cut.why);
+                if let Some(cut) = &opened.truncated {
+                    let (end, bytes, reason) = (cut.end, cut.bytes, &cut.reason);
                     let partition = path.display();
-                    info!(event = "log.cut", %partition, %end, bytes, why, "an unfinished end was cut");
+                    info!(
+                        event = "log.tail_truncated",
+                        %partition,
+                        %end,
+                        bytes,
+                        reason,
+                        "truncated an incomplete log tail"
+                    );
                 }
-                (opened.log, marks.high_watermark)
+                (opened.log, entry.high_watermark)
             }
             false => {
                 self.remove_leftovers(Some(dir), &name, index)?;
-                // Otherwise, after a crash, the checkpoints of an older partition of this name would vouch for records
-                // of this one.
+                // Otherwise, after a crash, the checkpoints of an older partition with this name would be applied to
+                // this log.
                 dir.forget_durably(&name, index)?;
                 (Log::create(Arc::clone(disk), &path, topic, settings.log, now)?, Offset(0))
             }
         };
-        dir.note_topic(topic, &name, index);
+        dir.track_topic(topic, &name, index);
         Ok(Partition::new(Arc::clone(context), (topic, name, index), log, found.producers, high_watermark, settings))
     }
 
-    /// Returns the log dir that holds the partition, and true. For a new partition, returns false and the log dir with
-    /// the fewest partitions, preferably one that is not full.
+    /// Returns the log directory that holds the partition, and true. For a new partition, returns the log directory
+    /// with the fewest partitions, preferably one that is not full, and false.
     fn dir_for(
         &self,
         full_log_dirs: &FullLogDirs,
@@ -261,66 +281,66 @@ impl LogDirs {
         if let Some(dir) = self.dir_for_existing(topic, name, index)? {
             return Ok((dir, true));
         }
-        self.look_among_failed(name, index)?;
-        let fewest = self.usable().min_by_key(|dir| (full_log_dirs.is_full(dir.files.path()), dir.partition_count()));
-        let no_dir = || PartitionError::Storage("no log dir can be written".to_owned());
-        Ok((fewest.ok_or_else(no_dir)?, false))
+        self.check_failed_dirs(name, index)?;
+        let emptiest = self.usable().min_by_key(|dir| (full_log_dirs.is_full(dir.files.path()), dir.partition_count()));
+        let no_dir = || PartitionError::Storage("no log directory is writable".to_owned());
+        Ok((emptiest.ok_or_else(no_dir)?, false))
     }
 
-    /// Returns the log dir that holds the partition, if any. A replica of another topic with this name is set aside.
+    /// Returns the log directory that holds the partition, if any. Sets aside a same-named replica of another topic.
     fn dir_for_existing(
         &self,
         topic: TopicId,
         name: &str,
         index: PartitionIndex,
     ) -> Result<Option<&Dir>, PartitionError> {
-        let mut home: Option<&Dir> = None;
+        let mut holder: Option<&Dir> = None;
         for dir in self.usable() {
-            match self.owner(dir, topic, name, index)? {
+            match self.read_topic_id(dir, topic, name, index)? {
                 Some(found) if found != topic => self.set_aside(dir, found, name, index)?,
-                Some(_) if let Some(other) = home => return Err(found_twice([other, dir], name, index)),
-                Some(_) => home = Some(dir),
+                Some(_) if let Some(other) = holder => return Err(duplicate_log_error([other, dir], name, index)),
+                Some(_) => holder = Some(dir),
                 None => {}
             }
         }
-        Ok(home)
+        Ok(holder)
     }
 
-    /// The id of the topic whose partition a dir has under this name, if any; `topic` is the one looked for. Fails if
-    /// that id may be damaged: another topic's log would be discarded, and one without an id would be replaced.
-    fn owner(
+    /// Reads the topic id from a partition's directory in `dir`, if there is one. Fails if the id may be a corrupted or
+    /// lost copy of `topic`, because the log would otherwise be discarded as another topic's, or replaced.
+    fn read_topic_id(
         &self,
         dir: &Dir,
         topic: TopicId,
         name: &str,
         index: PartitionIndex,
     ) -> Result<Option<TopicId>, PartitionError> {
-        let (disk, path) = (&*self.world.disk, dir.files.folder(name, index));
-        let is_in_doubt = match Log::topic_id(disk, &path) {
+        let (disk, path) = (&*self.world.disk, dir.files.partition_path(name, index));
+        let may_be_corrupt = match Log::topic_id(disk, &path) {
             Ok(Some(found)) if found == topic || !found.0.resembles(topic.0) => return Ok(Some(found)),
             Ok(None) => {
-                let vouches = dir.marks_of(name, index).is_some_and(|marks| marks.vouch());
-                vouches && disk.list(&path).is_ok_and(|files| !files.is_empty())
+                let has_records = dir.entry(name, index).is_some_and(|entry| entry.has_durable_records());
+                has_records && disk.list(&path).is_ok_and(|files| !files.is_empty())
             }
             Ok(Some(_)) | Err(LogError::Malformed { .. }) => true,
             Err(error) => return Err(error.into()),
         };
-        if !is_in_doubt {
+        if !may_be_corrupt {
             return Ok(None);
         }
         let path = path.display();
         Err(PartitionError::Storage(format!(
-            "{path}/partition.metadata is missing or damaged: have it say `topic_id: {topic}` if this log belongs to \
-             that topic, or remove the folder to have the replica copied anew; then restart"
+            "{path}/partition.metadata is missing or damaged. Set `topic_id: {topic}` in it if the log belongs to that \
+             topic, or remove the directory to copy the replica again, then restart"
         )))
     }
 
-    /// Before a partition is created in a dir: removes folders of its name from the others, left by one that lost its
-    /// topic id in a crash of the machine.
+    /// Removes directories with this partition's name from all log directories except `chosen`. They are left over from
+    /// a replica that lost its topic id in a machine crash.
     fn remove_leftovers(&self, chosen: Option<&Dir>, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         for dir in self.usable().filter(|dir| chosen.is_none_or(|chosen| !std::ptr::eq(*dir, chosen))) {
-            let path = dir.files.folder(name, index);
-            match self.world.disk.remove_folder(&path) {
+            let path = dir.files.partition_path(name, index);
+            match self.world.disk.remove_dir(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(PartitionError::Storage(format!("{}: {error}", path.display())));
                 }
@@ -331,31 +351,34 @@ impl LogDirs {
     }
 
     fn usable(&self) -> impl Iterator<Item = &Dir> {
-        self.dirs.iter().filter(|dir| dir.why_failed().is_none())
+        self.dirs.iter().filter(|dir| dir.failure_reason().is_none())
     }
 
-    /// A partition that may be in a dir that failed is not made anew elsewhere: its log is to come back with that dir,
-    /// and a partition must not have two.
-    fn look_among_failed(&self, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
-        let mut failed = self.dirs.iter().filter_map(|dir| Some((dir, dir.why_failed()?)));
-        let Some((dir, why)) = failed.find(|(dir, _)| !self.is_settled() || dir.marks_of(name, index).is_some()) else {
+    /// Fails if the partition may be in a failed log directory. Creating it elsewhere would give it two logs once that
+    /// directory is repaired.
+    fn check_failed_dirs(&self, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
+        let mut failed = self.dirs.iter().filter_map(|dir| Some((dir, dir.failure_reason()?)));
+        let Some((dir, reason)) = failed.find(|(dir, _)| !self.is_loaded() || dir.entry(name, index).is_some()) else {
             return Ok(());
         };
-        dir.note(name, index);
-        Err(PartitionError::Storage(format!("it is in {}, which failed: {why}", dir.files.path().display())))
+        dir.track(name, index);
+        Err(PartitionError::Storage(format!(
+            "the replica is unavailable because it is in {}, a log directory that has failed: {reason}",
+            dir.files.path().display()
+        )))
     }
 
-    /// Removes a partition of a topic that was deleted, or that others have now. Its files go with `remove_discarded`.
+    /// Removes a replica that was deleted or reassigned. `remove_discarded` deletes its files later.
     pub fn remove_partition(&self, topic: TopicId, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         for dir in &self.dirs {
-            if dir.why_failed().is_some() {
-                dir.forget(name, index); // its folder is met again when the dir is
+            if dir.failure_reason().is_some() {
+                dir.forget(name, index); // the files are found again once the log directory is repaired
                 continue;
             }
-            match self.owner(dir, topic, name, index) {
+            match self.read_topic_id(dir, topic, name, index) {
                 Ok(Some(found)) if found != topic => {}
                 Ok(None) => dir.forget(name, index),
-                // Also if the id is damaged: no other topic has this name now, and this log will not be needed again.
+                // Discard the log even if its id is corrupt: no other topic has this name, and it is no longer needed.
                 Ok(Some(_)) | Err(_) => self.discard(dir, name, index)?,
             }
         }
@@ -366,54 +389,54 @@ impl LogDirs {
     fn discard(&self, dir: &Dir, name: &str, index: PartitionIndex) -> Result<(), PartitionError> {
         let discarded = dir.files.discard(name, index, self.world.entropy.uuid());
         self.has_discarded.store(true, Ordering::Relaxed);
-        // Also if that has failed: nobody needs this log again, and what is left of it must not be taken for one that a
-        // new topic of the same name has lost.
+        // Drop the checkpoint even if the rename failed. The log is no longer needed, and must not be mistaken for the
+        // lost log of a new topic with the same name.
         dir.forget(name, index);
         discarded.map(drop)?;
         Ok(())
     }
 
-    /// Whether `remove_discarded` has something to do.
+    /// Returns whether `remove_discarded` has work to do.
     pub fn has_discarded(&self) -> bool {
         self.has_discarded.load(Ordering::Relaxed)
     }
 
-    /// Removes the files of partitions that were removed, in this run or an earlier one. May take long.
+    /// Deletes the files of partitions that were removed, including before the last restart. This can be slow.
     pub fn remove_discarded(&self) {
         self.has_discarded.store(false, Ordering::Relaxed);
         for dir in self.usable() {
-            // Or, after a crash, a new topic of the same name might seem to have lost its folder.
-            drop(dir.write_if_behind()); // the next checkpoint reports what is wrong
-            let discarded = dir.files.discarded().unwrap_or_default();
+            // Checkpoint first, or after a crash a new topic with the same name could seem to have lost its directory.
+            drop(dir.write_if_dirty()); // the next checkpoint reports any error
+            let discarded = dir.files.list_discarded().unwrap_or_default();
             // If a rename were lost in a crash, a half-deleted directory would look like a partition.
             if discarded.is_empty() || dir.files.sync().is_err() {
                 continue;
             }
             for path in discarded {
-                if let Err(error) = self.world.disk.remove_folder(&path) {
+                if let Err(error) = self.world.disk.remove_dir(&path) {
                     let path = path.display();
-                    warn!(event = "partition.files_left", %path, %error, "they take up room until the next start");
+                    warn!(event = "partition.delete_failed", %path, %error, "failed to delete a removed partition");
                 }
             }
         }
     }
 
-    /// Writes the checkpoints of these partitions, and of all others as they were. Says where that failed.
+    /// Updates the checkpoint entries of these partitions and writes the files. Returns the directories that failed.
     pub fn checkpoint<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<(&Path, LogError)> {
         for partition in partitions {
-            self.remark(partition, |marks| {
+            self.update_entry(partition, |entry| {
                 let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
-                Marks { high_watermark, recovery_point, log_start, cleaned_to, is_restored: false, ..marks }
+                CheckpointEntry { high_watermark, recovery_point, log_start, cleaned_to, is_restored: false, ..entry }
             });
         }
-        self.usable().filter_map(|dir| Some((dir.files.path(), dir.write_if_behind().err()?))).collect()
+        self.usable().filter_map(|dir| Some((dir.files.path(), dir.write_if_dirty().err()?))).collect()
     }
 
-    /// The log dirs, with what of these partitions lies in each.
-    pub fn report(&self, partitions: &[Arc<Partition>]) -> Vec<DirReport> {
-        let report = |dir: &Dir| DirReport {
+    /// Describes each log directory, listing those of `partitions` that it holds.
+    pub fn report(&self, partitions: &[Arc<Partition>]) -> Vec<LogDirReport> {
+        let report = |dir: &Dir| LogDirReport {
             path: dir.files.path().to_path_buf(),
-            space: self.world.disk.space(dir.files.path()).ok().filter(|_| dir.why_failed().is_none()),
+            space: self.world.disk.space(dir.files.path()).ok().filter(|_| dir.failure_reason().is_none()),
             partitions: partitions
                 .iter()
                 .filter(|partition| std::ptr::eq(self.dir_of(partition), dir))
@@ -428,58 +451,57 @@ impl LogDirs {
         self.dir_of(partition).files.save_records(&partition.name, partition.index, from, self.world.entropy.uuid())
     }
 
-    /// Says, durably, that a partition is trusted no further than this: before its log is cut there.
+    /// Durably lowers a partition's checkpointed offsets to `to`. Must be called before the log is truncated there.
     pub fn lower_recovery_point(&self, partition: &Partition, to: Offset) -> Result<(), LogError> {
-        let lower = |marks: Marks| Marks {
-            high_watermark: marks.high_watermark.min(to),
-            recovery_point: marks.recovery_point.min(to),
-            cleaned_to: marks.cleaned_to.min(to),
-            ..marks
+        let lower = |entry: CheckpointEntry| CheckpointEntry {
+            high_watermark: entry.high_watermark.min(to),
+            recovery_point: entry.recovery_point.min(to),
+            cleaned_to: entry.cleaned_to.min(to),
+            ..entry
         };
-        self.remark(partition, lower).write_if_behind()
+        self.update_entry(partition, lower).write_if_dirty()
     }
 
-    /// Says, durably, that nothing of a partition before this is of any use: before its log is emptied to begin here.
-    pub fn forget_before(&self, partition: &Partition, start: Offset) -> Result<(), LogError> {
-        let forget = |marks: Marks| Marks {
-            high_watermark: marks.high_watermark.min(start),
+    /// Durably checkpoints `start` as a partition's log start offset. Must be called before the log is reset to it.
+    pub fn reset_log_start(&self, partition: &Partition, start: Offset) -> Result<(), LogError> {
+        let reset = |entry: CheckpointEntry| CheckpointEntry {
+            high_watermark: entry.high_watermark.min(start),
             recovery_point: Offset(0),
             log_start: start,
-            ..marks
+            ..entry
         };
-        self.remark(partition, forget).write_if_behind()
+        self.update_entry(partition, reset).write_if_dirty()
     }
 
-    /// Changes what the checkpoints are to say of a partition. `change` reads the partition while the marks are locked:
-    /// what was true before a truncation was prepared, or before the partition was removed, must not be noted after
-    /// that.
-    fn remark(&self, partition: &Partition, change: impl FnOnce(Marks) -> Marks) -> &Dir {
+    /// Updates a partition's checkpoint entry. `change` must read the partition under the entry's lock, so that stale
+    /// offsets cannot be stored after a truncation was prepared or the partition was removed.
+    fn update_entry(&self, partition: &Partition, change: impl FnOnce(CheckpointEntry) -> CheckpointEntry) -> &Dir {
         let dir = self.dir_of(partition);
-        dir.remark(&partition.name, partition.index, |marks| (!partition.is_removed()).then(|| change(marks)));
+        dir.update_entry(&partition.name, partition.index, |entry| (!partition.is_removed()).then(|| change(entry)));
         dir
     }
 
     fn dir_of(&self, partition: &Partition) -> &Dir {
         let has = |dir: &&Dir| partition.log_dir() == dir.files.path();
-        self.dirs.iter().find(has).expect("a partition lies in one of the log dirs it was opened from")
+        self.dirs.iter().find(has).expect("a partition is always in one of the log directories")
     }
 
-    /// The logs are closed and flushed: the next start may trust them.
+    /// Writes the clean shutdown markers, which let the next start skip recovery. All logs must be flushed and closed.
     pub fn mark_clean_stop(&self, epoch: BrokerEpoch) {
         for dir in self.usable() {
-            if let Err(error) = dir.files.mark_clean_stop(epoch) {
-                warn!(event = "log.mark_failed", %error, "the next start will recover this log dir");
+            if let Err(error) = dir.files.mark_clean_shutdown(epoch) {
+                warn!(event = "log_dir.shutdown_marker_failed", %error, "failed to write the clean shutdown marker");
             }
         }
     }
 }
 
-/// A partition has left a dir while that could not be written, and has come back to another. Nothing in the two logs
-/// says for sure which of them counts.
-fn found_twice(dirs: [&Dir; 2], name: &str, index: PartitionIndex) -> PartitionError {
-    let [one, other] = dirs.map(|dir| dir.files.folder(name, index).display().to_string());
+/// Builds the error for a partition found in two log directories. This happens if it was moved off a directory that was
+/// not writable and later came back to another one. The logs do not show which of them is current.
+fn duplicate_log_error(dirs: [&Dir; 2], name: &str, index: PartitionIndex) -> PartitionError {
+    let [first, second] = dirs.map(|dir| dir.files.partition_path(name, index).display().to_string());
     PartitionError::Storage(format!(
-        "it is in {one} and in {other}: compare them with kafka-dump-log, move the one that is not needed out of its \
-         log dir, then restart"
+        "the replica has two logs: it is in {first} and in {second}. Compare them with kafka-dump-log, move the \
+         obsolete one out of its log directory, then restart"
     ))
 }

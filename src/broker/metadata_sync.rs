@@ -1,12 +1,11 @@
 //! Confirms with the active controller that this broker's metadata is current.
 //!
 //! A leader that was frozen or cut off does not know that it has been replaced, and its log ends before that of the new
-//! leader. If it told a consumer that a valid offset does not exist, the consumer would reset its position.
+//! leader. If it reported a valid offset as out of range, the consumer would reset its position.
 //!
-//! The lease cannot rule that out. A leader may be replaced before its lease ends, and after a freeze the lease is
-//! renewed by old messages in the socket buffer. So the broker sends a command that changes nothing. The controller
-//! confirms its term with a quorum and returns its position in the metadata log, and the broker applies the log up to
-//! there.
+//! The lease cannot prevent that. A leader may be replaced before its lease ends, and after a freeze the lease is
+//! renewed by old messages in the socket buffer. So the broker sends a no-op command. The controller confirms its term
+//! with a quorum and returns its position in the metadata log, and the broker applies the log up to there.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,8 +13,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Broker;
-use super::link::itself;
-use crate::base::limits::{COMMAND_PATIENCE_MS, METADATA_REFRESH_INTERVAL_MS, METADATA_REFRESH_MS_MAX};
+use super::link::broker_origin;
+use crate::base::limits::{COMMAND_TIMEOUT_MS, METADATA_REFRESH_INTERVAL_MS, METADATA_REFRESH_TIMEOUT_MS};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::controller::{AlterPartitions, Command};
@@ -24,14 +23,14 @@ impl Broker {
     /// Waits until this broker has applied all metadata that was committed before the call. Returns false if no
     /// controller confirms that in time, and without waiting if the broker has lost contact with the controllers.
     pub async fn sync_metadata(&self) -> bool {
-        if Mutant::StaleLeaderOutOfRange.lives() {
+        if Mutant::StaleLeaderOutOfRange.is_enabled() {
             return true;
         }
         let context = &self.0.context;
-        !context.lease.is_over(context.now()) && self.sync_within(COMMAND_PATIENCE_MS).await
+        !context.lease.is_expired(context.now()) && self.sync_within(COMMAND_TIMEOUT_MS).await
     }
 
-    /// Tries to sync the metadata, unless an attempt that started at most a moment before this call has finished.
+    /// Tries to sync the metadata, unless a sync that started very shortly before this call has already finished.
     ///
     /// This is for frequent requests that must also be served without a controller.
     pub fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
@@ -39,9 +38,9 @@ impl Broker {
         async move {
             let refreshed_at = &broker.0.metadata_refreshed_at;
             if called_at.ms_since(Millis(refreshed_at.load(Ordering::Acquire))) >= METADATA_REFRESH_INTERVAL_MS {
-                // The start time counts, because the process may be frozen while the reply is on its way.
+                // Record the start time, because the process may be frozen while the reply is in flight.
                 let started_at = broker.0.context.now();
-                broker.sync_within(METADATA_REFRESH_MS_MAX).await;
+                broker.sync_within(METADATA_REFRESH_TIMEOUT_MS).await;
                 refreshed_at.fetch_max(started_at.0, Ordering::Release);
             }
         }
@@ -51,9 +50,9 @@ impl Broker {
         let Some(epoch) = self.epoch() else { return false };
         let no_op = Command::AlterPartitions(AlterPartitions { leader: self.node(), epoch, partitions: Vec::new() });
         let sync = async {
-            let (origin, command_timeout) = (itself("SyncMetadata"), Duration::from_millis(COMMAND_PATIENCE_MS));
+            let (origin, command_timeout) = (broker_origin("SyncMetadata"), Duration::from_millis(COMMAND_TIMEOUT_MS));
             let Ok((_, index)) = self.0.link.submit(&no_op, &origin, command_timeout).await else { return false };
-            self.image_at(index).await;
+            self.wait_for_index(index).await;
             true
         };
         timeout(Duration::from_millis(timeout_ms), sync).await.unwrap_or(false)

@@ -1,18 +1,16 @@
-//! This node's broker: its registration, the metadata it follows, its log dirs, and the partitions in them.
+//! The broker role of a node: it registers with the controller, follows the metadata log and hosts partitions.
 //!
 //! ```text
-//!   metadata feed ─► subscription ─► partitions: open, lead, follow, remove ─► image, published to readers
-//!   APIs ──────────► Partition: one short lock around core and log ─► effects ─► runner, replication
+//!   metadata feed ─► partitions: open, lead, follow, remove ─► image, published to readers
+//!   API handlers ──► Partition: one lock around state machine and log ─► effects ─► effect runner, replication
 //!   other brokers ─► replication ─┘
 //! ```
 //!
-//! A `Partition` is a value behind a short mutex: the core that decides (`replica`) and the log that stores (`log`).
-//! Every call does its work at once, on the reactor that makes it; nothing awaits under the lock, and no lock is taken
-//! under it. What takes time or talks to others is handed out as a `PartitionEffect`.
+//! A `Partition` holds a state machine (`replica`) and a log (`log`) behind one briefly held mutex. Each call runs
+//! synchronously on the caller's reactor, and never awaits or takes another lock while holding the mutex. Slow or
+//! remote work is emitted as a `PartitionEffect`. An idle partition has no task, timer or file descriptor.
 //!
-//! A broker talks to controllers only by `rpc`, also to the one in its own process.
-//!
-//! Absent on purpose: tasks, timers and descriptors of idle partitions; decisions about the cluster (the controller's).
+//! The controller makes all cluster-wide decisions. The broker reaches it only through `rpc`, even in the same process.
 
 mod directory_queue;
 mod log_dirs;
@@ -43,11 +41,11 @@ mod transactions;
 mod upkeep;
 mod view;
 
-pub use coordinators::{CONSUMER_OFFSETS, Hosted, InternalTopic, Shard, TRANSACTION_STATE};
+pub use coordinators::{CONSUMER_OFFSETS, HostedCoordinator, InternalTopic, Shard, TRANSACTION_STATE};
 pub use handle::Broker;
-pub use joining::{Joining, Note};
+pub use joining::{EpochWriter, JoinInfo};
 pub use link::{ControllerLink, SubmitError};
-pub use log_dirs::{DirReport, LogDirs, MissingLogDir, check_for_missing_log_dirs};
-pub use partitions::{Offline, Partitions};
-pub use running::{Identity, Running};
-pub use transactions::Claim;
+pub use log_dirs::{LogDirReport, LogDirs, MissingLogDir, check_for_missing_log_dirs};
+pub use partitions::{OfflineReplica, Partitions};
+pub use running::{BrokerIdentity, RunningBroker};
+pub use transactions::TransactionClaim;

@@ -1,7 +1,7 @@
-//! The partitions of this node, and how metadata makes them lead, follow or go.
+//! The table of this broker's partitions. New metadata opens them, makes them leader or follower, or removes them.
 //!
-//! Invariants: each replica that the metadata assigns to this node is in the table, in the directory queue, or among
-//! the offline ones. The work is proportional to what has changed.
+//! Every replica that is assigned to this broker is in the table, in the directory queue, or offline. The cost of
+//! applying metadata is proportional to the size of the change.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 use tracing::{error, info};
 
-use super::directory_queue::{DirectoryQueue, Key};
-use super::emptied::check_not_emptied;
+use super::directory_queue::{DirectoryQueue, PartitionKey};
+use super::emptied::check_not_wiped;
 use super::log_dirs::LogDirs;
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
-use crate::config::Resolved;
+use crate::config::ResolvedConfig;
 use crate::log::LogError;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
@@ -27,57 +27,57 @@ use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, Partition, TargetRole, TrafficCounts};
 use crate::partition::{PartitionError, TopicSettings};
 use crate::replica::follower::Leadership;
-use crate::replica::isr::{Replica, Standing};
-use crate::replica::leader::Assignment;
+use crate::replica::isr::{BrokerStatus, ReplicaInfo};
+use crate::replica::leader::LeaderAssignment;
 
-/// The table of partitions.
+/// The open and offline replicas of this broker.
 pub struct Partitions {
     context: Arc<BrokerContext>,
     log_dirs: Arc<LogDirs>,
-    node: Resolved,
+    node: ResolvedConfig,
     pub(super) directories: DirectoryQueue,
-    table: RwLock<BTreeMap<Key, Arc<Partition>>>,
-    offline: watch::Sender<BTreeMap<Key, Offline>>,
+    table: RwLock<BTreeMap<PartitionKey, Arc<Partition>>>,
+    offline: watch::Sender<BTreeMap<PartitionKey, OfflineReplica>>,
     /// The partitions that had no leader when their role was last applied, and whether their directory is missing.
-    leaderless: Mutex<BTreeMap<Key, bool>>,
-    /// Of partitions that are no more, so that the sums over all never fall.
+    leaderless: Mutex<BTreeMap<PartitionKey, bool>>,
+    /// The traffic of removed partitions, kept so that broker-wide totals never decrease.
     traffic_of_deleted: Mutex<TrafficCounts>,
 }
 
 /// The result of opening a log in the background.
-pub(super) struct Opened {
-    key: Key,
+pub(super) struct OpenedLog {
+    key: PartitionKey,
     name: Arc<str>,
     result: OpenResult,
 }
 
-/// An opened partition, or `None` if it has no directory and must not get one yet.
+/// An opened partition, or `None` if it has no directory and one must not be created yet.
 type OpenResult = Result<Option<Arc<Partition>>, PartitionError>;
 
-/// A replica that this node should have, and whose log cannot be used: its disk failed or is full, or it was damaged
-/// where it was durable. Its files are left as they are.
+/// An assigned replica whose log is unusable, because its disk failed or is full, or durable data is corrupt. Its files
+/// are left untouched.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Offline {
+pub struct OfflineReplica {
     pub topic: Arc<str>,
     pub index: PartitionIndex,
-    pub why: Arc<str>,
+    pub reason: Arc<str>,
     cause: OfflineCause,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum OfflineCause {
-    /// The log dir is full. Opening is retried, and the replica is not reported to the controller.
+    /// The log directory is full. Opening is retried, and the replica is not reported to the controller.
     NoSpace,
-    /// The log could not be opened, or its log dir has failed.
+    /// The log could not be opened, or its log directory has failed.
     Unusable,
     /// The log is newer than the metadata. It is kept even if the metadata removes the replica.
     NewerThanMetadata,
-    /// The log failed while it was in use. Only the next start recovers it; this run would treat it as cleanly closed.
+    /// The log failed while in use. It needs a restart, because reopening it now would skip recovery.
     FailedInUse,
 }
 
 impl Partitions {
-    pub fn new(context: Arc<BrokerContext>, log_dirs: Arc<LogDirs>, node: Resolved) -> Self {
+    pub fn new(context: Arc<BrokerContext>, log_dirs: Arc<LogDirs>, node: ResolvedConfig) -> Self {
         let (directories, table, offline, leaderless, traffic_of_deleted) = Default::default();
         Self { context, log_dirs, node, directories, table, offline, leaderless, traffic_of_deleted }
     }
@@ -90,105 +90,105 @@ impl Partitions {
         *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The replicas that this node should have and cannot use.
-    pub fn all_offline(&self) -> Vec<Offline> {
+    /// Returns the replicas that are assigned to this broker but cannot be used.
+    pub fn all_offline(&self) -> Vec<OfflineReplica> {
         self.offline.borrow().values().cloned().collect()
     }
 
-    /// Offline replicas that the controller must know of; not those that only want room.
-    pub fn lost(&self) -> Vec<Key> {
+    /// Returns the offline replicas to report to the controller, which excludes those that only lack disk space.
+    pub fn failed_replicas(&self) -> Vec<PartitionKey> {
         self.offline_keys(|replica| replica.cause != OfflineCause::NoSpace)
     }
 
-    /// Offline replicas that only want room: opening them is tried again.
-    pub fn wanting_room(&self) -> Vec<Key> {
+    /// Returns the replicas that are offline only because their disk is full. Opening them is retried.
+    pub fn no_space_replicas(&self) -> Vec<PartitionKey> {
         self.offline_keys(|replica| replica.cause == OfflineCause::NoSpace)
     }
 
-    fn offline_keys(&self, is_meant: impl Fn(&Offline) -> bool) -> Vec<Key> {
-        self.offline.borrow().iter().filter(|(_, replica)| is_meant(replica)).map(|(key, _)| *key).collect()
+    fn offline_keys(&self, filter: impl Fn(&OfflineReplica) -> bool) -> Vec<PartitionKey> {
+        self.offline.borrow().iter().filter(|(_, replica)| filter(replica)).map(|(key, _)| *key).collect()
     }
 
-    fn needs_restart(&self, key: Key) -> bool {
+    fn needs_restart(&self, key: PartitionKey) -> bool {
         self.offline.borrow().get(&key).is_some_and(|replica| replica.cause == OfflineCause::FailedInUse)
     }
 
-    /// Notified whenever the set of offline replicas changes.
-    pub(super) fn watch_offline(&self) -> watch::Receiver<BTreeMap<Key, Offline>> {
+    /// Subscribes to changes in the set of offline replicas.
+    pub(super) fn watch_offline(&self) -> watch::Receiver<BTreeMap<PartitionKey, OfflineReplica>> {
         self.offline.subscribe()
     }
 
-    /// Why a replica cannot be used, if it cannot.
-    pub fn why_offline(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<str>> {
-        self.offline.borrow().get(&(topic, index)).map(|offline| Arc::clone(&offline.why))
+    /// Returns the reason that a replica is offline, if it is.
+    pub fn offline_reason(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<str>> {
+        self.offline.borrow().get(&(topic, index)).map(|offline| Arc::clone(&offline.reason))
     }
 
-    /// Whether this very partition is still one of ours.
-    pub fn has(&self, partition: &Arc<Partition>) -> bool {
-        self.get(partition.topic, partition.index).is_some_and(|ours| Arc::ptr_eq(&ours, partition))
+    /// Returns whether this `Partition` instance is still in the table.
+    pub fn contains(&self, partition: &Arc<Partition>) -> bool {
+        self.get(partition.topic, partition.index).is_some_and(|current| Arc::ptr_eq(&current, partition))
     }
 
     pub fn all(&self) -> Vec<Arc<Partition>> {
         self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// First step of applying an image: removes the partitions of deleted topics. Waits for the disk, as the third step
-    /// does.
+    /// Removes the partitions of deleted topics (step 1 of applying an image). Blocks on disk I/O.
     pub fn remove_deleted(&self, delta: &Delta) {
         for id in delta.topics.iter().filter(|(_, changed)| changed.deleted).map(|(id, _)| id) {
             self.remove_topic(*id);
         }
     }
 
-    /// Second step: has the partitions whose settings have changed take them up, together with their roles.
+    /// Applies changed topic settings to partitions, together with their roles (step 2 of applying an image).
     pub fn configure(&self, image: &Image, delta: &Delta) {
         self.context.copy_throttle.on_metadata(image, self.context.me);
         if delta.configs.is_empty() {
             return;
         }
-        let concerns_all =
+        let affects_all =
             [ConfigScope::Cluster, ConfigScope::Node(self.context.me)].iter().any(|it| delta.configs.contains(it));
-        let concerned =
-            |partition: &Partition| concerns_all || delta.configs.contains(&ConfigScope::Topic(partition.topic));
-        for partition in self.all().into_iter().filter(|partition| concerned(partition)) {
+        let is_affected =
+            |partition: &Partition| affects_all || delta.configs.contains(&ConfigScope::Topic(partition.topic));
+        for partition in self.all().into_iter().filter(|partition| is_affected(partition)) {
             let topic = image.topics().get(partition.topic);
             let Some(role) = topic.and_then(|topic| target_role(image, topic, partition.index, self.context.me)) else {
-                continue; // it is about to be removed
+                continue; // the replica is about to be removed
             };
-            let settings = TopicSettings::of(partition.topic, image, self.context.me, &self.node);
+            let settings = TopicSettings::resolve(partition.topic, image, self.context.me, &self.node);
             if let Err(error) = partition.configure(settings, &role) {
-                tell_of_failure(&partition.name, partition.index, &error);
+                log_failure(&partition.name, partition.index, &error);
             }
         }
     }
 
-    /// Third step: applies the role of each of these partitions, or has its log opened first. Returns how many are led
-    /// here that were not before.
+    /// Applies the role of each changed partition, opening its log first if necessary (step 3 of applying an image).
+    /// Returns the number of partitions that this broker has become the leader of. Blocks on disk I/O.
     pub fn apply_metadata(&self, image: &Image, changed: &[(TopicId, PartitionIndex)]) -> usize {
-        let led = |partition: Arc<Partition>| partition.led_epoch().is_some();
-        let mut taken_over = 0;
+        let is_leader = |partition: Arc<Partition>| partition.epoch_if_leader().is_some();
+        let mut new_leaders = 0;
         for (id, index) in changed {
             let Some(topic) = image.topics().get(*id) else { continue };
-            let led_before = self.get(*id, *index).is_some_and(led);
+            let was_leader = self.get(*id, *index).is_some_and(is_leader);
             self.assign(image, topic, *index);
-            taken_over += usize::from(!led_before && self.get(*id, *index).is_some_and(led));
+            new_leaders += usize::from(!was_leader && self.get(*id, *index).is_some_and(is_leader));
         }
-        taken_over
+        new_leaders
     }
 
-    /// Deletes or sets aside the replicas that this node should not have. Runs once, after the others were opened.
+    /// Deletes or sets aside the replicas that are not assigned to this broker. Runs once, after startup has opened the
+    /// rest.
     pub fn remove_strays(&self, image: &Image, recovery: RecoveryId) {
         // An offline replica may have a damaged topic id, so the id in its directory proves nothing.
         let is_in_use = |name: &str, index| {
             let topic = image.topics().named(name).map(|topic| topic.id);
-            topic.is_some_and(|id| self.get(id, index).is_some() || self.why_offline(id, index).is_some())
+            topic.is_some_and(|id| self.get(id, index).is_some() || self.offline_reason(id, index).is_some())
         };
         self.log_dirs.remove_unassigned(image, self.context.me, recovery, is_in_use);
     }
 
     /// Returns the log ends of the replicated partitions that have no leader in `image`.
     pub(super) fn leaderless_log_ends(&self, image: &Image) -> LogEnds {
-        let log_end = |(&(topic, index), &is_missing): (&Key, &bool)| {
+        let log_end = |(&(topic, index), &is_missing): (&PartitionKey, &bool)| {
             let assigned = image.topics().get(topic)?.partition(index).filter(|it| it.state.leader.is_none())?;
             let end = self.get(topic, index).map(|it| it.end_with_epoch()).or(is_missing.then_some(LogEnd::MISSING))?;
             Some(((topic, index), (assigned.state.leader_epoch, end)))
@@ -197,14 +197,14 @@ impl Partitions {
         leaderless.iter().filter_map(log_end).collect()
     }
 
-    fn leaderless(&self) -> MutexGuard<'_, BTreeMap<Key, bool>> {
+    fn leaderless(&self) -> MutexGuard<'_, BTreeMap<PartitionKey, bool>> {
         self.leaderless.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Last step: tells the partitions of changed nodes.
-    pub fn settle(&self, old: &Image, new: &Image, delta: &Delta) {
+    /// Notifies partitions of the brokers whose status changed (the last step of applying an image).
+    pub fn apply_node_changes(&self, old: &Image, new: &Image, delta: &Delta) {
         for node in &delta.nodes {
-            self.node_changed(old, new, *node);
+            self.on_node_changed(old, new, *node);
         }
     }
 
@@ -216,9 +216,9 @@ impl Partitions {
         if self.needs_restart(key) {
             return;
         }
-        let is_compared = topic.partition(index).is_some_and(|it| it.replicas.len() > 1 || it.awaits_recovery());
+        let reports_log_end = topic.partition(index).is_some_and(|it| it.replicas.len() > 1 || it.awaits_recovery());
         match role {
-            TargetRole::Wait if is_compared => self.leaderless().insert(key, false),
+            TargetRole::Wait if reports_log_end => self.leaderless().insert(key, false),
             _ => self.leaderless().remove(&key),
         };
         let partition = match self.get(topic.id, index) {
@@ -227,25 +227,25 @@ impl Partitions {
             known => known,
         };
         if let Some(Err(error)) = partition.map(|partition| partition.apply_role(&role)) {
-            tell_of_failure(name, index, &error);
+            log_failure(name, index, &error);
         }
     }
 
     /// Opens a queued log, unless it is open already or `image` no longer assigns it to this node.
-    pub(super) fn open_queued(&self, image: &Image, key: Key) -> Option<Opened> {
+    pub(super) fn open_queued(&self, image: &Image, key: PartitionKey) -> Option<OpenedLog> {
         let topic = image.topics().get(key.0)?;
-        topic.partition(key.1)?.place(self.context.me)?;
-        // A partition that fails leaves the table and becomes offline in one step, so this order misses neither state.
+        topic.partition(key.1)?.position(self.context.me)?;
+        // A failing partition leaves the table and goes offline atomically, so checking in this order misses neither.
         if self.get(key.0, key.1).is_some() || self.needs_restart(key) {
             return None;
         }
-        Some(Opened { key, name: Arc::clone(&topic.name), result: self.open(image, topic, key.1) })
+        Some(OpenedLog { key, name: Arc::clone(&topic.name), result: self.open(image, topic, key.1) })
     }
 
     /// Adds logs that were opened in the background to the table. `image` may have changed in the meantime.
-    pub(super) fn install(&self, image: &Image, opened: Vec<Opened>) {
+    pub(super) fn install(&self, image: &Image, opened: Vec<OpenedLog>) {
         let me = self.context.me;
-        for Opened { key, name, result } in opened {
+        for OpenedLog { key, name, result } in opened {
             let role = image.topics().get(key.0).and_then(|topic| target_role(image, topic, key.1, me));
             // If the replica was removed and then assigned again, it is opened again after the removal.
             let Some(role) = role.filter(|_| !self.directories.has_removal(key)) else {
@@ -255,41 +255,42 @@ impl Partitions {
                 }
                 continue;
             };
-            let settings = TopicSettings::of(key.0, image, me, &self.node);
+            let settings = TopicSettings::resolve(key.0, image, me, &self.node);
             if let Some(Err(error)) = self.insert(key, &name, result).map(|it| it.configure(settings, &role)) {
-                tell_of_failure(&name, key.1, &error);
+                log_failure(&name, key.1, &error);
             }
         }
-        // The session reports the log ends of leaderless partitions when it is woken.
+        // Wake the session task, so that it reports the log ends of leaderless partitions.
         self.offline.send_modify(|_| {});
     }
 
     fn open(&self, image: &Image, topic: &Topic, index: PartitionIndex) -> OpenResult {
         let Some(assigned) = topic.partition(index) else { return Ok(None) };
-        // A replica that a reassignment adds is copied from the leader. A stray would be truncated to match it.
-        if assigned.awaits_recovery() || assigned.settled().any(|node| node == self.context.me) {
+        // Do not restore a stray for a replica that a reassignment adds, because it would be truncated to match the
+        // leader.
+        if assigned.awaits_recovery() || assigned.original_replicas().any(|node| node == self.context.me) {
             self.log_dirs.restore_stray((topic.id, &topic.name, index), assigned.state.leader_epoch)?;
         }
-        // The replica was moved or deleted in the lost history. A new, empty log must not be mistaken for it.
+        // Metadata that has since been lost moved or deleted this replica. Do not create an empty log in its place.
         if assigned.awaits_recovery() && self.log_dirs.lacks(topic.id, &topic.name, index)? {
             return Ok(None);
         }
-        check_not_emptied(topic, index, self.context.me, &self.log_dirs)?;
-        let settings = TopicSettings::of(topic.id, image, self.context.me, &self.node);
+        check_not_wiped(topic, index, self.context.me, &self.log_dirs)?;
+        let settings = TopicSettings::resolve(topic.id, image, self.context.me, &self.node);
         let partition =
             self.log_dirs.open_partition(&self.context, (topic.id, Arc::clone(&topic.name), index), settings)?;
         // Replication would truncate such a log, or append to it in epochs that were already used.
         if partition.end_with_epoch().epoch > assigned.state.leader_epoch {
             return Err(PartitionError::NewerThanMetadata);
         }
-        if settings.keep.compact.is_some() && is_leftover(&partition, assigned, self.context.me) {
+        if settings.cleanup.compact.is_some() && is_leftover(&partition, assigned, self.context.me) {
             partition.require_fresh_copy();
         }
         Ok(Some(partition))
     }
 
     /// Adds an opened partition to the table and returns it, or records that it is offline.
-    fn insert(&self, key: Key, name: &Arc<str>, opened: OpenResult) -> Option<Arc<Partition>> {
+    fn insert(&self, key: PartitionKey, name: &Arc<str>, opened: OpenResult) -> Option<Arc<Partition>> {
         let Some(opened) = opened.transpose() else {
             self.leaderless().entry(key).and_modify(|is_missing| *is_missing = true);
             return None;
@@ -297,66 +298,73 @@ impl Partitions {
         let inserted = opened.and_then(|partition| {
             self.table().insert(key, Arc::clone(&partition));
             self.offline.send_if_modified(|offline| offline.remove(&key).is_some());
-            // Its log dir may have failed, and been emptied into the offline ones, before it was in the table.
-            let Some(why) = self.log_dirs.why_failed(&partition) else { return Ok(partition) };
+            // The log directory may have failed, and its partitions gone offline, before this one entered the table.
+            let Some(reason) = self.log_dirs.failure_reason(&partition) else { return Ok(partition) };
             self.table().remove(&key);
-            Err(PartitionError::Storage(why.to_string()))
+            Err(PartitionError::Storage(reason.to_string()))
         });
         // Opening may be retried many times, so only a new error is logged.
         if let Err(error) = &inserted
-            && self.note_offline(key, name, error)
+            && self.mark_offline(key, name, error)
         {
-            tell_of_failure(name, key.1, error);
+            log_failure(name, key.1, error);
         }
         inserted.ok()
     }
 
-    /// Stops using the partitions of a log dir that has failed.
-    pub fn give_up_dir(&self, dir: &Path, cause: &LogError) {
-        let gone: Vec<_> = self.table().extract_if(.., |_, partition| partition.log_dir() == dir).collect();
-        let cause_told = PartitionError::Storage(cause.to_string());
-        for (key, partition) in gone {
-            self.note_offline(key, &partition.name, &cause_told);
+    /// Takes all partitions in a failed log directory offline.
+    pub fn fail_dir(&self, dir: &Path, cause: &LogError) {
+        let removed: Vec<_> = self.table().extract_if(.., |_, partition| partition.log_dir() == dir).collect();
+        let error = PartitionError::Storage(cause.to_string());
+        for (key, partition) in removed {
+            self.mark_offline(key, &partition.name, &error);
             partition.on_failed_flush(cause);
             drop(partition.apply_role(&TargetRole::Wait));
         }
     }
 
-    /// Stops using a partition whose log has failed, though its log dir has not: the controller hears of it and has
-    /// another replica lead. Waits for the disk.
-    pub fn give_up(&self, partition: &Arc<Partition>, cause: &str) {
-        if !self.has(partition) {
-            return; // it was removed, or given up with its log dir
+    /// Takes a partition offline whose log has failed although its log directory has not. The controller is then
+    /// notified and elects another leader. Blocks on disk I/O.
+    pub fn fail_partition(&self, partition: &Arc<Partition>, cause: &str) {
+        if !self.contains(partition) {
+            return; // already removed, or taken offline with its log directory
         }
         drop(partition.apply_role(&TargetRole::Wait));
         partition.mark_removed();
         let (key, topic) = ((partition.topic, partition.index), Arc::clone(&partition.name));
-        let offline = Offline { topic, index: key.1, why: cause.into(), cause: OfflineCause::FailedInUse };
+        let offline = OfflineReplica { topic, index: key.1, reason: cause.into(), cause: OfflineCause::FailedInUse };
         {
-            // At once: whoever does not find it in the table any more must find why, or would open it anew.
+            // Update both maps under the table lock, or a concurrent caller would find neither entry and reopen the
+            // log.
             let mut table = self.table();
-            if table.extract_if(key..=key, |_, ours| Arc::ptr_eq(ours, partition)).next().is_none() {
+            if table.extract_if(key..=key, |_, current| Arc::ptr_eq(current, partition)).next().is_none() {
                 return;
             }
             self.offline.send_modify(|all| drop(all.insert(key, offline)));
         }
         let (topic, index) = (&partition.name, partition.index);
-        error!(event = "partition.log_failed", %topic, partition = %index, cause, "it is offline until a restart");
+        error!(
+            event = "partition.log_failed",
+            %topic,
+            partition = %index,
+            cause,
+            "a log failed; restart to recover it"
+        );
     }
 
-    fn table(&self) -> RwLockWriteGuard<'_, BTreeMap<Key, Arc<Partition>>> {
+    fn table(&self) -> RwLockWriteGuard<'_, BTreeMap<PartitionKey, Arc<Partition>>> {
         self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether that is new.
-    fn note_offline(&self, key: Key, name: &Arc<str>, error: &PartitionError) -> bool {
+    /// Records that a replica is offline. Returns whether its entry changed.
+    fn mark_offline(&self, key: PartitionKey, name: &Arc<str>, error: &PartitionError) -> bool {
         let cause = match error {
             PartitionError::NoSpace => OfflineCause::NoSpace,
             PartitionError::NewerThanMetadata => OfflineCause::NewerThanMetadata,
             _ => OfflineCause::Unusable,
         };
-        let now = Offline { topic: Arc::clone(name), index: key.1, why: error.to_string().into(), cause };
-        self.offline.send_if_modified(|offline| offline.insert(key, now.clone()) != Some(now))
+        let replica = OfflineReplica { topic: Arc::clone(name), index: key.1, reason: error.to_string().into(), cause };
+        self.offline.send_if_modified(|offline| offline.insert(key, replica.clone()) != Some(replica))
     }
 
     fn remove_topic(&self, topic: TopicId) {
@@ -368,49 +376,55 @@ impl Partitions {
         self.remove_all((topic, index)..=(topic, index));
     }
 
-    fn remove_all(&self, keys: RangeInclusive<Key>) {
+    fn remove_all(&self, keys: RangeInclusive<PartitionKey>) {
         self.leaderless().extract_if(keys.clone(), |_, _| true).for_each(drop);
-        let gone: Vec<_> = self.table().extract_if(keys.clone(), |_, _| true).collect();
-        for (_, partition) in gone {
+        let removed: Vec<_> = self.table().extract_if(keys.clone(), |_, _| true).collect();
+        for (_, partition) in removed {
             partition.mark_removed();
-            // Clients that wait for it are refused as by a replica that does not lead, and look elsewhere.
+            // Fail waiting clients with a not-leader error, so that they look for the new leader.
             drop(partition.apply_role(&TargetRole::Wait));
             *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner) += partition.traffic.counts();
             self.remove_directory((partition.topic, partition.index), &partition.name);
         }
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         self.offline.send_if_modified(|offline| {
-            gone = offline.extract_if(keys, |_, _| true).collect();
-            !gone.is_empty()
+            removed = offline.extract_if(keys, |_, _| true).collect();
+            !removed.is_empty()
         });
-        // The next start decides about a log that is newer than the metadata.
-        gone.retain(|(_, replica)| replica.cause != OfflineCause::NewerThanMetadata);
-        gone.iter().for_each(|(key, replica)| self.remove_directory(*key, &replica.topic));
+        // Keep a log that is newer than the metadata. The next start decides what to do with it.
+        removed.retain(|(_, replica)| replica.cause != OfflineCause::NewerThanMetadata);
+        removed.iter().for_each(|(key, replica)| self.remove_directory(*key, &replica.topic));
     }
 
-    fn remove_directory(&self, key: Key, name: &Arc<str>) {
+    fn remove_directory(&self, key: PartitionKey, name: &Arc<str>) {
         if !self.directories.push_removal(key, name) {
             self.remove_files(key, name);
         }
     }
 
-    pub(super) fn remove_files(&self, (topic, index): Key, name: &str) {
+    pub(super) fn remove_files(&self, (topic, index): PartitionKey, name: &str) {
         match self.log_dirs.remove_partition(topic, name, index) {
-            Ok(()) => info!(event = "partition.removed", topic = %name, partition = %index, "a replica was removed"),
+            Ok(()) => info!(event = "partition.removed", topic = %name, partition = %index, "removed a replica"),
             Err(error) => {
-                error!(event = "partition.remove_failed", topic = %name, partition = %index, %error, "files are left");
+                error!(
+                    event = "partition.remove_failed",
+                    topic = %name,
+                    partition = %index,
+                    %error,
+                    "failed to remove a replica"
+                );
             }
         }
     }
 
-    /// A broker was registered, fenced or the like: the leaders of its partitions must know.
-    fn node_changed(&self, old: &Image, new: &Image, node: NodeId) {
-        if standing(new, node) == standing(old, node) {
+    /// Notifies the local partitions that have a replica on `node` when its status changes, such as by fencing.
+    fn on_node_changed(&self, old: &Image, new: &Image, node: NodeId) {
+        if broker_status(new, node) == broker_status(old, node) {
             return;
         }
         for (topic, index, assigned) in new.topics().hosted_by(node) {
             if let Some(partition) = self.get(topic.id, index) {
-                partition.on_broker_changed(node, standing_in(new, assigned, node));
+                partition.on_broker_changed(node, replica_status(new, assigned, node));
             }
         }
     }
@@ -422,19 +436,19 @@ fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
     assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
 }
 
-fn tell_of_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {
-    error!(event = "partition.failed", %topic, partition = %index, %error, "a replica cannot serve");
+fn log_failure(topic: &str, index: PartitionIndex, error: &PartitionError) {
+    error!(event = "partition.failed", %topic, partition = %index, %error, "a replica failed");
 }
 
-/// What metadata wants of this node's replica; none if it has none.
+/// Returns the role that the metadata gives this broker's replica, or `None` if it has no replica.
 fn target_role(image: &Image, topic: &Topic, index: PartitionIndex, me: NodeId) -> Option<TargetRole> {
-    let assigned = topic.partition(index).filter(|assigned| assigned.place(me).is_some())?;
+    let assigned = topic.partition(index).filter(|assigned| assigned.position(me).is_some())?;
     let state = &assigned.state;
-    if Mutant::LeavingReplicaDeleted.lives() && assigned.only(me).is_subset_of(state.removing) {
+    if Mutant::LeavingReplicaDeleted.is_enabled() && assigned.only(me).is_subset_of(state.removing) {
         return None;
     }
     Some(match state.leader {
-        Some(leader) if leader == me => TargetRole::Lead(Assignment {
+        Some(leader) if leader == me => TargetRole::Lead(LeaderAssignment {
             leader_epoch: state.leader_epoch,
             partition_epoch: state.partition_epoch,
             replicas: replicas(image, assigned),
@@ -451,31 +465,32 @@ fn target_role(image: &Image, topic: &Topic, index: PartitionIndex, me: NodeId) 
     })
 }
 
-fn replicas(image: &Image, assigned: &Assigned) -> Vec<Replica> {
-    let places = assigned.replicas.iter().enumerate();
-    places
-        .map(|(place, id)| Replica {
+fn replicas(image: &Image, assigned: &Assigned) -> Vec<ReplicaInfo> {
+    let positions = assigned.replicas.iter().enumerate();
+    positions
+        .map(|(position, id)| ReplicaInfo {
             id: *id,
-            in_isr: assigned.state.isr.has(place),
-            adding: assigned.state.adding.has(place),
-            standing: standing_in(image, assigned, *id),
+            in_isr: assigned.state.isr.contains(position),
+            adding: assigned.state.adding.contains(position),
+            status: replica_status(image, assigned, *id),
         })
         .collect()
 }
 
-/// A replica that its node cannot read or write is as good as none, though the node is there: waiting for it would hold
-/// up every commit, and naming it would have every change of the ISR refused.
-fn standing_in(image: &Image, assigned: &Assigned, node: NodeId) -> Standing {
+/// Returns a broker's status for one partition, treating it as inactive if its replica is offline. Otherwise the leader
+/// would delay every commit for that replica, and the controller would reject every ISR change that includes it.
+fn replica_status(image: &Image, assigned: &Assigned, node: NodeId) -> BrokerStatus {
     let is_offline = !assigned.only(node).and(assigned.state.offline).is_empty();
-    let standing = standing(image, node);
-    Standing { active: standing.active && !is_offline, ..standing }
+    let status = broker_status(image, node);
+    BrokerStatus { active: status.active && !is_offline, ..status }
 }
 
-/// What leaders must know of a broker. One that is not registered counts as inactive.
-fn standing(image: &Image, node: NodeId) -> Standing {
-    let unknown = Standing { broker_epoch: BrokerEpoch(-1), active: false, full: false };
-    let standing = |node: &Node| Standing { broker_epoch: node.epoch, active: node.is_active(), full: node.is_full() };
-    image.nodes().get(node).map_or(unknown, standing)
+/// Returns the broker status that partition leaders need. An unregistered broker counts as inactive.
+fn broker_status(image: &Image, node: NodeId) -> BrokerStatus {
+    let unknown = BrokerStatus { broker_epoch: BrokerEpoch(-1), active: false, disk_full: false };
+    let status =
+        |node: &Node| BrokerStatus { broker_epoch: node.epoch, active: node.is_active(), disk_full: node.is_full() };
+    image.nodes().get(node).map_or(unknown, status)
 }
 
 #[cfg(test)]
@@ -483,34 +498,36 @@ mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
     use crate::base::ids::{DirectoryId, MetadataIndex, Uuid};
-    use crate::metadata::Fact;
+    use crate::metadata::MetadataRecord;
     use crate::metadata::nodes::Registration;
     use crate::metadata::partitions::{PartitionState, ReplicaSet};
 
     #[test]
-    fn a_leader_does_not_count_on_a_replica_that_is_offline() {
+    fn leader_treats_an_offline_replica_as_inactive() {
         let replicas = [1, 2, 3].map(NodeId);
         let mut image = Image::default();
         for node in replicas {
             let (epoch, number) = (BrokerEpoch(node.0.into()), node.0 as u8);
             let registration = Box::new(Registration::example(number));
             let directory = DirectoryId(Uuid([number; 16]));
-            image.apply(MetadataIndex(1), &Fact::NodeIdAllocated { node, directory });
-            image.apply(MetadataIndex(1), &Fact::NodeRegistered { node, epoch, at: WallMillis(0), registration });
-            image.apply(MetadataIndex(1), &Fact::NodeUnfenced { node, epoch });
+            image.apply(MetadataIndex(1), &MetadataRecord::NodeIdAllocated { node, directory });
+            image.apply(
+                MetadataIndex(1),
+                &MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration },
+            );
+            image.apply(MetadataIndex(1), &MetadataRecord::NodeUnfenced { node, epoch });
         }
         let (isr, offline, leader) = (ReplicaSet(0b101), ReplicaSet(0b010), Some(NodeId(1)));
         let state = PartitionState { isr, offline, leader, ..PartitionState::default() };
         let (topic, first) = (TopicId(Uuid([7; 16])), PartitionIndex(0));
         let partitions = vec![Assigned { replicas: replicas.into(), state }];
-        image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: "orders".into() });
-        image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic, first, partitions });
-        let topic = image.topics().get(topic).expect("it was created");
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "orders".into() });
+        image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first, partitions });
+        let topic = image.topics().get(topic).expect("the topic was created");
         let Some(TargetRole::Lead(assignment)) = target_role(&image, topic, first, NodeId(1)) else {
-            panic!("node 1 leads");
+            panic!("node 1 should be the leader");
         };
-        let active: Vec<_> =
-            assignment.replicas.iter().map(|replica| (replica.id.0, replica.standing.active)).collect();
+        let active: Vec<_> = assignment.replicas.iter().map(|replica| (replica.id.0, replica.status.active)).collect();
         assert_eq!(active, [(1, true), (2, false), (3, true)]);
     }
 }

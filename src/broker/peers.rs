@@ -1,4 +1,4 @@
-//! The connections to other brokers.
+//! A cache of connections to other brokers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::base::World;
 use crate::net::{Lane, Peer};
 
-/// The connections to other brokers, by their address.
+/// The connections to other brokers, by address.
 #[derive(Default)]
 pub(super) struct Peers(Mutex<BTreeMap<String, Arc<Peer>>>);
 
 impl Peers {
-    pub(super) fn at(&self, address: &str, world: &World) -> Arc<Peer> {
+    pub(super) fn get(&self, address: &str, world: &World) -> Arc<Peer> {
         let new = || Arc::new(Peer::new(Arc::clone(&world.network), address, Lane::Live));
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(peers.entry(address.to_owned()).or_insert_with(new))

@@ -1,4 +1,4 @@
-//! Ids for new producers, from blocks that the controller gives this broker.
+//! Allocates producer ids from blocks that the controller assigns to this broker.
 
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,49 +8,49 @@ use tokio::sync::Notify;
 use crate::base::ids::ProducerId;
 use crate::controller::ProducerIdBlock;
 
-/// The ids that this broker may give away.
+/// The unused producer ids of this broker's current block.
 pub struct ProducerIds {
     block: Mutex<ProducerIdBlock>,
-    /// Held by whoever asks for the next block, so that others wait for it instead of asking too.
-    asking: tokio::sync::Mutex<()>,
-    /// Told when there was none left for somebody who cannot wait.
-    pub(super) wanted: Notify,
+    /// Held while the next block is being fetched, so that concurrent callers wait instead of fetching too.
+    refill_lock: tokio::sync::Mutex<()>,
+    /// Notified when a caller that cannot wait found the block empty.
+    pub(super) refill_needed: Notify,
 }
 
 impl Default for ProducerIds {
     fn default() -> Self {
         Self {
             block: Mutex::new(ProducerIdBlock { first: ProducerId(0), len: 0 }),
-            asking: Default::default(),
-            wanted: Notify::new(),
+            refill_lock: Default::default(),
+            refill_needed: Notify::new(),
         }
     }
 }
 
 impl ProducerIds {
-    /// An id that nobody has had, if there is one at hand.
+    /// Returns an unused producer id, or `None` if the block is exhausted.
     pub(super) fn take(&self) -> Option<ProducerId> {
         let mut block = self.block();
         let id = block.first;
-        let is_left = block.len > 0;
-        if is_left {
+        let has_id = block.len > 0;
+        if has_id {
             *block = ProducerIdBlock { first: ProducerId(id.0 + 1), len: block.len - 1 };
         }
-        is_left.then_some(id)
+        has_id.then_some(id)
     }
 
-    /// The same for a coordinator, which cannot wait. If there is none, some are fetched until it tries again.
-    pub(super) fn take_now(&self) -> Option<ProducerId> {
+    /// Like `take`, but also triggers a background refill if the block is exhausted, so that a retry can succeed.
+    pub(super) fn take_or_refill(&self) -> Option<ProducerId> {
         let id = self.take();
         if id.is_none() {
-            self.wanted.notify_one();
+            self.refill_needed.notify_one();
         }
         id
     }
 
-    /// Has some at hand: those of the next block, if there are none left.
-    pub(super) async fn fill<E>(&self, next: impl Future<Output = Result<ProducerIdBlock, E>>) -> Result<(), E> {
-        let _alone = self.asking.lock().await;
+    /// Fetches the next block with `next` if the current one is exhausted.
+    pub(super) async fn refill<E>(&self, next: impl Future<Output = Result<ProducerIdBlock, E>>) -> Result<(), E> {
+        let _guard = self.refill_lock.lock().await;
         if self.block().len == 0 {
             let next = next.await?;
             *self.block() = next;

@@ -1,6 +1,6 @@
-//! Carries what leaders propose of their ISRs to the controller (Kafka's `AlterPartitionManager`).
+//! Sends the ISR changes that partition leaders propose to the controller, like Kafka's `AlterPartitionManager`.
 //!
-//! Invariant: every proposal's outcome is reported.
+//! The outcome of every proposal is reported back to its partition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,31 +10,34 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::Broker;
-use super::link::{SubmitError, itself};
-use crate::base::limits::COMMAND_PATIENCE_MS;
-use crate::controller::{AlterPartition, AlterPartitions, AlteredPartition, Command, IsrMember, Refusal, Reply};
-use crate::metadata::partitions::Recovery;
+use super::link::{SubmitError, broker_origin};
+use crate::base::limits::COMMAND_TIMEOUT_MS;
+use crate::controller::{AlterPartition, AlterPartitions, AlteredPartition, Command, IsrMember, RejectionCode, Reply};
+use crate::metadata::partitions::LeaderRecovery;
 use crate::partition::Partition;
-use crate::replica::isr::{Outcome, Proposal};
+use crate::replica::isr::{IsrProposal, ProposalOutcome};
 
-/// Sends the proposals that have gathered as one command, and reports what became of each.
-pub(super) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, Proposal)>) {
+/// Sends a batch of ISR proposals as one command, and reports each outcome to its partition.
+pub(super) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, IsrProposal)>) {
     let Some(epoch) = broker.epoch() else {
-        proposals.iter().for_each(|(partition, proposal)| partition.on_proposal_outcome(proposal, Outcome::Refused));
+        proposals
+            .iter()
+            .for_each(|(partition, proposal)| partition.on_proposal_outcome(proposal, ProposalOutcome::Rejected));
         return;
     };
     let command = Command::AlterPartitions(AlterPartitions {
         leader: broker.node(),
         epoch,
-        partitions: proposals.iter().map(|(partition, proposal)| wish(partition, proposal)).collect(),
+        partitions: proposals.iter().map(|(partition, proposal)| to_request(partition, proposal)).collect(),
     });
-    let patience = Duration::from_millis(COMMAND_PATIENCE_MS);
-    let altered = match submit(&broker, &command, patience).await {
+    let max_wait = Duration::from_millis(COMMAND_TIMEOUT_MS);
+    let altered = match submit(&broker, &command, max_wait).await {
         Ok(Reply::AlteredPartitions(altered)) => altered,
-        Ok(other) => unreachable!("AlterPartitions is not answered by {other:?}"),
+        Ok(other) => unreachable!("unexpected reply to AlterPartitions: {other:?}"),
         Err(error) => {
-            warn!(event = "isr.unanswered", %error, "changes of in-sync replicas were not answered");
-            let outcome = if let SubmitError::Refused(_) = error { Outcome::Refused } else { Outcome::Unknown };
+            warn!(event = "isr.update_failed", %error, "failed to submit ISR changes to the controller");
+            let outcome =
+                if let SubmitError::Rejected(_) = error { ProposalOutcome::Rejected } else { ProposalOutcome::Unknown };
             for (partition, proposal) in &proposals {
                 partition.on_proposal_outcome(proposal, outcome.clone());
             }
@@ -42,55 +45,57 @@ pub(super) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, Prop
         }
     };
     let accepted = proposals.iter().zip(&altered).filter(|(_, altered)| altered.outcome.is_ok());
-    tell_of_shrinks(accepted.map(|(proposal, _)| proposal));
+    log_isr_shrinks(accepted.map(|(proposal, _)| proposal));
     for ((partition, proposal), altered) in proposals.iter().zip(altered) {
         partition.on_proposal_outcome(proposal, outcome_of(altered));
     }
 }
 
-/// One line for each follower, with the first of its partitions: a slow one may lose thousands at once.
-fn tell_of_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, Proposal)>) {
-    let mut lost = BTreeMap::new();
+/// Logs one warning per lagging follower, naming only its first partition, because it may leave thousands of ISRs at
+/// once.
+fn log_isr_shrinks<'p>(accepted: impl Iterator<Item = &'p (Arc<Partition>, IsrProposal)>) {
+    let mut by_follower = BTreeMap::new();
     for (partition, proposal) in accepted {
-        proposal.lagging.iter().for_each(|follower| lost.entry(follower).or_insert((partition, 0)).1 += 1);
+        proposal.lagging.iter().for_each(|follower| by_follower.entry(follower).or_insert((partition, 0)).1 += 1);
     }
-    for (follower, (first, partitions)) in lost {
+    for (follower, (first, partitions)) in by_follower {
         warn!(event = "isr.shrunk", %follower, topic = %first.name, partition = %first.index, partitions,
-            "Shrinking ISR of so many partitions, this one among them: the follower has not caught up within \
-             replica.lag.time.max.ms, or within less if its disk is full");
+            "Shrinking ISR of one or more partitions: the follower did not catch up within replica.lag.time.max.ms, or \
+             within a shorter time if its disk is full");
     }
 }
 
-/// Has a command decided, and waits until this broker acts on the metadata that the answer is of: by then its leaders
-/// know the settings that the controller went by.
-async fn submit(broker: &Broker, command: &Command, patience: Duration) -> Result<Reply, SubmitError> {
-    let (reply, index) = broker.0.link.submit(command, &itself("AlterPartition"), patience).await?;
-    match timeout(patience, broker.image_at(index)).await {
+/// Submits a command and waits until this broker has applied the metadata that the reply is based on, so that its
+/// leaders know the settings that the controller used.
+async fn submit(broker: &Broker, command: &Command, max_wait: Duration) -> Result<Reply, SubmitError> {
+    let (reply, index) = broker.0.link.submit(command, &broker_origin("AlterPartition"), max_wait).await?;
+    match timeout(max_wait, broker.wait_for_index(index)).await {
         Ok(()) => Ok(reply),
-        Err(_) => Err(SubmitError::Unknown("this broker has not read the metadata of the answer in time".to_owned())),
+        Err(_) => Err(SubmitError::Unknown("timed out waiting for this broker to apply the result".to_owned())),
     }
 }
 
-fn wish(partition: &Partition, proposal: &Proposal) -> AlterPartition {
+fn to_request(partition: &Partition, proposal: &IsrProposal) -> AlterPartition {
     AlterPartition {
         topic: partition.topic,
         partition: partition.index,
         leader_epoch: proposal.leader_epoch,
         partition_epoch: proposal.partition_epoch,
         isr: proposal.isr.iter().map(|(node, epoch)| IsrMember { node: *node, epoch: *epoch }).collect(),
-        recovery: Recovery::Recovered,
+        recovery: LeaderRecovery::Recovered,
         flushed: proposal.flushed,
     }
 }
 
-fn outcome_of(altered: AlteredPartition) -> Outcome {
+fn outcome_of(altered: AlteredPartition) -> ProposalOutcome {
     match altered.outcome {
-        Ok(partition) => {
-            Outcome::Accepted { partition_epoch: partition.state.partition_epoch, isr: partition.isr().collect() }
-        }
-        Err(refused) => match refused.refusal {
-            Refusal::IneligibleReplica | Refusal::NotController => Outcome::Refused,
-            _ => Outcome::Outdated,
+        Ok(partition) => ProposalOutcome::Accepted {
+            partition_epoch: partition.state.partition_epoch,
+            isr: partition.isr().collect(),
+        },
+        Err(error) => match error.code {
+            RejectionCode::IneligibleReplica | RejectionCode::NotController => ProposalOutcome::Rejected,
+            _ => ProposalOutcome::Outdated,
         },
     }
 }

@@ -1,7 +1,7 @@
-//! Runs the effects of partitions (`PartitionEffect`): proposals to the controller, timers, flushes, truncations.
+//! Executes the effects that partitions emit (`PartitionEffect`): ISR proposals, timers, flushes and truncations.
 //!
-//! Invariant: a partition's flushes and truncations run one after another, since a flush in the middle of a truncation
-//! would vouch for what is being cut.
+//! A partition's flushes and truncations never overlap, because a flush during a truncation would mark the records
+//! being removed as durable.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,171 +15,177 @@ use tokio::time::{Instant, interval, sleep_until};
 use tracing::{error, warn};
 
 use super::Broker;
-use super::compaction::Compactions;
+use super::compaction::CompactionQueue;
 use super::proposals::propose;
-use super::upkeep::{self, Upkeep};
+use super::upkeep::{self, LogMaintenance};
 use crate::base::executor::Worker;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{CHECKPOINT_MS, FLUSHERS};
+use crate::base::limits::{CHECKPOINT_INTERVAL_MS, FLUSH_THREADS};
 use crate::base::time::Millis;
 use crate::log::LogError;
 use crate::partition::PartitionError;
 use crate::partition::{Partition, PartitionEffect};
 
-/// Runs effects for ever.
+/// Executes partition effects for as long as the broker runs.
 pub(super) async fn run(broker: Broker) {
     let executor = &broker.0.context.world.executor;
-    let flushers = (0..FLUSHERS).map(|_| executor.worker("log-flush")).collect();
+    let flushers = (0..FLUSH_THREADS).map(|_| executor.worker("log-flush")).collect();
     let worker = executor.worker("log-checkpoint");
-    let mut runner = Runner {
-        upkeep: Upkeep::new(&broker),
-        compactions: Compactions::new(&broker),
+    let mut runner = EffectRunner {
+        maintenance: LogMaintenance::new(&broker),
+        compactions: CompactionQueue::new(&broker),
         broker,
         flushers,
         worker,
         timers: BinaryHeap::new(),
-        numbers: 0,
-        under_way: FuturesUnordered::new(),
+        timer_sequence: 0,
+        in_flight: FuturesUnordered::new(),
         round: None,
     };
-    let mut checkpoints = interval(Duration::from_millis(CHECKPOINT_MS));
+    let mut checkpoints = interval(Duration::from_millis(CHECKPOINT_INTERVAL_MS));
     loop {
         let next_timer = runner.next_timer();
         let next_round = runner.next_round();
         tokio::select! {
             biased;
-            Some(()) = runner.under_way.next(), if !runner.under_way.is_empty() => {}
+            Some(()) = runner.in_flight.next(), if !runner.in_flight.is_empty() => {}
             effects = runner.broker.0.context.effects.next() => runner.start(effects),
             () = sleep_until(next_timer) => runner.fire_timers(),
             _ = checkpoints.tick() => runner.checkpoint(),
-            outcome = upkeep_round(&mut runner.round), if runner.round.is_some() => {
+            outcome = wait_for_round(&mut runner.round), if runner.round.is_some() => {
                 runner.round = None;
-                outcome.dirty.iter().for_each(|(partition, dirt)| runner.compactions.ask(partition, *dirt));
-                runner.flush_in_turn(&outcome.unflushed);
-                runner.upkeep.finish(outcome);
+                outcome.dirty.iter().for_each(|(partition, ppm)| runner.compactions.enqueue(partition, *ppm));
+                runner.flush_sequentially(&outcome.unflushed);
+                runner.maintenance.finish_round(outcome);
             }
-            retired = runner.compactions.next() => runner.upkeep.remove_later(retired),
+            obsolete = runner.compactions.next() => runner.maintenance.remove_later(obsolete),
             () = sleep_until(next_round), if runner.round.is_none() => {
-                runner.round = Some(Box::pin(runner.upkeep.round(runner.broker.clone())));
+                runner.round = Some(Box::pin(runner.maintenance.start_round(runner.broker.clone())));
             }
         }
     }
 }
 
-/// The end of the round that is under way.
-async fn upkeep_round(round: &mut Option<BoxFuture<'static, upkeep::Outcome>>) -> upkeep::Outcome {
+/// Waits for the maintenance round in progress, or forever if there is none.
+async fn wait_for_round(round: &mut Option<BoxFuture<'static, upkeep::RoundOutcome>>) -> upkeep::RoundOutcome {
     match round {
         Some(round) => round.await,
         None => std::future::pending().await,
     }
 }
 
-struct Runner {
+struct EffectRunner {
     broker: Broker,
-    /// A partition's flushes and truncations run on one of them, one after another.
+    /// The workers for flushes and truncations. A partition always uses the same worker, so its jobs never overlap.
     flushers: Vec<Arc<dyn Worker>>,
-    /// Checkpoints, and log dirs that fail.
+    /// The worker that writes checkpoints and handles failed log directories.
     worker: Arc<dyn Worker>,
-    upkeep: Upkeep,
-    compactions: Compactions,
-    /// The upkeep round that is under way; at most one at a time.
-    round: Option<BoxFuture<'static, upkeep::Outcome>>,
-    timers: BinaryHeap<Reverse<(Millis, u64, ByIdentity)>>,
-    /// Tells timers of one moment apart.
-    numbers: u64,
-    under_way: FuturesUnordered<BoxFuture<'static, ()>>,
+    maintenance: LogMaintenance,
+    compactions: CompactionQueue,
+    /// The maintenance round in progress, if any.
+    round: Option<BoxFuture<'static, upkeep::RoundOutcome>>,
+    timers: BinaryHeap<Reverse<(Millis, u64, TimerTarget)>>,
+    /// A sequence number that orders timers with the same deadline.
+    timer_sequence: u64,
+    in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
-/// A partition in the heap of timers, where only the time and number before it are compared.
-struct ByIdentity(Arc<Partition>);
+/// A partition in the timer heap. All values compare equal, so only the deadline and sequence number set the order.
+struct TimerTarget(Arc<Partition>);
 
-impl PartialEq for ByIdentity {
+impl PartialEq for TimerTarget {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for ByIdentity {}
+impl Eq for TimerTarget {}
 
-impl PartialOrd for ByIdentity {
+impl PartialOrd for TimerTarget {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for ByIdentity {
+impl Ord for TimerTarget {
     fn cmp(&self, _: &Self) -> std::cmp::Ordering {
         std::cmp::Ordering::Equal
     }
 }
 
-/// When there is no timer: late enough to cost nothing.
-const NO_TIMER: Duration = Duration::from_secs(3600);
+/// The sleep time when no timer is set.
+const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
-impl Runner {
+impl EffectRunner {
     fn start(&mut self, effects: impl IntoIterator<Item = PartitionEffect>) {
         let mut proposals = Vec::new();
         for effect in effects {
             match effect {
                 PartitionEffect::Propose(partition, proposal) => proposals.push((partition, proposal)),
                 PartitionEffect::WakeAt(partition, at) => {
-                    self.numbers += 1;
-                    self.timers.push(Reverse((at, self.numbers, ByIdentity(partition))));
+                    self.timer_sequence += 1;
+                    self.timers.push(Reverse((at, self.timer_sequence, TimerTarget(partition))));
                 }
                 PartitionEffect::Flush(partition) => {
                     let flushing = flush(self.broker.clone(), Arc::clone(self.flusher(&partition)), partition);
-                    self.under_way.push(Box::pin(flushing));
+                    self.in_flight.push(Box::pin(flushing));
                 }
                 PartitionEffect::DiskFailed(partition, cause) => {
                     let (broker, worker) = (self.broker.clone(), Arc::clone(&self.worker));
-                    let give_up = move || broker.give_up_log_dir(partition.log_dir(), &cause);
-                    self.under_way.push(Box::pin(async move { worker.call(give_up).await }));
+                    let job = move || broker.fail_log_dir(partition.log_dir(), &cause);
+                    self.in_flight.push(Box::pin(async move { worker.call(job).await }));
                 }
                 PartitionEffect::LogFailed(partition, cause) => {
                     let (broker, worker) = (self.broker.clone(), Arc::clone(&self.worker));
-                    let give_up = move || broker.0.partitions.give_up(&partition, &cause);
-                    self.under_way.push(Box::pin(async move { worker.call(give_up).await }));
+                    let job = move || broker.0.partitions.fail_partition(&partition, &cause);
+                    self.in_flight.push(Box::pin(async move { worker.call(job).await }));
                 }
                 PartitionEffect::DiskFull(partition) => {
-                    self.broker.0.context.full_log_dirs.on_full(partition.log_dir())
+                    self.broker.0.context.full_log_dirs.mark_full(partition.log_dir())
                 }
-                PartitionEffect::Upkeep(partition) => self.upkeep.ask(&partition),
+                PartitionEffect::Maintenance(partition) => self.maintenance.schedule_now(&partition),
                 PartitionEffect::Truncate(partition, to, epoch) => {
                     let worker = Arc::clone(self.flusher(&partition));
                     let truncating = truncate(self.broker.clone(), partition, to, epoch, worker);
-                    self.under_way.push(Box::pin(truncating));
+                    self.in_flight.push(Box::pin(truncating));
                 }
-                PartitionEffect::StartOver(partition, at, epoch) => {
+                PartitionEffect::ResetLog(partition, at, epoch) => {
                     let worker = Arc::clone(self.flusher(&partition));
-                    let restarting = start_over(self.broker.clone(), partition, at, epoch, worker);
-                    self.under_way.push(Box::pin(restarting));
+                    let resetting = reset_log(self.broker.clone(), partition, at, epoch, worker);
+                    self.in_flight.push(Box::pin(resetting));
                 }
                 PartitionEffect::Fault(partition, fault) => {
                     let (topic, index) = (&partition.name, partition.index);
-                    error!(event = "partition.fault", topic = %topic, partition = %index, %fault, "a replica stopped");
+                    error!(
+                        event = "partition.invariant_violated",
+                        topic = %topic,
+                        partition = %index,
+                        %fault,
+                        "a replica hit a fault"
+                    );
                 }
                 PartitionEffect::Open(partition, after_ms) => self.broker.0.following.open(&partition, after_ms),
                 PartitionEffect::Acknowledge(partition, ack) => self.broker.0.following.acknowledge(&partition, &ack),
-                PartitionEffect::RefuseStream(stream) => self.broker.0.leading.refuse(stream),
+                PartitionEffect::RejectStream(stream) => self.broker.0.leading.reject_stream(stream),
             }
         }
         if !proposals.is_empty() {
-            self.under_way.push(Box::pin(propose(self.broker.clone(), proposals)));
+            self.in_flight.push(Box::pin(propose(self.broker.clone(), proposals)));
         }
     }
 
     fn flusher(&self, partition: &Partition) -> &Arc<dyn Worker> {
-        let number = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
-        &self.flushers[number % self.flushers.len()]
+        let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
+        &self.flushers[hash % self.flushers.len()]
     }
 
-    /// Flushes logs one after another: there may be very many, and others, that somebody waits for, are to find the
-    /// flushers free.
-    fn flush_in_turn(&mut self, idle: &[Arc<Partition>]) {
+    /// Flushes idle logs one at a time. There may be many, and they must not delay flushes that clients are waiting
+    /// for.
+    fn flush_sequentially(&mut self, idle: &[Arc<Partition>]) {
         let with_flusher = |partition: &Arc<Partition>| (Arc::clone(self.flusher(partition)), Arc::clone(partition));
         let idle: Vec<_> = idle.iter().map(with_flusher).collect();
         let broker = self.broker.clone();
-        self.under_way.push(Box::pin(async move {
+        self.in_flight.push(Box::pin(async move {
             for (flusher, partition) in idle {
                 flush(broker.clone(), flusher, partition).await;
             }
@@ -188,13 +194,13 @@ impl Runner {
 
     fn next_timer(&self) -> Instant {
         match self.timers.peek() {
-            Some(Reverse((at, _, _))) => self.broker.0.context.instant_of(*at),
-            None => Instant::now() + NO_TIMER,
+            Some(Reverse((at, _, _))) => self.broker.0.context.to_instant(*at),
+            None => Instant::now() + IDLE_SLEEP,
         }
     }
 
     fn next_round(&self) -> Instant {
-        self.upkeep.next().unwrap_or_else(|| Instant::now() + NO_TIMER)
+        self.maintenance.next_deadline().unwrap_or_else(|| Instant::now() + IDLE_SLEEP)
     }
 
     fn fire_timers(&mut self) {
@@ -211,10 +217,10 @@ impl Runner {
     fn checkpoint(&self) {
         let broker = self.broker.clone();
         let worker = Arc::clone(&self.worker);
-        self.under_way.push(Box::pin(async move {
+        self.in_flight.push(Box::pin(async move {
             let job = move || {
                 broker.write_checkpoints();
-                broker.look_for_room();
+                broker.recheck_full_dirs();
             };
             worker.call(job).await;
         }));
@@ -222,42 +228,42 @@ impl Runner {
 }
 
 async fn flush(broker: Broker, worker: Arc<dyn Worker>, partition: Arc<Partition>) {
-    let flushed = Arc::clone(&partition);
+    let replica = Arc::clone(&partition);
     let job = move || {
-        let flush = flushed.begin_flush()?;
+        let flush = replica.begin_flush()?;
         match flush.run() {
             Ok(()) => {}
             Err(error @ LogError::TooManyFiles { .. }) => return Err(error.into()),
             Err(error) => {
-                broker.give_up_log_dir(flushed.log_dir(), &error);
+                broker.fail_log_dir(replica.log_dir(), &error);
                 return Err(PartitionError::Storage(error.to_string()));
             }
         }
-        flushed.flushed(&flush);
+        replica.finish_flush(&flush);
         Ok(())
     };
     match worker.call(job).await {
         Ok(()) => {}
-        Err(PartitionError::NoSpace) => partition.on_no_room(),
+        Err(PartitionError::NoSpace) => partition.on_disk_full(),
         Err(_) if partition.is_removed() => {}
         Err(error) => {
             let (topic, index) = (&partition.name, partition.index);
-            error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "it takes no more records");
+            error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "failed to flush a log");
         }
     }
 }
 
 async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {
-    let cut = Arc::clone(&partition);
+    let replica = Arc::clone(&partition);
     let job = move || {
-        broker.check_room(&cut)?;
-        save_if_from_before_recovery(&broker, &cut, to, epoch)?;
-        let safe = cut.prepare_truncation(to)?;
-        broker.0.log_dirs.lower_recovery_point(&cut, safe)?;
-        cut.truncate(to, epoch)
+        broker.check_free_space(&replica)?;
+        save_if_from_before_recovery(&broker, &replica, to, epoch)?;
+        let safe = replica.prepare_truncation(to)?;
+        broker.0.log_dirs.lower_recovery_point(&replica, safe)?;
+        replica.truncate(to, epoch)
     };
     if let Err(error) = worker.call(job).await {
-        not_cut(&partition, &error);
+        on_truncation_failed(&partition, &error);
     }
 }
 
@@ -283,44 +289,44 @@ fn save_if_from_before_recovery(
     Ok(())
 }
 
-/// A log of this size frees more than it takes to begin an empty one.
-const START_OVER_BYTES: u64 = 64 * 1024;
+/// The log size from which resetting a log frees more disk space than creating the empty log needs.
+const MIN_RESET_BYTES: u64 = 64 * 1024;
 
-async fn start_over(
-    broker: Broker,
-    partition: Arc<Partition>,
-    at: Offset,
-    epoch: LeaderEpoch,
-    worker: Arc<dyn Worker>,
-) {
-    let emptied = Arc::clone(&partition);
+async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {
+    let replica = Arc::clone(&partition);
     let job = move || {
-        // On a full disk this may be the only way to get room: its leader has deleted all that it has.
-        if emptied.size() < START_OVER_BYTES {
-            broker.check_room(&emptied)?;
+        // On a full disk, the reset may be the only way to free space, as the leader has deleted all these records.
+        if replica.size() < MIN_RESET_BYTES {
+            broker.check_free_space(&replica)?;
         }
-        if at < emptied.log_ends().end {
-            save_if_from_before_recovery(&broker, &emptied, Offset(0), epoch)?;
+        if at < replica.log_ends().end {
+            save_if_from_before_recovery(&broker, &replica, Offset(0), epoch)?;
         }
-        emptied.start_over(at, epoch, || Ok(broker.0.log_dirs.forget_before(&emptied, at)?))
+        replica.reset_log(at, epoch, || Ok(broker.0.log_dirs.reset_log_start(&replica, at)?))
     };
     if let Err(error) = worker.call(job).await {
-        not_cut(&partition, &error);
+        on_truncation_failed(&partition, &error);
     }
 }
 
-/// A log could not be truncated or emptied as its leader demands: the replica asks its leader again after a pause; if
-/// its log dir is full, when there is room.
-fn not_cut(partition: &Arc<Partition>, error: &PartitionError) {
+/// Handles a failed truncation or log reset. The replica contacts its leader again after a pause or, if the log
+/// directory is full, once there is free space.
+fn on_truncation_failed(partition: &Arc<Partition>, error: &PartitionError) {
     if partition.is_removed() {
         return;
     }
     match error {
-        PartitionError::NoSpace => partition.on_no_room(),
+        PartitionError::NoSpace => partition.on_disk_full(),
         error => {
             let (topic, index) = (&partition.name, partition.index);
-            error!(event = "log.truncate_failed", topic = %topic, partition = %index, %error, "it is asked again");
+            error!(
+                event = "log.truncate_failed",
+                topic = %topic,
+                partition = %index,
+                %error,
+                "failed to truncate a log"
+            );
         }
     }
-    partition.on_not_cut();
+    partition.on_truncation_failed();
 }

@@ -1,12 +1,11 @@
-//! Upkeep of logs: old segments go, idle partitions give back their memory.
+//! Log maintenance: deletes expired segments and releases the memory of idle partitions.
 //!
-//! A partition with records in it is in the calendar once, at the time at which something of it may go, or sooner when
-//! it rolls, when its settings change or when records are deleted by request. So a round costs what there is to do, not
-//! what there is.
+//! Each non-empty partition is scheduled once, for the time at which some of its data can expire. A segment roll, a
+//! configuration change or DeleteRecords schedules it sooner. A round therefore visits only partitions that are due.
 //!
-//! A round, on a worker of its own: where the logs start is decided and told to followers (`expire`), written to the
-//! log dirs' checkpoints once for all, then the dead segments leave their logs (`retire`): their files are renamed at
-//! once and removed after `file.delete.delay.ms`.
+//! A round runs on a dedicated worker. It advances the log start offsets and notifies followers (`expire`), writes the
+//! checkpoints once for all partitions, and then removes the expired segments (`delete_segments`). Their files are
+//! renamed immediately and deleted after `file.delete.delay.ms`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -18,106 +17,106 @@ use tracing::{info, warn};
 use super::Broker;
 use crate::base::executor::Worker;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
-use crate::base::limits::UPKEEP_PAUSE_MS;
-use crate::log::Retired;
+use crate::base::limits::MAINTENANCE_PAUSE_MS;
+use crate::log::DeletedFiles;
 use crate::partition::Partition;
 
-type Key = (TopicId, PartitionIndex);
+type PartitionKey = (TopicId, PartitionIndex);
 
-/// What is to be looked at when.
-pub(super) struct Upkeep {
-    /// `log.retention.check.interval.ms` and `log.cleaner.backoff.ms`
-    pauses: [Duration; 2],
+/// The schedule of partition checks and delayed file deletions.
+pub(super) struct LogMaintenance {
+    /// The values of `log.retention.check.interval.ms` and `log.cleaner.backoff.ms`.
+    intervals: [Duration; 2],
     worker: Arc<dyn Worker>,
-    by_time: BTreeMap<(Instant, Key), Weak<Partition>>,
-    by_key: BTreeMap<Key, Instant>,
-    /// Files that are no longer part of a log, by the time at which they are removed.
-    retired: BTreeMap<(Instant, u64), Retired>,
-    retired_count: u64,
+    by_time: BTreeMap<(Instant, PartitionKey), Weak<Partition>>,
+    by_key: BTreeMap<PartitionKey, Instant>,
+    /// Files that are no longer part of a log, ordered by deletion time.
+    obsolete: BTreeMap<(Instant, u64), DeletedFiles>,
+    obsolete_count: u64,
     next_round: Instant,
 }
 
-/// What a round leaves to be done later.
-pub(super) struct Outcome {
-    /// Each partition, and after how long to look at it again.
-    looked_at: Vec<(Arc<Partition>, Option<Duration>)>,
-    retired: Vec<(Retired, Duration)>,
-    /// Idle logs of which something is not durable yet.
+/// The follow-up work from one maintenance round.
+pub(super) struct RoundOutcome {
+    /// Each checked partition, with the delay until its next check.
+    checked: Vec<(Arc<Partition>, Option<Duration>)>,
+    obsolete: Vec<(DeletedFiles, Duration)>,
+    /// Idle logs that have unflushed data.
     pub(super) unflushed: Vec<Arc<Partition>>,
-    /// Logs that are worth compacting, and how dirty they are.
+    /// Logs that need compaction, with their dirty ratio in parts per million.
     pub(super) dirty: Vec<(Arc<Partition>, u32)>,
 }
 
-impl Upkeep {
+impl LogMaintenance {
     pub(super) fn new(broker: &Broker) -> Self {
-        let pause = |name| Duration::from_millis(broker.settings().number(name).unsigned_abs());
+        let interval = |name| Duration::from_millis(broker.settings().number(name).unsigned_abs());
         Self {
-            pauses: ["log.retention.check.interval.ms", "log.cleaner.backoff.ms"].map(pause),
+            intervals: ["log.retention.check.interval.ms", "log.cleaner.backoff.ms"].map(interval),
             worker: broker.world().executor.worker("log-upkeep"),
             by_time: BTreeMap::new(),
             by_key: BTreeMap::new(),
-            retired: BTreeMap::new(),
-            retired_count: 0,
+            obsolete: BTreeMap::new(),
+            obsolete_count: 0,
             next_round: Instant::now(),
         }
     }
 
-    /// A partition wants to be looked at soon.
-    pub(super) fn ask(&mut self, partition: &Arc<Partition>) {
-        self.enter(partition, Instant::now());
+    /// Schedules a partition for the next round.
+    pub(super) fn schedule_now(&mut self, partition: &Arc<Partition>) {
+        self.schedule(partition, Instant::now());
     }
 
-    /// When there is something to do; nothing if there never is.
-    pub(super) fn next(&self) -> Option<Instant> {
-        let looks = self.by_time.keys().next().map(|(at, _)| *at);
-        let removals = self.retired.keys().next().map(|(at, _)| *at);
-        looks.into_iter().chain(removals).min().map(|at| at.max(self.next_round))
+    /// Returns the time of the next round, or `None` if nothing is scheduled.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let next_check = self.by_time.keys().next().map(|(at, _)| *at);
+        let next_removal = self.obsolete.keys().next().map(|(at, _)| *at);
+        next_check.into_iter().chain(next_removal).min().map(|at| at.max(self.next_round))
     }
 
-    /// A round over all that is due.
-    pub(super) fn round(&mut self, broker: Broker) -> impl Future<Output = Outcome> + use<> {
+    /// Starts a round that checks the partitions and deletes the files that are due.
+    pub(super) fn start_round(&mut self, broker: Broker) -> impl Future<Output = RoundOutcome> + use<> {
         let now = Instant::now();
-        self.next_round = now + Duration::from_millis(UPKEEP_PAUSE_MS);
+        self.next_round = now + Duration::from_millis(MAINTENANCE_PAUSE_MS);
         let due = self.take_due(now);
-        let later = self.retired.split_off(&(now, u64::MAX));
-        let removable: Vec<Retired> = std::mem::replace(&mut self.retired, later).into_values().collect();
-        let (pauses, worker) = (self.pauses, Arc::clone(&self.worker));
+        let later = self.obsolete.split_off(&(now, u64::MAX));
+        let removable: Vec<DeletedFiles> = std::mem::replace(&mut self.obsolete, later).into_values().collect();
+        let (intervals, worker) = (self.intervals, Arc::clone(&self.worker));
         async move {
             let job = move || {
                 removable.into_iter().for_each(remove);
-                look_at(&broker, due, pauses)
+                run_round(&broker, due, intervals)
             };
             worker.call(job).await
         }
     }
 
-    /// Notes what a round left to be done.
-    pub(super) fn finish(&mut self, outcome: Outcome) {
+    /// Schedules the follow-up work from a finished round.
+    pub(super) fn finish_round(&mut self, outcome: RoundOutcome) {
         let now = Instant::now();
-        for (partition, again) in outcome.looked_at {
-            if let Some(again) = again {
-                self.enter(&partition, now + again);
+        for (partition, delay) in outcome.checked {
+            if let Some(delay) = delay {
+                self.schedule(&partition, now + delay);
             }
         }
-        self.remove_later(outcome.retired);
+        self.remove_later(outcome.obsolete);
     }
 
-    /// Has files that are no longer part of a log removed after their delay.
-    pub(super) fn remove_later(&mut self, retired: Vec<(Retired, Duration)>) {
+    /// Schedules files that are no longer part of a log for deletion after their delay.
+    pub(super) fn remove_later(&mut self, obsolete: Vec<(DeletedFiles, Duration)>) {
         let now = Instant::now();
-        for (retired, delay) in retired.into_iter().filter(|(retired, _)| !retired.is_empty()) {
-            self.retired_count += 1;
-            self.retired.insert((now + delay, self.retired_count), retired);
+        for (obsolete, delay) in obsolete.into_iter().filter(|(obsolete, _)| !obsolete.is_empty()) {
+            self.obsolete_count += 1;
+            self.obsolete.insert((now + delay, self.obsolete_count), obsolete);
         }
     }
 
-    /// A partition is in the calendar once, at the earliest time that was asked for.
-    fn enter(&mut self, partition: &Arc<Partition>, mut at: Instant) {
+    /// Schedules a check of a partition. If one is already scheduled, the earlier time wins.
+    fn schedule(&mut self, partition: &Arc<Partition>, mut at: Instant) {
         if partition.is_removed() {
             return;
         }
         let key = (partition.topic, partition.index);
-        // The entry may be that of a replica which has moved away, and of which this is the successor.
+        // Replace the entry even if it is earlier, because it may point to a previous replica of this partition.
         if let Some(known) = self.by_key.get(&key) {
             at = at.min(*known);
             self.by_time.remove(&(*known, key));
@@ -139,56 +138,73 @@ impl Upkeep {
     }
 }
 
-fn remove(retired: Retired) {
-    if let Err(error) = retired.run() {
-        warn!(event = "log.not_removed", %error, "a file that is no longer needed is left until the next start");
+fn remove(obsolete: DeletedFiles) {
+    if let Err(error) = obsolete.run() {
+        warn!(
+            event = "log.file_delete_failed",
+            %error,
+            "failed to delete an obsolete file; it remains until a restart"
+        );
     }
 }
 
-fn look_at(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [Duration; 2]) -> Outcome {
-    due.retain(|partition| broker.has(partition));
-    // A start that moves on from here is not in the checkpoint.
-    let mut dying: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
-    if !dying.is_empty() {
-        let unwritten = broker.write_checkpoints_of(dying.iter().map(|(partition, _)| *partition));
-        dying.retain(|(partition, _)| !unwritten.contains(&partition.log_dir()));
+fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [Duration; 2]) -> RoundOutcome {
+    due.retain(|partition| broker.has_partition(partition));
+    // Capture each log start offset now, because a later advance would not be in the checkpoint.
+    let mut expiring: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
+    if !expiring.is_empty() {
+        let failed_dirs = broker.write_checkpoints_for(expiring.iter().map(|(partition, _)| *partition));
+        expiring.retain(|(partition, _)| !failed_dirs.contains(&partition.log_dir()));
     }
-    let retired = dying.into_iter().filter_map(|(partition, start)| retire(partition, start)).collect();
+    let obsolete = expiring.into_iter().filter_map(|(partition, start)| delete_segments(partition, start)).collect();
     let compacts = broker.settings().boolean("log.cleaner.enable");
     let unflushed = due.iter().filter(|partition| partition.is_idle_and_unflushed()).cloned().collect();
-    let looked_at = due.iter().map(|partition| (Arc::clone(partition), partition.rest(check, backoff))).collect();
-    let dirty = if compacts { due.iter().filter_map(dirt).collect() } else { Vec::new() };
-    Outcome { looked_at, retired, unflushed, dirty }
+    let checked =
+        due.iter().map(|partition| (Arc::clone(partition), partition.finish_maintenance(check, backoff))).collect();
+    let dirty = if compacts { due.iter().filter_map(dirty_ratio).collect() } else { Vec::new() };
+    RoundOutcome { checked, obsolete, unflushed, dirty }
 }
 
 fn expire(partition: &Arc<Partition>) -> bool {
-    partition.expire().unwrap_or_else(|error| {
+    partition.enforce_retention().unwrap_or_else(|error| {
         let (topic, index) = (&partition.name, partition.index);
-        warn!(event = "log.upkeep_failed", topic = %topic, partition = %index, %error, "nothing was deleted");
+        warn!(
+            event = "log.maintenance_failed",
+            topic = %topic,
+            partition = %index,
+            %error,
+            "failed to apply retention"
+        );
         false
     })
 }
 
-fn dirt(partition: &Arc<Partition>) -> Option<(Arc<Partition>, u32)> {
-    match partition.dirt() {
-        Ok(dirt) => dirt.map(|dirt| (Arc::clone(partition), dirt.millionths())),
+fn dirty_ratio(partition: &Arc<Partition>) -> Option<(Arc<Partition>, u32)> {
+    match partition.dirty_range() {
+        Ok(range) => range.map(|range| (Arc::clone(partition), range.dirty_ppm())),
         Err(error) => {
             let (topic, index) = (&partition.name, partition.index);
-            warn!(event = "log.not_compacted", topic = %topic, partition = %index, %error, "it stays as it is");
+            warn!(event = "log.compaction_failed", topic = %topic, partition = %index, %error, "log compaction failed");
             None
         }
     }
 }
 
-fn retire(partition: &Partition, start: Offset) -> Option<(Retired, Duration)> {
+fn delete_segments(partition: &Partition, start: Offset) -> Option<(DeletedFiles, Duration)> {
     let (topic, index) = (&partition.name, partition.index);
-    match partition.retire(start) {
-        Ok((retired, delay)) => {
-            info!(event = "log.retired", topic = %topic, partition = %index, %start, "old segments go");
-            Some((retired, delay))
+    match partition.remove_segments(start) {
+        Ok((obsolete, delay)) => {
+            info!(event = "log.segments_deleted", topic = %topic, partition = %index, %start, "deleted old segments");
+            Some((obsolete, delay))
         }
         Err(error) => {
-            warn!(event = "log.upkeep_failed", topic = %topic, partition = %index, %error, "nothing was deleted");
+            warn!(
+                event = "log.maintenance_failed",
+                topic = %topic,
+                partition = %index,
+                %error,
+                "failed to delete segments"
+            );
             None
         }
     }

@@ -1,4 +1,4 @@
-//! Implements `BrokerView`, through which replication sees this broker.
+//! Implements `BrokerView`, which gives replication access to this broker's metadata and partitions.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use crate::partition::Partition;
 use crate::replication::BrokerView;
 
 /// A view of a broker that does not keep it alive.
-pub(super) struct View {
+pub(super) struct ReplicationView {
     pub(super) image: watch::Receiver<Arc<Image>>,
     pub(super) partitions: Arc<Partitions>,
 }
 
-impl BrokerView for View {
+impl BrokerView for ReplicationView {
     fn image(&self) -> Arc<Image> {
         Arc::clone(&self.image.borrow())
     }

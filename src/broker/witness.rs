@@ -1,6 +1,6 @@
-//! What this broker can say of others that a controller has not heard of late: it looks for them, and tells.
+//! Probes the nodes that a controller has lost contact with, and reports the results to that controller.
 //!
-//! Invariants: one inquiry after a node at a time; nothing is said of a node that could not be asked.
+//! Each node has at most one probe in flight. Nothing is reported if the probe could not be sent.
 
 use std::sync::Arc;
 
@@ -8,48 +8,48 @@ use tracing::debug;
 
 use super::Broker;
 use crate::base::ids::NodeId;
-use crate::base::limits::INQUIRIES_MAX;
-use crate::net::{Inquiring, Inquiry};
+use crate::base::limits::MAX_PROBES;
+use crate::net::{LivenessResult, Prober};
 use crate::rpc::controller as proto;
-use proto::session_up::Message;
+use proto::session_request::Message;
 
-/// The inquiries that one controller has asked for.
-pub(super) struct Witness {
+/// The indirect probes that one controller has requested.
+pub(super) struct IndirectProber {
     broker: Broker,
-    inquiring: Inquiring,
+    probes: Prober,
 }
 
-impl Witness {
+impl IndirectProber {
     pub(super) fn new(broker: Broker) -> Self {
-        let inquiring = Inquiring::new(Arc::clone(&broker.world().network));
-        Self { broker, inquiring }
+        let probes = Prober::new(Arc::clone(&broker.world().network));
+        Self { broker, probes }
     }
 
-    /// Looks for these nodes, as far as metadata says where they are.
-    pub(super) fn look_for(&mut self, silent: impl Iterator<Item = NodeId>) {
+    /// Starts probing those of the nodes whose address is in the metadata.
+    pub(super) fn probe(&mut self, silent: impl Iterator<Item = NodeId>) {
         let image = self.broker.image();
-        for node in silent.take(INQUIRIES_MAX).filter(|node| *node != self.broker.node()) {
+        for node in silent.take(MAX_PROBES).filter(|node| *node != self.broker.node()) {
             let Some(known) = image.nodes().get(node) else { continue };
-            self.inquiring.begin(node, known.registration.peer_address.clone());
+            self.probes.start(node, known.registration.peer_address.clone());
         }
     }
 
-    /// The next result to report to the controller; waits for ever while no node is looked for.
+    /// Returns the next probe result to report to the controller. Stays pending while no probe is in flight.
     pub(super) async fn next_probe_report(&mut self) -> Message {
         loop {
-            let (node, inquiry) = self.inquiring.next().await;
-            debug!(event = "broker.inquired", %node, ?inquiry, "a node that a controller does not hear was looked for");
+            let (node, result) = self.probes.next().await;
+            debug!(event = "broker.peer_probed", %node, ?result, "probed a node on behalf of a controller");
             let context = &self.broker.0.context;
-            match inquiry {
-                Inquiry::Answered => {
+            match result {
+                LivenessResult::Alive => {
                     context.suspects.on_connected(node);
-                    return Message::Found(proto::Found { node_ids: vec![node.0] });
+                    return Message::ReachableNodes(proto::ReachableNodes { node_ids: vec![node.0] });
                 }
-                Inquiry::Unanswered => {
-                    context.suspects.on_lost(node, context.now());
-                    return Message::Lost(proto::Lost { node_ids: vec![node.0] });
+                LivenessResult::Unresponsive => {
+                    context.suspects.on_disconnected(node, context.now());
+                    return Message::UnreachableNodes(proto::UnreachableNodes { node_ids: vec![node.0] });
                 }
-                Inquiry::Unasked => {}
+                LivenessResult::Unknown => {}
             }
         }
     }

@@ -1,45 +1,45 @@
-//! `dohle config list|explain|check`: settings, without a node.
+//! `dohle config list|explain|check`. These commands work without a running node.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::server::read;
+use super::server::read_file;
 use super::{Console, Exit, Output};
 use crate::base::World;
 use crate::config::{File, Scope, load, report};
 use crate::host;
 
 #[derive(Args)]
-pub(super) struct ConfigArguments {
+pub(super) struct ConfigArgs {
     #[command(subcommand)]
     command: ConfigCommand,
-    /// How the answer is written
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
 
 #[derive(Subcommand)]
 enum ConfigCommand {
-    /// Lists every key, its type, scope and default
+    /// List all configuration keys with their type, scope and default
     List {
-        /// Only the keys of one scope
+        /// List only the keys with this scope
         #[arg(long, value_enum)]
-        scope: Option<Within>,
+        scope: Option<ScopeArg>,
     },
-    /// Says what a key means, what it is set to here, and by whom
+    /// Describe a configuration key, and show its effective value and where it is set
     Explain {
         key: String,
-        /// Explain it as this file sets it
+        /// Configuration file to read the value from
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Says what a node that starts with this file would complain about; exits with 1 on an error
+    /// Validate a configuration file; exit with status 1 if it has errors
     Check { file: PathBuf },
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Within {
+enum ScopeArg {
     ReadOnly,
     PerBroker,
     ClusterWide,
@@ -47,25 +47,25 @@ enum Within {
     Group,
 }
 
-impl From<Within> for Scope {
-    fn from(within: Within) -> Self {
-        match within {
-            Within::ReadOnly => Self::ReadOnly,
-            Within::PerBroker => Self::PerBroker,
-            Within::ClusterWide => Self::ClusterWide,
-            Within::Topic => Self::Topic,
-            Within::Group => Self::Group,
+impl From<ScopeArg> for Scope {
+    fn from(scope: ScopeArg) -> Self {
+        match scope {
+            ScopeArg::ReadOnly => Self::ReadOnly,
+            ScopeArg::PerBroker => Self::PerBroker,
+            ScopeArg::ClusterWide => Self::ClusterWide,
+            ScopeArg::Topic => Self::Topic,
+            ScopeArg::Group => Self::Group,
         }
     }
 }
 
-pub(super) fn run(arguments: ConfigArguments, world: &World, console: &mut Console) -> Exit {
-    let format = arguments.output.into();
-    let report = match arguments.command {
+pub(super) fn run(args: ConfigArgs, world: &World, console: &mut Console) -> Exit {
+    let format = args.output.into();
+    let report = match args.command {
         ConfigCommand::List { scope } => report::list(scope.map(Scope::from), format),
         ConfigCommand::Explain { key, config } => {
             let text = match &config {
-                Some(path) => match read(path, world, console) {
+                Some(path) => match read_file(path, world, console) {
                     Some(text) => Some((path.display().to_string(), text)),
                     None => return Exit::Failed,
                 },
@@ -76,10 +76,10 @@ pub(super) fn run(arguments: ConfigArguments, world: &World, console: &mut Conso
             report::explain(&key, &settings, format)
         }
         ConfigCommand::Check { file } => {
-            let Some(text) = read(&file, world, console) else { return Exit::Failed };
+            let Some(text) = read_file(&file, world, console) else { return Exit::Failed };
             report::check(File { name: &file.display().to_string(), text: &text }, format)
         }
     };
-    console.answer(&report.output);
-    if report.has_errors { Exit::Failed } else { Exit::Done }
+    console.print(&report.output);
+    if report.has_errors { Exit::Failed } else { Exit::Success }
 }

@@ -1,7 +1,7 @@
-//! The card of a lab: which processes its nodes are, for other commands on this machine.
+//! The manifest of a running lab, which lets other commands on this machine find the lab's node processes.
 //!
-//! `<folder of the lab>/lab.json`, rewritten whenever a node is started. The lab supervises its nodes: one that is
-//! asked to stop, and does, is started again.
+//! The lab rewrites `lab.json` in its directory whenever it starts a node. It also supervises the nodes, so a node that
+//! exits after SIGTERM is started again.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -9,74 +9,78 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::base::World;
-use crate::base::disk::Open;
+use crate::base::disk::OpenMode;
 use crate::host;
 
-/// What the folders of labs are called, before the number.
-pub(super) const FOLDER_PREFIX: &str = "dohle-lab-";
+/// The name prefix of lab directories. A random number follows it.
+pub(super) const LAB_DIR_PREFIX: &str = "dohle-lab-";
 
-const FILE: &str = "lab.json";
+const MANIFEST_FILE: &str = "lab.json";
 
-/// A lab that runs.
+/// The contents of a running lab's `lab.json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Lab {
+pub(super) struct LabManifest {
     #[serde(skip)]
-    folder: PathBuf,
-    /// Of the lab itself.
+    dir: PathBuf,
+    /// The process id of the lab itself.
     process: u32,
-    pub(super) nodes: Vec<LabNode>,
+    pub(super) nodes: Vec<ManifestNode>,
 }
 
-/// A node of a lab.
+/// The node id, process id and admin address of one lab node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct LabNode {
+pub(super) struct ManifestNode {
     pub(super) node: i32,
     pub(super) process: u32,
     pub(super) admin: String,
 }
 
-impl Lab {
-    /// The lab of this process.
-    pub(super) fn ours(folder: &Path, nodes: Vec<LabNode>) -> Self {
-        Self { folder: folder.to_owned(), process: host::id(), nodes }
+impl LabManifest {
+    /// Creates the manifest for the lab that runs in this process.
+    pub(super) fn new(dir: &Path, nodes: Vec<ManifestNode>) -> Self {
+        Self { dir: dir.to_owned(), process: host::id(), nodes }
     }
 
-    /// Nobody reads it after a power cut: so the load need not wait for the disk.
+    /// Replaces `lab.json` atomically. Skips fsync, which would stall the workload: the file is useless after a reboot.
     pub(super) fn write(&self, world: &World) -> io::Result<()> {
         let text = serde_json::to_vec(self).map_err(io::Error::other)?;
-        let fresh = self.folder.join("lab.tmp");
-        let file = world.disk.open(&fresh, Open::Create)?;
+        let temp_path = self.dir.join("lab.tmp");
+        let file = world.disk.open(&temp_path, OpenMode::Create)?;
         file.set_len(0)?;
         file.write_at(&[IoSlice::new(&text)], 0)?;
-        world.disk.rename(&fresh, &self.folder.join(FILE))
+        world.disk.rename(&temp_path, &self.dir.join(MANIFEST_FILE))
     }
 
-    /// The lab that runs on this machine and has a node at this admin address; the only one, where none is given.
+    /// Finds the running lab that has a node at address `admin`, or the only running lab if `admin` is `None`.
     pub(super) fn find(world: &World, admin: Option<&str>) -> Result<Self, String> {
-        let temporary = host::temporary_folder();
-        let entries = world.disk.list(&temporary).map_err(|error| format!("{}: {error}", temporary.display()))?;
-        let is_lab = |name: &Path| name.to_string_lossy().starts_with(FOLDER_PREFIX);
-        let folders = entries.into_iter().filter(|entry| is_lab(&entry.name)).map(|entry| temporary.join(entry.name));
-        let labs = folders.filter_map(|folder| Self::read(world, &folder).ok());
+        let temp_dir = host::temp_dir();
+        let entries = world.disk.list(&temp_dir).map_err(|error| format!("{}: {error}", temp_dir.display()))?;
+        let is_lab = |name: &Path| name.to_string_lossy().starts_with(LAB_DIR_PREFIX);
+        let dirs = entries.into_iter().filter(|entry| is_lab(&entry.name)).map(|entry| temp_dir.join(entry.name));
+        let labs = dirs.filter_map(|dir| Self::read(world, &dir).ok());
         let labs = labs.filter(|lab| host::is_running(lab.process));
-        let is_meant = |lab: &Self| admin.is_none_or(|admin| lab.nodes.iter().any(|node| node.admin == admin));
-        let mut labs: Vec<Self> = labs.filter(is_meant).collect();
+        let is_match = |lab: &Self| admin.is_none_or(|admin| lab.nodes.iter().any(|node| node.admin == admin));
+        let mut labs: Vec<Self> = labs.filter(is_match).collect();
         match (labs.pop(), labs.first()) {
             (Some(lab), None) => Ok(lab),
-            (Some(_), Some(_)) => Err("several labs run on this machine: name a node of one by --admin".to_owned()),
-            (None, _) => Err("no such lab runs on this machine: `dohle lab` starts one".to_owned()),
+            (Some(_), Some(_)) => Err(
+                "multiple labs are running on this machine\nhint: select one by passing a node's address to --admin"
+                    .to_owned(),
+            ),
+            (None, _) => Err("no matching lab is running on this machine\nhint: start one with `dohle lab`".to_owned()),
         }
     }
 
-    /// The same lab as it is now.
-    pub(super) fn again(&self, world: &World) -> Result<Self, String> {
-        Self::read(world, &self.folder)
+    /// Reads the current version of this manifest from disk.
+    pub(super) fn reload(&self, world: &World) -> Result<Self, String> {
+        Self::read(world, &self.dir)
     }
 
-    fn read(world: &World, folder: &Path) -> Result<Self, String> {
-        let gone = || format!("the lab in {} has ended", folder.display());
-        let bytes = world.disk.read(&folder.join(FILE)).map_err(|error| error.to_string())?.ok_or_else(gone)?;
+    fn read(world: &World, dir: &Path) -> Result<Self, String> {
+        let not_running = || format!("the lab in {} is no longer running", dir.display());
+        let bytes =
+            world.disk.read(&dir.join(MANIFEST_FILE)).map_err(|error| error.to_string())?.ok_or_else(not_running)?;
         let lab: Self = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
-        Ok(Self { folder: folder.to_owned(), ..lab })
+        Ok(Self { dir: dir.to_owned(), ..lab })
     }
 }

@@ -1,9 +1,10 @@
-//! The command line: reads what was asked, does it, and says how it went.
+//! The `dohle` command line: parses the arguments, runs the command and returns its exit code.
 //!
-//! Exit codes: 0 done, 1 failed, 2 asked wrongly, 3 cannot connect, 4 not found, 5 refused because it is unsafe,
-//! 6 nothing was shown.
-//! Answers go to standard output, as text or with `-o json` as JSON; complaints and logs go to standard error, and with
-//! `-o json` the reason for a failure is an object there: `{"error":"…"}`.
+//! Exit codes: 0 success, 1 failure, 2 invalid usage, 3 cannot connect, 4 not found, 5 rejected as unsafe, 6
+//! inconclusive lab run.
+//!
+//! Results go to stdout, as text or as JSON with `-o json`. Errors and logs go to stderr. With `-o json`, an error is
+//! printed as `{"error":"…"}`.
 
 mod admin;
 mod bench;
@@ -25,7 +26,7 @@ use console::{Console, Exit, Output};
 /// A Kafka-compatible broker cluster in one binary.
 #[derive(Parser)]
 #[command(name = "dohle", version = VERSION, max_term_width = 120, after_help = EXAMPLES)]
-struct Arguments {
+struct Cli {
     #[command(subcommand)]
     command: Command,
 }
@@ -34,30 +35,30 @@ const VERSION: &str =
     if cfg!(unoptimised) { concat!(env!("CARGO_PKG_VERSION"), " (unoptimised)") } else { env!("CARGO_PKG_VERSION") };
 
 const EXAMPLES: &str = "Examples:
-  dohle server                                    one node, on the default ports, data in ./dohle-data
-  dohle server --seeds a:9093,b:9093,c:9093       one of three nodes that find each other
-  dohle lab                                       three nodes to kill and revive, under load, with nothing to set up
-  dohle bench --records 16 --record-bytes 1000    what the cluster at localhost:9092 can do, and what it costs
-  dohle cluster status                            who is in the cluster, and is all well?
-  dohle topic create orders --partitions 6        a topic
-  dohle config check server.properties            would a node start with this file?
-  dohle config explain log.retention.hours        what a setting means and where it is set";
+  dohle server                                  # Run a single node with its data in ./dohle-data
+  dohle server --seeds a:9093,b:9093,c:9093     # Run one node of a three-node cluster
+  dohle lab                                     # Start a local test cluster and inject failures
+  dohle bench --records 16 --record-bytes 1000  # Benchmark the cluster at localhost:9092
+  dohle cluster status                          # Show the cluster's nodes and health
+  dohle topic create orders --partitions 6      # Create a topic
+  dohle config check server.properties          # Validate a configuration file
+  dohle config explain log.retention.hours      # Describe a configuration key and show where it is set";
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs a node until it is told to stop (SIGTERM or Ctrl-C)
-    Server(Box<server::ServerArguments>),
-    /// Starts a cluster of three, puts load on it, and lets you kill and revive its nodes
+    /// Run a node until it receives SIGTERM or Ctrl-C
+    Server(Box<server::ServerArgs>),
+    /// Run a local three-node cluster under load, and kill and restart its nodes
     Lab(lab::LabArguments),
-    /// Computes for ever: what keeps the processors of a lab busy
+    /// Spin forever to generate CPU load for a lab
     #[command(hide = true)]
     Busy(lab::BusyArguments),
-    /// Measures what a cluster can do and what it costs, with raw requests; any Kafka will do
+    /// Benchmark any Kafka-compatible cluster with raw protocol requests
     Bench(bench::BenchArguments),
     #[command(flatten)]
     Admin(admin::AdminCommand),
-    /// Lists, explains and checks settings
-    Config(config::ConfigArguments),
+    /// List, explain and validate configuration
+    Config(config::ConfigArgs),
 }
 
 impl From<Exit> for ExitCode {
@@ -66,24 +67,24 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Runs the command that this process was started for.
+/// Parses the process arguments, runs the selected command and returns its exit code.
 pub fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse_from(host::arguments()) {
-        Ok(arguments) => arguments,
+    let cli = match Cli::try_parse_from(host::arguments()) {
+        Ok(cli) => cli,
         Err(error) => {
-            // `--help` and `--version` end here too, on standard output and with 0.
+            // clap also reports `--help` and `--version` as errors. They print to stdout and exit with 0.
             drop(error.print());
-            return if error.use_stderr() { Exit::Usage.into() } else { Exit::Done.into() };
+            return if error.use_stderr() { Exit::Usage.into() } else { Exit::Success.into() };
         }
     };
     let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()) };
-    let exit = match arguments.command {
-        Command::Server(arguments) => server::run(&arguments, &host::world(), &mut console),
-        Command::Lab(arguments) => lab::run(&arguments, &host::world(), &mut console),
-        Command::Busy(arguments) => lab::busy(&arguments, &mut console),
-        Command::Bench(arguments) => bench::run(&arguments, &host::world(), &mut console),
+    let exit = match cli.command {
+        Command::Server(args) => server::run(&args, &host::world(), &mut console),
+        Command::Lab(args) => lab::run(&args, &host::world(), &mut console),
+        Command::Busy(args) => lab::busy(&args, &mut console),
+        Command::Bench(args) => bench::run(&args, &host::world(), &mut console),
         Command::Admin(command) => admin::run(command, &host::world(), &mut console),
-        Command::Config(arguments) => config::run(arguments, &host::world(), &mut console),
+        Command::Config(args) => config::run(args, &host::world(), &mut console),
     };
     exit.into()
 }

@@ -1,4 +1,4 @@
-//! `dohle server`: runs a node until it is told to stop.
+//! `dohle server`: runs a node until it receives SIGTERM or Ctrl-C.
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -8,66 +8,68 @@ use tracing::{info, warn};
 
 use super::console::{Console, Exit, UNOPTIMISED_WARNING};
 use crate::base::World;
-use crate::config::{File, Given, Level, NodeConfig, Origin, Problem, problem};
+use crate::config::{File, Level, NodeConfig, Origin, Problem, RawSetting, problem};
 use crate::host;
 use crate::node::Node;
 use crate::telemetry::{LogFormat, LogLevel, start_logging};
 
 #[derive(Args)]
-#[command(after_help = "Every setting can also stand in the file, or in the environment as DOHLE_<KEY> with dots as \
-underscores.\nFlags beat the environment, which beats the file. `dohle config list` shows all keys.")]
-pub(super) struct ServerArguments {
-    /// A file of settings: Kafka's server.properties, or TOML
+#[command(after_help = "\
+Every setting can also be given in the configuration file, or as an environment variable DOHLE_<KEY> with dots
+replaced by underscores. Flags override environment variables, which override the file.
+Run `dohle config list` to see all keys.")]
+pub(super) struct ServerArgs {
+    /// Configuration file, in Kafka's server.properties format or TOML
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Where this node keeps its data [default: the first of log.dirs, or ./dohle-data]
+    /// Data directory [default: the first entry of log.dirs, or ./dohle-data]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// This node's id [default: found by the cluster; 1 in a new one]
+    /// Node id [default: assigned by the cluster; 1 in a new cluster]
     #[arg(long, value_name = "N")]
     node_id: Option<String>,
-    /// What this node does [default: controller,broker]
+    /// Comma-separated roles of this node [default: controller,broker]
     #[arg(long, value_name = "ROLES")]
     roles: Option<String>,
-    /// Peer addresses of the nodes that found the cluster together, in the same order on each: the first one founds it.
-    /// To join a cluster that exists: of any node of it
+    /// Peer addresses of the initial nodes, in the same order on every node; the first one bootstraps the cluster. To
+    /// join an existing cluster, list any of its nodes
     #[arg(long, value_name = "HOST:PORT,…")]
     seeds: Option<String>,
-    /// Where Kafka clients connect [default: :9092]
+    /// Listen address for Kafka clients [default: :9092]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Where other nodes connect [default: port 9093, where --listen is]
+    /// Listen address for other nodes [default: port 9093 on the --listen host]
     #[arg(long, value_name = "ADDR")]
     peer_listen: Option<String>,
-    /// Where the admin tool and probes connect [default: port 9094, where --listen is]
+    /// Listen address for the admin API and health checks [default: port 9094 on the --listen host]
     #[arg(long, value_name = "ADDR")]
     admin_listen: Option<String>,
-    /// What Kafka clients are told to connect to
+    /// Address to advertise to Kafka clients
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Sets any key; may be given again
+    /// Set any configuration key (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// How log lines are written to standard error
-    #[arg(long, value_enum, default_value_t = Lines::Text)]
-    log: Lines,
-    /// The least important log lines that are written; `kafka-configs --entity-type broker-loggers` changes it later
-    #[arg(long, value_enum, default_value_t = Least::Info, value_name = "LEVEL")]
+    /// Format of the log written to stderr
+    #[arg(long, value_enum, default_value_t = LogFormatArg::Text)]
+    log: LogFormatArg,
+    /// Minimum log level; change it at runtime with `kafka-configs --entity-type broker-loggers`
+    #[arg(long, value_enum, default_value_t = LogLevelArg::Info, value_name = "LEVEL")]
     #[arg(env = "DOHLE_LOG_LEVEL", ignore_case = true)]
-    log_level: Least,
-    /// Be killed when this process, our parent, ends: `dohle lab` leaves nobody behind
+    log_level: LogLevelArg,
+    /// Exit when this parent process exits, so that `dohle lab` leaves no orphaned nodes
     #[arg(long, value_name = "PID", hide = true)]
     die_with: Option<u32>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Lines {
+enum LogFormatArg {
     Text,
     Json,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Least {
+enum LogLevelArg {
     Error,
     Warn,
     Info,
@@ -75,9 +77,9 @@ enum Least {
     Trace,
 }
 
-impl ServerArguments {
-    /// The settings that were given as flags.
-    fn given(&self) -> (Vec<Given>, Vec<Problem>) {
+impl ServerArgs {
+    /// Returns the settings from command-line flags, and the problems found in `--set` arguments.
+    fn overrides(&self) -> (Vec<RawSetting>, Vec<Problem>) {
         let flags = [
             ("--data-dir", &self.data_dir),
             ("--node-id", &self.node_id),
@@ -88,46 +90,46 @@ impl ServerArguments {
             ("--admin-listen", &self.admin_listen),
             ("--advertise", &self.advertise),
         ];
-        let flags = flags.into_iter().filter_map(|(flag, value)| Some(Given::flag(flag, value.as_deref()?)));
-        let (mut given, mut problems) = (flags.collect::<Vec<_>>(), Vec::new());
+        let flags = flags.into_iter().filter_map(|(flag, value)| Some(RawSetting::flag(flag, value.as_deref()?)));
+        let (mut overrides, mut problems) = (flags.collect::<Vec<_>>(), Vec::new());
         for set in &self.set {
-            match Given::set(set) {
-                Ok(one) => given.push(one),
+            match RawSetting::from_set_arg(set) {
+                Ok(setting) => overrides.push(setting),
                 Err(problem) => problems.push(problem),
             }
         }
-        (given, problems)
+        (overrides, problems)
     }
 
     fn log_format(&self) -> LogFormat {
         match self.log {
-            Lines::Text => LogFormat::Text { colours: host::is_terminal() },
-            Lines::Json => LogFormat::Json,
+            LogFormatArg::Text => LogFormat::Text { colours: host::is_terminal() },
+            LogFormatArg::Json => LogFormat::Json,
         }
     }
 
     fn log_level(&self) -> LogLevel {
         match self.log_level {
-            Least::Error => LogLevel::Error,
-            Least::Warn => LogLevel::Warn,
-            Least::Info => LogLevel::Info,
-            Least::Debug => LogLevel::Debug,
-            Least::Trace => LogLevel::Trace,
+            LogLevelArg::Error => LogLevel::Error,
+            LogLevelArg::Warn => LogLevel::Warn,
+            LogLevelArg::Info => LogLevel::Info,
+            LogLevelArg::Debug => LogLevel::Debug,
+            LogLevelArg::Trace => LogLevel::Trace,
         }
     }
 }
 
-pub(super) fn run(arguments: &ServerArguments, world: &World, console: &mut Console) -> Exit {
-    if let Some(parent) = arguments.die_with
-        && let Err(error) = host::die_with(parent)
+pub(super) fn run(args: &ServerArgs, world: &World, console: &mut Console) -> Exit {
+    if let Some(parent) = args.die_with
+        && let Err(error) = host::die_with_parent(parent)
     {
-        console.complain(&format!("dohle server: cannot live and die with process {parent}: {error}"));
+        console.eprintln(&format!("error: failed to tie this process to parent process {parent}: {error}"));
         return Exit::Failed;
     }
-    let Some((mut config, problems)) = settings(arguments, world, console) else { return Exit::Usage };
+    let Some((mut config, problems)) = load_config(args, world, console) else { return Exit::Usage };
     config.hostname = host::hostname();
     config.make_paths_absolute(host::absolute);
-    start_logging(arguments.log_format(), arguments.log_level());
+    start_logging(args.log_format(), args.log_level());
     if cfg!(unoptimised) {
         warn!(event = "process.unoptimised_build", "{UNOPTIMISED_WARNING}");
     }
@@ -138,25 +140,25 @@ pub(super) fn run(arguments: &ServerArguments, world: &World, console: &mut Cons
         }
     }
     if let Err(error) = host::raise_open_files_limit() {
-        warn!(event = "process.few_files", %error, "this process may have no more files open than it was started with");
+        warn!(event = "process.file_limit_unchanged", %error, "failed to raise the open file limit");
     }
     let runtime = match host::control_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            console.complain(&format!("dohle server: cannot start its threads: {error}"));
+            console.eprintln(&format!("error: failed to start the async runtime: {error}"));
             return Exit::Failed;
         }
     };
     match runtime.block_on(serve_ignoring_sighup(world, &config)) {
-        Ok(()) => Exit::Done,
+        Ok(()) => Exit::Success,
         Err(error) => {
-            console.complain(&format!("dohle server: {error}"));
+            console.eprintln(&format!("error: {error}"));
             Exit::Failed
         }
     }
 }
 
-/// Runs the node. Log rotation and closed terminals send SIGHUP, which must not stop it.
+/// Runs the node and ignores SIGHUP, which log rotation and closing terminals send.
 async fn serve_ignoring_sighup(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::error::Error>> {
     let log = || info!(event = "process.sighup_ignored", "ignored SIGHUP; use SIGTERM to stop the node");
     tokio::select! {
@@ -167,75 +169,75 @@ async fn serve_ignoring_sighup(world: &World, config: &NodeConfig) -> Result<(),
 }
 
 async fn serve(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::error::Error>> {
-    let mut asked_to_stop = pin!(host::asked_to_stop());
+    let mut shutdown_signal = pin!(host::wait_for_stop_signal());
     let node = tokio::select! {
         biased;
         started = Node::start(world, config) => started?,
-        signal = &mut asked_to_stop => {
-            info!(event = "node.stopped", signal = signal?, "asked to stop while starting");
+        signal = &mut shutdown_signal => {
+            info!(event = "node.stopped", signal = signal?, "received a shutdown signal during startup");
             return Ok(());
         }
     };
     let signal = tokio::select! {
         biased;
-        why = node.failed() => return Err(why.into()),
-        signal = asked_to_stop => signal?,
-        never = say_when_ready(&node) => never,
+        reason = node.failed() => return Err(reason.into()),
+        signal = shutdown_signal => signal?,
+        never = announce_ready(&node) => never,
     };
-    info!(event = "node.stopping", signal, "asked to stop");
-    tell_supervisor("STOPPING=1");
+    info!(event = "node.stopping", signal, "received a shutdown signal, stopping the node");
+    notify_supervisor("STOPPING=1");
     node.stop().await;
     Ok(())
 }
 
-/// Tells those who wait for the node that it is ready. Libraries that start Kafka in a container for a test look for a
-/// sentence in its log: for one or the other of these two, letter by letter.
-async fn say_when_ready<Never>(node: &Node) -> Never {
+/// Waits until the node is ready, then logs that and notifies the service manager. Test container libraries wait for
+/// one of Kafka's two startup messages, so the log line must contain both verbatim.
+async fn announce_ready<Never>(node: &Node) -> Never {
     node.ready().await;
     info!(
         event = "node.ready",
-        "ready. In Kafka's words: Transitioning from RECOVERY to RUNNING. Kafka Server started"
+        "node is ready. Kafka startup markers: Transitioning from RECOVERY to RUNNING. Kafka Server started"
     );
-    tell_supervisor("READY=1");
+    notify_supervisor("READY=1");
     std::future::pending().await
 }
 
-fn tell_supervisor(state: &str) {
-    if let Err(error) = host::tell_supervisor(state) {
-        warn!(event = "supervisor.unreachable", %error, state, "whoever started this node is not told how it is");
+fn notify_supervisor(state: &str) {
+    if let Err(error) = host::notify_supervisor(state) {
+        warn!(event = "supervisor.notify_failed", %error, state, "failed to notify the service manager");
     }
 }
 
-/// The settings, and what there is to say about them; nothing when the node must not start, which was complained of.
-fn settings(arguments: &ServerArguments, world: &World, console: &mut Console) -> Option<(NodeConfig, Vec<Problem>)> {
-    let (given, mut problems) = arguments.given();
-    let text = match &arguments.config {
-        Some(path) => Some(read(path, world, console)?),
+/// Loads the configuration and its warnings. On errors, prints all problems and returns `None`.
+fn load_config(args: &ServerArgs, world: &World, console: &mut Console) -> Option<(NodeConfig, Vec<Problem>)> {
+    let (overrides, mut problems) = args.overrides();
+    let text = match &args.config {
+        Some(path) => Some(read_file(path, world, console)?),
         None => None,
     };
-    let name = arguments.config.as_deref().unwrap_or_else(|| Path::new("")).display().to_string();
+    let name = args.config.as_deref().unwrap_or_else(|| Path::new("")).display().to_string();
     let file = text.as_deref().map(|text| File { name: &name, text });
-    let (config, more) = NodeConfig::load(file, host::environment(), &given);
-    problems.extend(more);
-    // Notes on a file are left to `dohle config check`. Those on variables are told here: no other command reads them.
+    let (config, load_problems) = NodeConfig::load(file, host::environment(), &overrides);
+    problems.extend(load_problems);
+    // `dohle config check` reports notes on files. Keep those on environment variables, which no other command checks.
     problems.retain(|problem| problem.level > Level::Note || matches!(problem.origin, Origin::Variable(_)));
     if problem::has_errors(&problems) {
-        problems.iter().for_each(|problem| console.complain(&problem.to_string()));
+        problems.iter().for_each(|problem| console.eprintln(&problem.to_string()));
         return None;
     }
     Some((config, problems))
 }
 
-/// The text of a file, or a complaint.
-pub(super) fn read(path: &Path, world: &World, console: &mut Console) -> Option<String> {
-    let why = match world.disk.read(path) {
+/// Reads a UTF-8 file, or prints an error and returns `None`.
+pub(super) fn read_file(path: &Path, world: &World, console: &mut Console) -> Option<String> {
+    let reason = match world.disk.read(path) {
         Ok(Some(bytes)) => match String::from_utf8(bytes) {
             Ok(text) => return Some(text),
-            Err(_) => "it is not UTF-8 text".to_owned(),
+            Err(_) => "file is not valid UTF-8".to_owned(),
         },
-        Ok(None) => "there is no such file".to_owned(),
+        Ok(None) => "file does not exist".to_owned(),
         Err(error) => error.to_string(),
     };
-    console.complain(&format!("dohle: {} cannot be read: {why}", path.display()));
+    console.eprintln(&format!("error: failed to read {}: {reason}", path.display()));
     None
 }

@@ -1,24 +1,24 @@
-//! Tables for people: columns aligned by spaces, two between them.
+//! Plain-text tables with left-aligned columns separated by two spaces.
 
-/// Rows of text; the first one may be headings.
+/// A table of text cells with an optional header row.
 #[derive(Default)]
 pub(super) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub(super) fn headed<const N: usize>(headings: [&str; N]) -> Self {
-        Self { rows: vec![headings.map(str::to_owned).to_vec()] }
+    pub(super) fn new<const N: usize>(header: [&str; N]) -> Self {
+        Self { rows: vec![header.map(str::to_owned).to_vec()] }
     }
 
-    /// Adds a row. An empty cell becomes a dash, so that columns can be counted by programs too.
-    pub(super) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        let shown = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
-        self.rows.push(cells.map(shown).to_vec());
+    /// Appends a row. Empty cells are shown as `-`, so that scripts can split lines on whitespace.
+    pub(super) fn push<const N: usize>(&mut self, cells: [String; N]) {
+        let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
+        self.rows.push(cells.map(or_dash).to_vec());
     }
 
-    /// The lines, each with its end.
-    pub(super) fn text(&self) -> String {
+    /// Formats the table, ending every line with a newline.
+    pub(super) fn render(&self) -> String {
         let widths = self.widths();
         let line = |row: &Vec<String>| {
             let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
@@ -42,11 +42,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_their_widest_cell_and_no_line_ends_in_spaces() {
-        let mut table = Table::headed(["NAME", "RACK", "X"]);
-        table.row(["größer".into(), String::new(), "1".into()]);
-        table.row(["b".into(), "cellar".into(), String::new()]);
-        assert_eq!(table.text(), "NAME    RACK    X\ngrößer  -       1\nb       cellar  -\n");
-        assert_eq!(Table::default().text(), "");
+    fn pads_columns_to_the_widest_cell_without_trailing_spaces() {
+        let mut table = Table::new(["NAME", "RACK", "X"]);
+        table.push(["größer".into(), String::new(), "1".into()]);
+        table.push(["b".into(), "cellar".into(), String::new()]);
+        assert_eq!(table.render(), "NAME    RACK    X\ngrößer  -       1\nb       cellar  -\n");
+        assert_eq!(Table::default().render(), "");
     }
 }

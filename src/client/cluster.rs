@@ -1,183 +1,183 @@
-//! The cluster as a client sees it, and questions that any broker answers.
+//! The client's handle to a cluster. Caches metadata and sends the requests that any broker can handle.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::view::{Leader, TopicPartition, TopicView, View};
-use super::{ClientError, Connection, Seams};
+use super::view::{Leader, MetadataCache, TopicPartition, TopicView};
+use super::{ClientError, ClientRuntime, Connection};
 use crate::base::ids::{LeaderEpoch, NodeId, Uuid};
 use crate::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use crate::wire::{Request, Text};
 
-/// How long a broker may take to be connected to. One that hangs must not keep us from asking the next.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+/// The connect timeout. It is short, so that a hung broker does not delay trying the next one.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a broker may take to say what it has in memory.
-pub(super) const ASK_PATIENCE: Duration = Duration::from_millis(1500);
+/// The timeout for requests that a broker handles from memory.
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// A cluster; clones are the same one. Making it does nothing yet: brokers are asked when something must be known.
+/// A handle to a Kafka cluster. Clones share their state. Connections are opened lazily.
 #[derive(Clone)]
-pub struct Cluster(Arc<Shared>);
+pub struct Cluster(Arc<ClusterInner>);
 
-struct Shared {
-    seams: Seams,
+struct ClusterInner {
+    runtime: ClientRuntime,
     bootstrap: Vec<String>,
     client_id: Text,
-    view: Mutex<View>,
-    /// The broker that is asked at present.
-    oracle: Mutex<Oracle>,
+    cache: Mutex<MetadataCache>,
+    /// The broker that currently receives the requests that any broker can handle.
+    current: Mutex<CurrentBroker>,
 }
 
 #[derive(Default)]
-struct Oracle {
+struct CurrentBroker {
     connection: Option<Connection>,
-    /// How many brokers have been given up so far: where to go on among the addresses.
-    given_up: usize,
+    /// The number of failovers to another broker so far. Selects the next address to try.
+    failovers: usize,
 }
 
-impl Oracle {
-    fn open(&self) -> Option<Connection> {
+impl CurrentBroker {
+    fn open_connection(&self) -> Option<Connection> {
         self.connection.clone().filter(Connection::is_open)
     }
 }
 
 impl Cluster {
-    /// `bootstrap` are addresses of any brokers of the cluster, each `host:port`.
-    pub fn new(seams: Seams, bootstrap: Vec<String>, client_id: &str) -> Self {
-        Self(Arc::new(Shared {
-            seams,
+    /// Creates a handle. `bootstrap` lists the `host:port` addresses of one or more brokers.
+    pub fn new(runtime: ClientRuntime, bootstrap: Vec<String>, client_id: &str) -> Self {
+        Self(Arc::new(ClusterInner {
+            runtime,
             bootstrap,
             client_id: Text::from(client_id),
-            view: Mutex::default(),
-            oracle: Mutex::default(),
+            cache: Mutex::default(),
+            current: Mutex::default(),
         }))
     }
 
-    pub(super) fn seams(&self) -> &Seams {
-        &self.0.seams
+    pub(super) fn runtime(&self) -> &ClientRuntime {
+        &self.0.runtime
     }
 
-    /// Who leads the partition, as far as is known.
+    /// Returns the partition's leader from the cached metadata.
     pub fn leader(&self, partition: &TopicPartition) -> Option<Leader> {
-        self.view().leader(partition)
+        self.cache().leader(partition)
     }
 
-    /// A topic, as far as is known.
+    /// Returns a topic from the cached metadata.
     pub fn topic(&self, name: &str) -> Option<TopicView> {
-        self.view().topic(name).cloned()
+        self.cache().topic(name).cloned()
     }
 
-    /// The id of a topic; zero when it is not known, or the cluster has none.
+    /// Returns a topic's id, or zero if the topic is unknown or the cluster does not support topic ids.
     pub(super) fn topic_id(&self, name: &str) -> Uuid {
-        self.view().topic(name).map_or(Uuid::ZERO, |topic| topic.id.0)
+        self.cache().topic(name).map_or(Uuid::ZERO, |topic| topic.id.0)
     }
 
-    /// The brokers that are up, with their addresses, as far as is known.
+    /// Returns the live brokers and their addresses from the cached metadata.
     pub fn brokers(&self) -> BTreeMap<NodeId, String> {
-        self.view().brokers().clone()
+        self.cache().brokers().clone()
     }
 
-    /// Asks who leads these topics now.
+    /// Refreshes the cached metadata of the brokers and of `topics`.
     pub async fn refresh(&self, topics: &[Text]) -> Result<(), ClientError> {
-        let named = |name: &Text| MetadataRequestTopic { name: Some(name.clone()), ..Default::default() };
+        let to_topic = |name: &Text| MetadataRequestTopic { name: Some(name.clone()), ..Default::default() };
         let request = MetadataRequest {
-            topics: Some(topics.iter().map(named).collect()),
+            topics: Some(topics.iter().map(to_topic).collect()),
             allow_auto_topic_creation: false,
             ..Default::default()
         };
-        let answer = self.ask(&request, ASK_PATIENCE).await?;
-        if answer.error_code.is_error() {
-            return Err(ClientError::refused("Metadata", answer.error_code, None));
+        let response = self.call(&request, QUERY_TIMEOUT).await?;
+        if response.error_code.is_error() {
+            return Err(ClientError::rejected("Metadata", response.error_code, None));
         }
-        self.view().learn(&answer);
+        self.cache().update(&response);
         Ok(())
     }
 
-    /// Takes a leader that a refusal named; -1 stands for none.
-    pub(super) fn hint(&self, partition: &TopicPartition, node: i32, epoch: i32, endpoint: Option<(&str, i32)>) {
+    /// Applies the leader hint from an error response. A `node` of -1 means that there is no hint.
+    pub(super) fn apply_hint(&self, partition: &TopicPartition, node: i32, epoch: i32, endpoint: Option<(&str, i32)>) {
         if node >= 0 {
             let leader = Leader { node: NodeId(node), epoch: LeaderEpoch(epoch) };
-            self.view().hint(partition, leader, endpoint);
+            self.cache().apply_hint(partition, leader, endpoint);
         }
     }
 
-    /// A new connection to a broker.
+    /// Opens a new connection to a broker.
     pub async fn dial(&self, node: NodeId) -> Result<Connection, ClientError> {
-        let address = self.view().brokers().get(&node).cloned().ok_or(ClientError::NoAddress)?;
+        let address = self.cache().brokers().get(&node).cloned().ok_or(ClientError::NoAddress)?;
         self.connect(&address).await
     }
 
-    /// Asks one broker after the other until one answers.
-    pub async fn ask<R: Request>(&self, request: &R, patience: Duration) -> Result<R::Response, ClientError> {
-        let mut last = ClientError::NoAddress;
+    /// Sends a request to each broker in turn until one responds.
+    pub async fn call<R: Request>(&self, request: &R, timeout: Duration) -> Result<R::Response, ClientError> {
+        let mut last_error = ClientError::NoAddress;
         for _ in 0..self.addresses().len() {
-            let asked = match self.oracle().await {
-                Ok(connection) => match connection.call(request, patience).await {
-                    Ok(answer) => return Ok(answer),
+            let failure = match self.current_connection().await {
+                Ok(connection) => match connection.call(request, timeout).await {
+                    Ok(response) => return Ok(response),
                     Err(error) => (Some(connection), error),
                 },
                 Err(error) => (None, error),
             };
-            let (connection, error) = asked;
-            self.give_up(connection);
-            last = error;
+            let (connection, error) = failure;
+            self.fail_over(connection);
+            last_error = error;
         }
-        Err(last)
+        Err(last_error)
     }
 
-    /// The connection that questions go over.
+    /// Returns the connection to the current broker, and connects first if necessary.
     ///
-    /// Calls that come while it is being made do not wait for it but make their own, and all go on with the first: a
-    /// call that is not polled any more, such as that of a consumer whose owner does something else, would have all
-    /// others wait for ever.
-    async fn oracle(&self) -> Result<Connection, ClientError> {
-        let given_up = {
-            let oracle = self.current();
-            if let Some(connection) = oracle.open() {
+    /// Concurrent callers each open their own connection, and then all use the first one that was established. If they
+    /// waited for a single attempt instead, a caller that is no longer polled, such as an idle consumer, would block
+    /// the others forever.
+    async fn current_connection(&self) -> Result<Connection, ClientError> {
+        let failovers = {
+            let state = self.lock_current();
+            if let Some(connection) = state.open_connection() {
                 return Ok(connection);
             }
-            oracle.given_up
+            state.failovers
         };
         let addresses = self.addresses();
-        let address = addresses.get(given_up % addresses.len().max(1)).ok_or(ClientError::NoAddress)?;
-        let made = self.connect(address).await?;
-        let mut oracle = self.current();
-        let connection = oracle.open().unwrap_or(made);
-        oracle.connection = Some(connection.clone());
+        let address = addresses.get(failovers % addresses.len().max(1)).ok_or(ClientError::NoAddress)?;
+        let opened = self.connect(address).await?;
+        let mut state = self.lock_current();
+        let connection = state.open_connection().unwrap_or(opened);
+        state.connection = Some(connection.clone());
         Ok(connection)
     }
 
-    fn current(&self) -> MutexGuard<'_, Oracle> {
-        self.0.oracle.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_current(&self) -> MutexGuard<'_, CurrentBroker> {
+        self.0.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Goes on to the next broker, unless another call has done so already.
-    fn give_up(&self, failed: Option<Connection>) {
-        let mut oracle = self.current();
-        let is_current = match (&oracle.connection, &failed) {
-            (Some(current), Some(failed)) => current.is(failed),
+    /// Switches to the next broker, unless a concurrent call has already done so.
+    fn fail_over(&self, failed: Option<Connection>) {
+        let mut state = self.lock_current();
+        let is_current = match (&state.connection, &failed) {
+            (Some(current), Some(failed)) => current.ptr_eq(failed),
             (None, _) => true,
             (Some(current), None) => !current.is_open(),
         };
         if is_current {
-            *oracle = Oracle { connection: None, given_up: oracle.given_up + 1 };
+            *state = CurrentBroker { connection: None, failovers: state.failovers + 1 };
         }
     }
 
     pub(super) async fn connect(&self, address: &str) -> Result<Connection, ClientError> {
-        Connection::open(&self.0.seams, address, &self.0.client_id, CONNECT_PATIENCE).await
+        Connection::open(&self.0.runtime, address, &self.0.client_id, CONNECT_TIMEOUT).await
     }
 
-    /// Where brokers may be: those that were up at last, then those we were given.
+    /// Returns the addresses to try: the last known live brokers, then the bootstrap addresses.
     fn addresses(&self) -> Vec<String> {
-        let mut addresses: Vec<String> = self.view().brokers().values().cloned().collect();
+        let mut addresses: Vec<String> = self.cache().brokers().values().cloned().collect();
         let more = self.0.bootstrap.iter().filter(|address| !addresses.contains(address)).cloned().collect::<Vec<_>>();
         addresses.extend(more);
         addresses
     }
 
-    fn view(&self) -> MutexGuard<'_, View> {
-        self.0.view.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, MetadataCache> {
+        self.0.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

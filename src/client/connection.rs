@@ -1,7 +1,7 @@
-//! One connection to one broker: requests go out one after the other without waiting, answers come back in that order.
+//! A pipelined connection to one broker. Requests are sent without waiting, and responses arrive in the same order.
 //!
-//! Invariants: an answer belongs to the oldest request that has none, and says so by its correlation id; the first that
-//! does not, the first that cannot be read and the first that is late end the connection for all requests on it.
+//! Each response must carry the correlation id of the oldest in-flight request. A response that is mismatched,
+//! malformed or late closes the connection, which fails all its requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
@@ -15,9 +15,9 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{ClientError, Seams};
+use super::{ClientError, ClientRuntime};
 use crate::base::executor::Task;
-use crate::base::limits::{CLIENT_ANSWER_BYTES_MAX, CLIENT_PIPELINE_REQUESTS_MAX};
+use crate::base::limits::{MAX_CLIENT_QUEUED_REQUESTS, MAX_CLIENT_RESPONSE_BYTES};
 use crate::base::network;
 use crate::wire::api::Versions;
 use crate::wire::frame::next_frame;
@@ -25,83 +25,89 @@ use crate::wire::header::ResponseHeader;
 use crate::wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
 
-/// Every broker since Kafka 2.4 speaks it; a younger version could be refused, and the refusal has a form of its own.
+/// Supported by every broker since Kafka 2.4. A newer version could be rejected, which uses a different response
+/// format.
 const API_VERSIONS_VERSION: i16 = 3;
 
 const RECEIVE_BYTES: usize = 64 * 1024;
 
-/// A connection; clones are the same one. It ends with the last of them, or when it fails.
+/// A connection to a broker, shared by its clones. Closes when it fails or the last clone is dropped.
 #[derive(Clone)]
-pub struct Connection(Arc<Shared>);
+pub struct Connection(Arc<ConnectionInner>);
 
-struct Shared {
+struct ConnectionInner {
     address: String,
     client_id: Text,
-    /// What both sides speak, once the broker has said it.
+    /// The API versions that both sides support. Set when the ApiVersions response arrives.
     versions: OnceLock<BTreeMap<ApiKey, Versions>>,
-    correlation: AtomicI32,
+    next_correlation_id: AtomicI32,
     writer: Mutex<Writer>,
-    queue: mpsc::Sender<Asked>,
+    queue: mpsc::Sender<QueuedRequest>,
     task: Mutex<Option<Task>>,
 }
 
-/// A request on its way.
-struct Asked {
+/// A request that has not been written to the socket yet.
+struct QueuedRequest {
     frame: Frame,
-    waiting: Waiting,
+    in_flight: InFlightRequest,
 }
 
-/// A request that waits for its answer.
-struct Waiting {
+/// A request that is waiting for its response.
+struct InFlightRequest {
     api: ApiKey,
     version: i16,
     correlation_id: i32,
-    answer: oneshot::Sender<Result<Bytes, ClientError>>,
+    sender: oneshot::Sender<Result<Bytes, ClientError>>,
 }
 
 impl Connection {
-    /// Connects, and learns which versions the broker speaks.
-    pub async fn open(seams: &Seams, address: &str, client_id: &Text, patience: Duration) -> Result<Self, ClientError> {
-        let silent = || ClientError::Silent { address: address.to_owned(), after: patience };
-        let deadline = Instant::now() + patience;
-        let stream = match timeout(patience, seams.network.connect(address)).await {
+    /// Connects to a broker and negotiates API versions.
+    pub async fn open(
+        runtime: &ClientRuntime,
+        address: &str,
+        client_id: &Text,
+        time_limit: Duration,
+    ) -> Result<Self, ClientError> {
+        let timed_out = || ClientError::TimedOut { address: address.to_owned(), after: time_limit };
+        let deadline = Instant::now() + time_limit;
+        let stream = match timeout(time_limit, runtime.network.connect(address)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
                 return Err(ClientError::Unreachable { address: address.to_owned(), cause: error.to_string() });
             }
-            Err(_) => return Err(silent()),
+            Err(_) => return Err(timed_out()),
         };
-        let connection = Self::over(seams, stream, address, client_id);
-        connection.learn_versions(deadline).await?;
+        let connection = Self::spawn(runtime, stream, address, client_id);
+        connection.negotiate_versions(deadline).await?;
         Ok(connection)
     }
 
-    fn over(seams: &Seams, stream: network::Connection, address: &str, client_id: &Text) -> Self {
-        let (queue, asked) = mpsc::channel(CLIENT_PIPELINE_REQUESTS_MAX);
-        let task = seams.executor.spawn("client.connection", Box::pin(run(stream, asked, address.to_owned())));
-        Self(Arc::new(Shared {
+    fn spawn(runtime: &ClientRuntime, stream: network::Connection, address: &str, client_id: &Text) -> Self {
+        let (queue, requests) = mpsc::channel(MAX_CLIENT_QUEUED_REQUESTS);
+        let task = runtime.executor.spawn("client.connection", Box::pin(run(stream, requests, address.to_owned())));
+        Self(Arc::new(ConnectionInner {
             address: address.to_owned(),
             client_id: client_id.clone(),
             versions: OnceLock::new(),
-            correlation: AtomicI32::new(0),
+            next_correlation_id: AtomicI32::new(0),
             writer: Mutex::new(Writer::new()),
             queue,
             task: Mutex::new(Some(task)),
         }))
     }
 
-    async fn learn_versions(&self, deadline: Instant) -> Result<(), ClientError> {
+    async fn negotiate_versions(&self, deadline: Instant) -> Result<(), ClientError> {
         let request = ApiVersionsRequest {
             client_software_name: Text::from_static("dohle"),
             client_software_version: Text::from_static(env!("CARGO_PKG_VERSION")),
             ..Default::default()
         };
-        let answer = self.send_as(&request, API_VERSIONS_VERSION, deadline)?.answer().await?;
-        if answer.error_code.is_error() {
-            return Err(ClientError::refused("ApiVersions", answer.error_code, None));
+        let response = self.send_version(&request, API_VERSIONS_VERSION, deadline)?.recv().await?;
+        if response.error_code.is_error() {
+            return Err(ClientError::rejected("ApiVersions", response.error_code, None));
         }
-        // Cannot fail: it is set once, before the connection is handed out.
-        let _ = self.0.versions.set(common_versions(&answer));
+        // Cannot fail: this runs only once, before `open` returns the connection.
+        let _ = self.0.versions.set(common_versions(&response));
         Ok(())
     }
 
@@ -109,8 +115,8 @@ impl Connection {
         &self.0.address
     }
 
-    /// Whether both are the same connection.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    /// Returns whether both handles refer to the same connection.
+    pub(super) fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
@@ -118,35 +124,45 @@ impl Connection {
         !self.0.queue.is_closed()
     }
 
-    /// Ends the connection; requests that wait for an answer fail.
+    /// Closes the connection, which fails all in-flight requests.
     pub fn close(&self) {
         *self.0.task.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Sends a request behind those sent before, in the newest version that both sides speak.
-    pub fn send<R: Request>(&self, request: &R, deadline: Instant) -> Result<Reply<R>, ClientError> {
+    /// Queues a request, using the highest API version that both sides support.
+    pub fn send<R: Request>(&self, request: &R, deadline: Instant) -> Result<ResponseHandle<R>, ClientError> {
         self.send_up_to(i16::MAX, request, deadline)
     }
 
-    /// Like `send`, but in no newer version than `newest`: some APIs have replaced fields that the caller needs.
-    pub fn send_up_to<R: Request>(&self, newest: i16, request: &R, deadline: Instant) -> Result<Reply<R>, ClientError> {
-        let spoken = self.0.versions.get().and_then(|versions| versions.get(&R::API));
-        let Some(spoken) = spoken.filter(|spoken| spoken.first <= newest) else {
-            return Err(ClientError::Version { address: self.0.address.clone(), api: R::API });
+    /// Like `send`, but caps the API version, because newer versions of some APIs drop fields that the caller needs.
+    pub fn send_up_to<R: Request>(
+        &self,
+        max_version: i16,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<ResponseHandle<R>, ClientError> {
+        let supported = self.0.versions.get().and_then(|versions| versions.get(&R::API));
+        let Some(supported) = supported.filter(|supported| supported.first <= max_version) else {
+            return Err(ClientError::UnsupportedVersion { address: self.0.address.clone(), api: R::API });
         };
-        self.send_as(request, spoken.last.min(newest), deadline)
+        self.send_version(request, supported.last.min(max_version), deadline)
     }
 
-    /// Sends a request and waits for its answer.
-    pub async fn call<R: Request>(&self, request: &R, patience: Duration) -> Result<R::Response, ClientError> {
-        self.send(request, Instant::now() + patience)?.answer().await
+    /// Sends a request and waits for its response.
+    pub async fn call<R: Request>(&self, request: &R, timeout: Duration) -> Result<R::Response, ClientError> {
+        self.send(request, Instant::now() + timeout)?.recv().await
     }
 
-    fn send_as<R: Request>(&self, request: &R, version: i16, deadline: Instant) -> Result<Reply<R>, ClientError> {
+    fn send_version<R: Request>(
+        &self,
+        request: &R,
+        version: i16,
+        deadline: Instant,
+    ) -> Result<ResponseHandle<R>, ClientError> {
         let header = RequestHeader {
             api: R::API,
             version,
-            correlation_id: self.0.correlation.fetch_add(1, Ordering::Relaxed),
+            correlation_id: self.0.next_correlation_id.fetch_add(1, Ordering::Relaxed),
             client_id: Some(self.0.client_id.clone()),
             tagged_fields: Default::default(),
         };
@@ -154,24 +170,27 @@ impl Connection {
         let frame = Frame::request(&mut writer, &header, request);
         drop(writer);
         let frame = frame.map_err(|error| ClientError::Encode(error.to_string()))?;
-        let (answer, answered) = oneshot::channel();
-        let waiting = Waiting { api: R::API, version, correlation_id: header.correlation_id, answer };
-        self.0.queue.try_send(Asked { frame, waiting }).map_err(|error| match error {
+        let (sender, receiver) = oneshot::channel();
+        let in_flight = InFlightRequest { api: R::API, version, correlation_id: header.correlation_id, sender };
+        self.0.queue.try_send(QueuedRequest { frame, in_flight }).map_err(|error| match error {
             TrySendError::Full(_) => ClientError::Busy { address: self.0.address.clone() },
-            TrySendError::Closed(_) => self.broken(),
+            TrySendError::Closed(_) => self.closed_error(),
         })?;
-        let patience = deadline.saturating_duration_since(Instant::now());
-        Ok(Reply { connection: self.clone(), version, deadline, patience, answered, request: PhantomData })
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        Ok(ResponseHandle { connection: self.clone(), version, deadline, timeout, receiver, request: PhantomData })
     }
 
-    fn broken(&self) -> ClientError {
-        ClientError::Broken { address: self.0.address.clone(), cause: "it is closed".to_owned() }
+    fn closed_error(&self) -> ClientError {
+        ClientError::Disconnected {
+            address: self.0.address.clone(),
+            cause: "the connection is already closed".to_owned(),
+        }
     }
 }
 
-/// What the broker and we both speak.
-fn common_versions(answer: &ApiVersionsResponse) -> BTreeMap<ApiKey, Versions> {
-    let common = answer.api_keys.iter().filter_map(|theirs| {
+/// Returns the API versions that both the broker and this client support.
+fn common_versions(response: &ApiVersionsResponse) -> BTreeMap<ApiKey, Versions> {
+    let common = response.api_keys.iter().filter_map(|theirs| {
         let api = ApiKey::from_number(theirs.api_key)?;
         let ours = api.entry().versions;
         let both = Versions { first: ours.first.max(theirs.min_version), last: ours.last.min(theirs.max_version) };
@@ -180,26 +199,26 @@ fn common_versions(answer: &ApiVersionsResponse) -> BTreeMap<ApiKey, Versions> {
     common.collect()
 }
 
-/// An answer that is yet to come.
-#[must_use = "the answer says whether the request was carried out"]
-pub struct Reply<R: Request> {
+/// A handle for awaiting the response to a sent request.
+#[must_use = "only the response shows whether the request succeeded"]
+pub struct ResponseHandle<R: Request> {
     connection: Connection,
     version: i16,
     deadline: Instant,
-    patience: Duration,
-    answered: oneshot::Receiver<Result<Bytes, ClientError>>,
+    timeout: Duration,
+    receiver: oneshot::Receiver<Result<Bytes, ClientError>>,
     request: PhantomData<fn() -> R>,
 }
 
-impl<R: Request> Reply<R> {
-    /// Waits for the answer. If it is late the connection is closed: what came later would be taken for it.
-    pub async fn answer(self) -> Result<R::Response, ClientError> {
+impl<R: Request> ResponseHandle<R> {
+    /// Waits for the response. A timeout closes the connection, so that a late response cannot be mismatched.
+    pub async fn recv(self) -> Result<R::Response, ClientError> {
         let address = || self.connection.0.address.clone();
-        let Ok(answered) = timeout_at(self.deadline, self.answered).await else {
+        let Ok(received) = timeout_at(self.deadline, self.receiver).await else {
             self.connection.close();
-            return Err(ClientError::Silent { address: address(), after: self.patience });
+            return Err(ClientError::TimedOut { address: address(), after: self.timeout });
         };
-        let body = answered.unwrap_or_else(|_| Err(self.connection.broken()))?;
+        let body = received.unwrap_or_else(|_| Err(self.connection.closed_error()))?;
         R::Response::decode(self.version, body).map_err(|error| {
             self.connection.close();
             ClientError::Malformed { address: address(), cause: error.to_string() }
@@ -207,29 +226,29 @@ impl<R: Request> Reply<R> {
     }
 }
 
-/// Serves a connection until it breaks; then all requests without an answer fail.
-async fn run(stream: network::Connection, queue: mpsc::Receiver<Asked>, address: String) {
-    let (from, to) = split(stream);
-    let waiting = Mutex::new(VecDeque::new());
+/// Drives a connection until it breaks, then fails all in-flight requests.
+async fn run(stream: network::Connection, queue: mpsc::Receiver<QueuedRequest>, address: String) {
+    let (reader, writer) = split(stream);
+    let in_flight = Mutex::new(VecDeque::new());
     let cause = tokio::select! {
         biased;
-        cause = receive(from, &waiting) => cause,
-        cause = transmit(to, queue, &waiting) => cause,
+        cause = receive(reader, &in_flight) => cause,
+        cause = transmit(writer, queue, &in_flight) => cause,
     };
-    let broken = ClientError::Broken { address, cause };
-    for waiting in waiting.into_inner().unwrap_or_else(PoisonError::into_inner) {
-        let _ = waiting.answer.send(Err(broken.clone())); // a caller that has gone away needs no answer
+    let error = ClientError::Disconnected { address, cause };
+    for request in in_flight.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        let _ = request.sender.send(Err(error.clone())); // the caller may have stopped waiting
     }
 }
 
-/// Hands out answers until none can come any more; says why.
-async fn receive(mut from: impl AsyncRead + Unpin, waiting: &Mutex<VecDeque<Waiting>>) -> String {
+/// Reads and dispatches responses until the connection fails. Returns the reason.
+async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<VecDeque<InFlightRequest>>) -> String {
     let mut received = BytesMut::with_capacity(RECEIVE_BYTES);
     loop {
         loop {
-            match next_frame(&mut received, CLIENT_ANSWER_BYTES_MAX) {
+            match next_frame(&mut received, MAX_CLIENT_RESPONSE_BYTES) {
                 Ok(Some(frame)) => {
-                    if let Err(cause) = hand_out(frame, waiting) {
+                    if let Err(cause) = dispatch(frame, in_flight) {
                         return cause;
                     }
                 }
@@ -238,55 +257,57 @@ async fn receive(mut from: impl AsyncRead + Unpin, waiting: &Mutex<VecDeque<Wait
             }
         }
         received.reserve(RECEIVE_BYTES);
-        match from.read_buf(&mut received).await {
-            Ok(0) => return "the broker closed it".to_owned(),
+        match reader.read_buf(&mut received).await {
+            Ok(0) => return "closed by the broker".to_owned(),
             Ok(_) => {}
             Err(error) => return error.to_string(),
         }
     }
 }
 
-/// Gives an answer to the oldest request.
-fn hand_out(frame: Bytes, waiting: &Mutex<VecDeque<Waiting>>) -> Result<(), String> {
-    let oldest = waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-    let asked = oldest.ok_or("an answer came that nobody asked for")?;
-    let decoded = ResponseHeader::decode(asked.api, asked.version, frame);
+/// Passes a response to the oldest in-flight request.
+fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<InFlightRequest>>) -> Result<(), String> {
+    let oldest = in_flight.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+    let request = oldest.ok_or("received a response with no request in flight")?;
+    let decoded = ResponseHeader::decode(request.api, request.version, frame);
     let result = match decoded {
-        Ok((header, body)) if header.correlation_id == asked.correlation_id => Ok(body),
-        Ok((header, _)) => Err(format!("answer {} came instead of {}", header.correlation_id, asked.correlation_id)),
+        Ok((header, body)) if header.correlation_id == request.correlation_id => Ok(body),
+        Ok((header, _)) => {
+            Err(format!("received correlation id {}, expected {}", header.correlation_id, request.correlation_id))
+        }
         Err(error) => Err(error.to_string()),
     };
     match result {
         Ok(body) => {
-            let _ = asked.answer.send(Ok(body)); // a caller that has gone away needs no answer
+            let _ = request.sender.send(Ok(body)); // the caller may have stopped waiting
             Ok(())
         }
         Err(cause) => {
-            // It fails with the others, by the reason why the connection ended.
-            waiting.lock().unwrap_or_else(PoisonError::into_inner).push_front(asked);
+            // Requeue the request, so that `run` fails it with the same error as the other in-flight requests.
+            in_flight.lock().unwrap_or_else(PoisonError::into_inner).push_front(request);
             Err(cause)
         }
     }
 }
 
-/// Writes requests until that fails or the last clone of the connection is gone; says why.
+/// Writes requests until a write fails or the last `Connection` handle is dropped. Returns the reason.
 async fn transmit(
-    mut to: impl AsyncWrite + Unpin,
-    mut queue: mpsc::Receiver<Asked>,
-    waiting: &Mutex<VecDeque<Waiting>>,
+    mut writer: impl AsyncWrite + Unpin,
+    mut queue: mpsc::Receiver<QueuedRequest>,
+    in_flight: &Mutex<VecDeque<InFlightRequest>>,
 ) -> String {
-    while let Some(Asked { frame, waiting: asked }) = queue.recv().await {
-        waiting.lock().unwrap_or_else(PoisonError::into_inner).push_back(asked);
+    while let Some(QueuedRequest { frame, in_flight: request }) = queue.recv().await {
+        in_flight.lock().unwrap_or_else(PoisonError::into_inner).push_back(request);
         for segment in frame.segments() {
-            if let Err(error) = to.write_all(segment.bytes()).await {
+            if let Err(error) = writer.write_all(segment.bytes()).await {
                 return error.to_string();
             }
         }
         if queue.is_empty()
-            && let Err(error) = to.flush().await
+            && let Err(error) = writer.flush().await
         {
             return error.to_string();
         }
     }
-    "it is not used any more".to_owned()
+    "all connection handles were dropped".to_owned()
 }

@@ -1,13 +1,13 @@
-//! A consumer by assignment: reads partitions from given offsets on, each in order, for as long as it lives.
+//! A consumer that reads manually assigned partitions, starting at given offsets.
 //!
-//! Every leader has one fetch to answer at a time, for all its partitions, which it holds back until there is
-//! something to read. What cannot be read at all (an offset that is gone, a damaged batch) is told once, and ends the
-//! reading of that partition; what passes is tried again.
+//! Each leader has one fetch in flight for all its partitions, and delays the response until there is data. Retriable
+//! errors are retried. A permanent error, such as an out-of-range offset or a corrupt batch, is returned once and stops
+//! the consumption of that partition.
 //!
-//! Invariants: records of a partition come in the order of their offsets, none twice. While the caller does not take
-//! what was fetched, nothing more is.
-//! Absent on purpose: fetch sessions, reading from followers, transactions (everything is read that is committed to
-//! the replicas), compressed batches.
+//! A partition's records are returned in offset order, without duplicates. Fetching pauses while the caller does not
+//! take the fetched records.
+//!
+//! Fetch sessions, follower fetching, compressed batches and `read_committed` are not supported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,95 +18,95 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::links::Links;
-use super::view::is_about;
+use super::links::ConnectionPool;
+use super::view::is_same_topic;
 use super::{ClientError, Cluster, Connection, TopicPartition, backoff};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{NodeId, Offset};
-use crate::base::limits::{CONSUMER_FETCH_BYTES_MAX, CONSUMER_FETCHED_MAX, CONSUMER_PARTITION_BYTES_MAX};
+use crate::base::limits::{MAX_CONSUMER_CHUNKS, MAX_CONSUMER_FETCH_BYTES, MAX_CONSUMER_PARTITION_BYTES};
 use crate::record::{Batch, Record, RecordError};
 use crate::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use crate::wire::{ErrorCode, Records, Text};
 
-/// How long a leader may hold a fetch back while there is nothing to read.
-const FETCH_WAIT: Duration = Duration::from_millis(250);
+/// How long a leader may delay a fetch response while there is no data.
+const MAX_FETCH_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a fetch may take: a leader that is alive answers soon after it has waited.
-const FETCH_PATIENCE: Duration = Duration::from_secs(3);
+/// The fetch timeout. A live leader responds soon after `MAX_FETCH_WAIT`.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often what only time brings is looked for: the end of a pause.
+/// The interval for checking whether a backoff has expired.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Between two questions who leads what.
-const REFRESH_PAUSE: Duration = Duration::from_millis(50);
+/// The minimum interval between metadata refreshes.
+const REFRESH_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Records of one partition that came together.
+/// The records that one fetch returned for one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Fetched {
+pub struct FetchedRecords {
     pub partition: TopicPartition,
     pub records: Vec<Record>,
-    /// Where the partition is read on.
+    /// The offset to fetch next.
     pub next: Offset,
     pub high_watermark: Offset,
 }
 
-/// Reads partitions. Dropping it ends the reading.
+/// A consumer of manually assigned partitions. Dropping it stops the fetching.
 pub struct Consumer {
-    fetched: mpsc::Receiver<Result<Fetched, ClientError>>,
-    _reader: Task,
+    fetched: mpsc::Receiver<Result<FetchedRecords, ClientError>>,
+    _fetcher: Task,
 }
 
 impl Consumer {
     pub fn assign(cluster: &Cluster, from: impl IntoIterator<Item = (TopicPartition, Offset)>) -> Self {
-        let (out, fetched) = mpsc::channel(CONSUMER_FETCHED_MAX);
-        let reader = Reader::new(cluster.clone(), from.into_iter().collect(), out);
-        Self { fetched, _reader: cluster.seams().executor.spawn("client.consumer", Box::pin(reader.run())) }
+        let (out, fetched) = mpsc::channel(MAX_CONSUMER_CHUNKS);
+        let fetcher = Fetcher::new(cluster.clone(), from.into_iter().collect(), out);
+        Self { fetched, _fetcher: cluster.runtime().executor.spawn("client.consumer", Box::pin(fetcher.run())) }
     }
 
-    /// What comes next, of any partition. An error ends the reading of its partition; when all have ended the
-    /// consumer is closed.
-    pub async fn next(&mut self) -> Result<Fetched, ClientError> {
+    /// Returns the next records from any partition. An error stops the consumption of its partition. Once all
+    /// partitions have stopped, returns `ClientError::Closed`.
+    pub async fn next(&mut self) -> Result<FetchedRecords, ClientError> {
         self.fetched.recv().await.unwrap_or(Err(ClientError::Closed))
     }
 }
 
-struct Reader {
+struct Fetcher {
     cluster: Cluster,
-    places: BTreeMap<TopicPartition, Place>,
-    out: mpsc::Sender<Result<Fetched, ClientError>>,
-    links: Links,
-    events: FuturesUnordered<BoxFuture<'static, Event>>,
+    positions: BTreeMap<TopicPartition, FetchPosition>,
+    out: mpsc::Sender<Result<FetchedRecords, ClientError>>,
+    pool: ConnectionPool,
+    events: FuturesUnordered<BoxFuture<'static, FetcherEvent>>,
     is_refreshing: bool,
     should_refresh: bool,
     refresh_at: Instant,
 }
 
-/// How far a partition has been read.
-struct Place {
+/// The fetch position and retry state of one partition.
+struct FetchPosition {
     next: Offset,
-    is_asked_for: bool,
+    is_in_flight: bool,
     failures: u32,
     retry_at: Option<Instant>,
 }
 
-enum Event {
+enum FetcherEvent {
     Refreshed,
-    Dialled { node: NodeId, result: Result<Connection, ClientError> },
-    Answered { node: NodeId, asked: Vec<TopicPartition>, result: Result<FetchResponse, ClientError> },
+    Connected { node: NodeId, result: Result<Connection, ClientError> },
+    Response { node: NodeId, partitions: Vec<TopicPartition>, result: Result<FetchResponse, ClientError> },
 }
 
-impl Reader {
+impl Fetcher {
     fn new(
         cluster: Cluster,
         from: BTreeMap<TopicPartition, Offset>,
-        out: mpsc::Sender<Result<Fetched, ClientError>>,
+        out: mpsc::Sender<Result<FetchedRecords, ClientError>>,
     ) -> Self {
-        let place = |next| Place { next, is_asked_for: false, failures: 0, retry_at: None };
+        let position = |next| FetchPosition { next, is_in_flight: false, failures: 0, retry_at: None };
         Self {
             cluster,
-            places: from.into_iter().map(|(partition, next)| (partition, place(next))).collect(),
+            positions: from.into_iter().map(|(partition, next)| (partition, position(next))).collect(),
             out,
-            links: Links::default(),
+            pool: ConnectionPool::default(),
             events: FuturesUnordered::new(),
             is_refreshing: false,
             should_refresh: false,
@@ -115,9 +115,9 @@ impl Reader {
     }
 
     async fn run(mut self) {
-        while !self.places.is_empty() && !self.out.is_closed() {
+        while !self.positions.is_empty() && !self.out.is_closed() {
             self.step();
-            let has_idle = self.places.values().any(|place| !place.is_asked_for);
+            let has_idle = self.positions.values().any(|position| !position.is_in_flight);
             tokio::select! {
                 biased;
                 Some(event) = self.events.next(), if !self.events.is_empty() => self.on_event(event).await,
@@ -126,33 +126,33 @@ impl Reader {
         }
     }
 
-    async fn on_event(&mut self, event: Event) {
+    async fn on_event(&mut self, event: FetcherEvent) {
         let now = Instant::now();
         match event {
-            Event::Refreshed => {
+            FetcherEvent::Refreshed => {
                 self.is_refreshing = false;
-                self.refresh_at = now + REFRESH_PAUSE;
+                self.refresh_at = now + REFRESH_BACKOFF;
             }
-            Event::Dialled { node, result } => self.links.on_dialled(node, result, now),
-            Event::Answered { node, asked, result } => {
-                self.links.on_answered(node);
-                self.on_answered(asked, result, now).await;
+            FetcherEvent::Connected { node, result } => self.pool.on_connected(node, result, now),
+            FetcherEvent::Response { node, partitions, result } => {
+                self.pool.on_response(node);
+                self.on_response(partitions, result, now).await;
             }
         }
     }
 
-    /// Asks every leader that has nothing to answer for all of its partitions, and who leads the others.
+    /// Sends a fetch to every leader with none in flight, and refreshes the metadata if a leader is unknown.
     fn step(&mut self) {
         let now = Instant::now();
         let mut requests: BTreeMap<NodeId, Vec<TopicPartition>> = BTreeMap::new();
-        for (partition, _) in self.places.iter().filter(|(_, place)| place.is_due(now)) {
+        for (partition, _) in self.positions.iter().filter(|(_, position)| position.is_due(now)) {
             match self.cluster.leader(partition) {
                 Some(leader) => requests.entry(leader.node).or_default().push(partition.clone()),
                 None => self.should_refresh = true,
             }
         }
         for (node, partitions) in requests {
-            match self.links.ready(node, 1) {
+            match self.pool.ready(node, 1) {
                 Some(connection) => self.fetch(node, &connection, partitions, now),
                 None => self.dial(node, now),
             }
@@ -163,36 +163,36 @@ impl Reader {
     }
 
     fn dial(&mut self, node: NodeId, now: Instant) {
-        self.should_refresh |= self.links.is_failing(node);
-        if self.links.should_dial(node, now) {
+        self.should_refresh |= self.pool.is_failing(node);
+        if self.pool.should_dial(node, now) {
             let cluster = self.cluster.clone();
-            let dialled = async move { Event::Dialled { node, result: cluster.dial(node).await } };
-            self.events.push(Box::pin(dialled));
+            let connect = async move { FetcherEvent::Connected { node, result: cluster.dial(node).await } };
+            self.events.push(Box::pin(connect));
         }
     }
 
-    fn fetch(&mut self, node: NodeId, connection: &Connection, asked: Vec<TopicPartition>, now: Instant) {
-        let request = self.request(&asked);
-        for partition in &asked {
-            if let Some(place) = self.places.get_mut(partition) {
-                place.is_asked_for = true;
+    fn fetch(&mut self, node: NodeId, connection: &Connection, partitions: Vec<TopicPartition>, now: Instant) {
+        let request = self.build_request(&partitions);
+        for partition in &partitions {
+            if let Some(position) = self.positions.get_mut(partition) {
+                position.is_in_flight = true;
             }
         }
-        self.links.on_sent(node, now);
-        let sent = connection.send(&request, now + FETCH_PATIENCE);
+        self.pool.on_sent(node, now);
+        let sent = connection.send(&request, now + FETCH_TIMEOUT);
         self.events.push(Box::pin(async move {
             let result = match sent {
-                Ok(reply) => reply.answer().await,
+                Ok(handle) => handle.recv().await,
                 Err(error) => Err(error),
             };
-            Event::Answered { node, asked, result }
+            FetcherEvent::Response { node, partitions, result }
         }));
     }
 
-    fn request(&self, asked: &[TopicPartition]) -> FetchRequest {
+    fn build_request(&self, partitions: &[TopicPartition]) -> FetchRequest {
         let mut topics: Vec<FetchTopic> = Vec::new();
-        for partition in asked {
-            let Some(place) = self.places.get(partition) else { continue };
+        for partition in partitions {
+            let Some(position) = self.positions.get(partition) else { continue };
             let topic = &partition.topic;
             if topics.last().is_none_or(|last| last.topic != *topic) {
                 let topic_id = self.cluster.topic_id(topic);
@@ -201,105 +201,109 @@ impl Reader {
             let part = FetchPartition {
                 partition: partition.index.0,
                 current_leader_epoch: self.cluster.leader(partition).map_or(-1, |leader| leader.epoch.0),
-                fetch_offset: place.next.0,
-                partition_max_bytes: CONSUMER_PARTITION_BYTES_MAX,
+                fetch_offset: position.next.0,
+                partition_max_bytes: MAX_CONSUMER_PARTITION_BYTES,
                 ..Default::default()
             };
-            topics.last_mut().expect("one was pushed above").partitions.push(part);
+            topics.last_mut().expect("the topic was pushed above").partitions.push(part);
         }
         FetchRequest {
-            max_wait_ms: FETCH_WAIT.as_millis() as i32,
+            max_wait_ms: MAX_FETCH_WAIT.as_millis() as i32,
             min_bytes: 1,
-            max_bytes: CONSUMER_FETCH_BYTES_MAX,
+            max_bytes: MAX_CONSUMER_FETCH_BYTES,
             topics,
             ..Default::default()
         }
     }
 
-    async fn on_answered(
+    async fn on_response(
         &mut self,
-        asked: Vec<TopicPartition>,
+        partitions: Vec<TopicPartition>,
         result: Result<FetchResponse, ClientError>,
         now: Instant,
     ) {
-        for partition in asked {
-            let taken = match &result {
-                Ok(answer) => self.take(&partition, answer),
+        for partition in partitions {
+            let outcome = match &result {
+                Ok(response) => self.extract(&partition, response),
                 Err(error) => Err(error.clone()),
             };
-            let Some(place) = self.places.get_mut(&partition) else { continue };
-            place.is_asked_for = false;
-            match taken {
+            let Some(position) = self.positions.get_mut(&partition) else { continue };
+            position.is_in_flight = false;
+            match outcome {
                 Ok(fetched) => {
-                    place.failures = 0;
-                    place.next = fetched.next;
+                    position.failures = 0;
+                    position.next = fetched.next;
                     if !fetched.records.is_empty() {
-                        let _ = self.out.send(Ok(fetched)).await; // without a consumer the loop ends by itself
+                        let _ = self.out.send(Ok(fetched)).await; // `run` exits if the consumer was dropped
                     }
                 }
                 Err(error) if error.is_retriable() => {
-                    place.failures += 1;
-                    place.retry_at = Some(now + backoff(place.failures));
+                    position.failures += 1;
+                    position.retry_at = Some(now + backoff(position.failures));
                     self.should_refresh = true;
                 }
                 Err(error) => {
-                    self.places.remove(&partition);
-                    let _ = self.out.send(Err(error)).await; // as above
+                    self.positions.remove(&partition);
+                    let _ = self.out.send(Err(error)).await; // `run` exits if the consumer was dropped
                 }
             }
         }
     }
 
-    /// What an answer holds of one partition.
-    fn take(&self, partition: &TopicPartition, answer: &FetchResponse) -> Result<Fetched, ClientError> {
-        if answer.error_code.is_error() {
-            return Err(ClientError::refused("Fetch", answer.error_code, None));
+    /// Extracts one partition's records from a fetch response.
+    fn extract(&self, partition: &TopicPartition, response: &FetchResponse) -> Result<FetchedRecords, ClientError> {
+        if response.error_code.is_error() {
+            return Err(ClientError::rejected("Fetch", response.error_code, None));
         }
         let id = self.cluster.topic_id(&partition.topic);
         let topics =
-            answer.responses.iter().filter(|topic| is_about(&partition.topic, id, &topic.topic, topic.topic_id));
+            response.responses.iter().filter(|topic| is_same_topic(&partition.topic, id, &topic.topic, topic.topic_id));
         let mut parts = topics.flat_map(|topic| &topic.partitions);
         let Some(part) = parts.find(|part| part.partition_index == partition.index.0) else {
-            return Err(ClientError::NoLeader(partition.to_string())); // the answer had no space left for it
+            return Err(ClientError::NoLeader(partition.to_string())); // the response had no space for it
         };
         if part.error_code.is_error() {
             let (node, epoch) = (part.current_leader.leader_id, part.current_leader.leader_epoch);
-            let endpoint = answer.node_endpoints.iter().find(|endpoint| endpoint.node_id == node);
+            let endpoint = response.node_endpoints.iter().find(|endpoint| endpoint.node_id == node);
             let endpoint = endpoint.map(|endpoint| (endpoint.host.as_str(), endpoint.port));
-            self.cluster.hint(partition, node, epoch, endpoint);
-            return Err(refusal(partition, part.error_code));
+            self.cluster.apply_hint(partition, node, epoch, endpoint);
+            return Err(partition_error(partition, part.error_code));
         }
-        let from = self.places.get(partition).map_or(Offset(0), |place| place.next);
-        read(partition, from, part)
+        let from = self.positions.get(partition).map_or(Offset(0), |position| position.next);
+        decode_records(partition, from, part)
     }
 
     fn refresh(&mut self) {
         self.is_refreshing = true;
         self.should_refresh = false;
-        let topics: BTreeSet<Text> = self.places.keys().map(|partition| partition.topic.clone()).collect();
+        let topics: BTreeSet<Text> = self.positions.keys().map(|partition| partition.topic.clone()).collect();
         let cluster = self.cluster.clone();
         self.events.push(Box::pin(async move {
             let topics: Vec<Text> = topics.into_iter().collect();
-            // What could not be learned is still wanted, and is asked for again after a pause.
+            // Ignore errors: a leader that is still unknown triggers another refresh.
             let _ = cluster.refresh(&topics).await;
-            Event::Refreshed
+            FetcherEvent::Refreshed
         }));
     }
 }
 
-impl Place {
+impl FetchPosition {
     fn is_due(&self, now: Instant) -> bool {
-        !self.is_asked_for && self.retry_at.is_none_or(|retry_at| retry_at <= now)
+        !self.is_in_flight && self.retry_at.is_none_or(|retry_at| retry_at <= now)
     }
 }
 
-fn refusal(partition: &TopicPartition, code: ErrorCode) -> ClientError {
-    ClientError::refused(partition, code, None)
+fn partition_error(partition: &TopicPartition, code: ErrorCode) -> ClientError {
+    ClientError::rejected(partition, code, None)
 }
 
-/// The records of a partition from an offset on. A batch may begin before it, and the last one may be cut.
-fn read(partition: &TopicPartition, from: Offset, part: &PartitionData) -> Result<Fetched, ClientError> {
-    let mut fetched = Fetched {
+/// Decodes a partition's records, starting at `from`. The first batch may start earlier, and the last may be truncated.
+fn decode_records(
+    partition: &TopicPartition,
+    from: Offset,
+    part: &PartitionData,
+) -> Result<FetchedRecords, ClientError> {
+    let mut fetched = FetchedRecords {
         partition: partition.clone(),
         records: Vec::new(),
         next: from,
@@ -318,7 +322,7 @@ fn read(partition: &TopicPartition, from: Offset, part: &PartitionData) -> Resul
     Ok(fetched)
 }
 
-/// The next whole batch, if there is one.
+/// Splits off the next complete batch, if any.
 fn next_batch(bytes: &mut Bytes) -> Result<Option<Batch>, RecordError> {
     match Batch::split_from(bytes) {
         Ok(batch) => Ok(Some(batch)),

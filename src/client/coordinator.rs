@@ -1,4 +1,4 @@
-//! Coordinators: the brokers that look after groups, and after transactional ids (`transactions.rs`).
+//! Finds coordinators and sends group requests to them. Transaction requests are in `transactions.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,97 +20,98 @@ use crate::wire::messages::offset_commit::{
 use crate::wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponseGroup};
 use crate::wire::{ErrorCode, Text};
 
-/// How long a coordinator may take for one request: some are answered when the offsets' log is committed.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout of a coordinator request. Some requests wait for a commit to the offsets topic.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The last version of OffsetFetch and of OffsetCommit that names topics; from then on they have only ids.
-const TOPIC_NAMES_LAST: i16 = 9;
+/// The last version of OffsetFetch and OffsetCommit that identifies topics by name instead of by id.
+const MAX_TOPIC_NAME_VERSION: i16 = 9;
 
-/// How many groups are described by one answer.
-const DESCRIBED_MAX: usize = 1000;
+/// The maximum number of groups to describe in one request.
+const MAX_DESCRIBE_GROUPS: usize = 1000;
 
-/// A broker that is asked about what it coordinates.
+/// A connection to a group or transaction coordinator.
 pub struct Coordinator(pub(super) Connection);
 
-/// Kinds of coordinators, as FindCoordinator numbers them.
-const OF_GROUPS: i8 = 0;
-const OF_TRANSACTIONS: i8 = 1;
+/// The `key_type` values of FindCoordinator.
+const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
 
 impl Cluster {
-    /// Asks the coordinator of a group, and looks for it again if it has moved or is not ready yet.
-    pub async fn ask_coordinator<T>(
+    /// Runs `operation` on a group's coordinator. Retries if the coordinator has moved or is still loading.
+    pub async fn with_coordinator<T>(
         &self,
         group: &Text,
-        patience: Duration,
-        ask: impl AsyncFn(&Coordinator) -> Result<T, ClientError>,
+        timeout: Duration,
+        operation: impl AsyncFn(&Coordinator) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        self.until(Instant::now() + patience, || async { ask(&self.find_coordinator(OF_GROUPS, group).await?).await })
-            .await
+        self.retry_until(Instant::now() + timeout, || async {
+            operation(&self.find_coordinator(GROUP_KEY, group).await?).await
+        })
+        .await
     }
 
-    /// Like `ask_coordinator`, of a transactional id.
-    pub async fn ask_transaction_coordinator<T>(
+    /// Like `with_coordinator`, but for the coordinator of a transactional id.
+    pub async fn with_txn_coordinator<T>(
         &self,
         id: &Text,
-        patience: Duration,
-        ask: impl AsyncFn(&Coordinator) -> Result<T, ClientError>,
+        timeout: Duration,
+        operation: impl AsyncFn(&Coordinator) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        self.until(Instant::now() + patience, || async {
-            ask(&self.find_coordinator(OF_TRANSACTIONS, id).await?).await
+        self.retry_until(Instant::now() + timeout, || async {
+            operation(&self.find_coordinator(TRANSACTION_KEY, id).await?).await
         })
         .await
     }
 
     async fn find_coordinator(&self, key_type: i8, key: &Text) -> Result<Coordinator, ClientError> {
         let request = FindCoordinatorRequest { key_type, coordinator_keys: vec![key.clone()], ..Default::default() };
-        let answer = self.ask(&request, PATIENCE).await?;
-        match answer.coordinators.first() {
-            Some(found) if found.error_code.is_error() => Err(ClientError::refused(key, found.error_code, None)),
+        let response = self.call(&request, REQUEST_TIMEOUT).await?;
+        match response.coordinators.first() {
+            Some(found) if found.error_code.is_error() => Err(ClientError::rejected(key, found.error_code, None)),
             Some(found) => Ok(Coordinator(self.connect(&address(&found.host, found.port)).await?)),
-            None => Err(ClientError::Unanswered),
+            None => Err(ClientError::NoResponse),
         }
     }
 
-    /// Asks every broker, because each knows only what it coordinates.
-    pub async fn ask_coordinators<T>(
+    /// Runs `operation` on every broker and concatenates the results, since each broker knows only what it coordinates.
+    pub async fn with_all_coordinators<T>(
         &self,
-        patience: Duration,
-        ask: impl AsyncFn(&Coordinator) -> Result<Vec<T>, ClientError>,
+        timeout: Duration,
+        operation: impl AsyncFn(&Coordinator) -> Result<Vec<T>, ClientError>,
     ) -> Result<Vec<T>, ClientError> {
-        let ask_all = || async {
+        let query_all = || async {
             self.refresh(&[]).await?;
             let brokers = self.brokers().into_keys();
-            let answers = brokers.map(async |broker| ask(&Coordinator(self.dial(broker).await?)).await);
-            try_join_all(answers).await
+            let results = brokers.map(async |broker| operation(&Coordinator(self.dial(broker).await?)).await);
+            try_join_all(results).await
         };
-        let answers = self.until(Instant::now() + patience, ask_all).await?;
-        Ok(answers.into_iter().flatten().collect())
+        let results = self.retry_until(Instant::now() + timeout, query_all).await?;
+        Ok(results.into_iter().flatten().collect())
     }
 }
 
 impl Coordinator {
-    /// Where it is.
     pub fn address(&self) -> &str {
         self.0.address()
     }
 
-    /// The ids of its groups.
+    /// Lists the ids of this coordinator's groups.
     pub async fn group_ids(&self) -> Result<Vec<Text>, ClientError> {
-        let answer = self.0.call(&ListGroupsRequest::default(), PATIENCE).await?;
-        refusal("ListGroups", answer.error_code)?;
-        Ok(answer.groups.into_iter().map(|group| group.group_id).collect())
+        let response = self.0.call(&ListGroupsRequest::default(), REQUEST_TIMEOUT).await?;
+        check_code("ListGroups", response.error_code)?;
+        Ok(response.groups.into_iter().map(|group| group.group_id).collect())
     }
 
-    /// All of its groups.
+    /// Describes all of this coordinator's groups.
     pub async fn groups(&self) -> Result<Vec<GroupView>, ClientError> {
         let mut groups = Vec::new();
-        for ids in self.group_ids().await?.chunks(DESCRIBED_MAX) {
+        for ids in self.group_ids().await?.chunks(MAX_DESCRIBE_GROUPS) {
             groups.extend(self.describe(ids).await?);
         }
         Ok(groups)
     }
 
-    /// Those of the groups that exist.
+    /// Describes the given groups, omitting any that do not exist.
     pub async fn describe(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
         let (mut groups, consumers, mut committed) =
             tokio::try_join!(self.classic_groups(ids), self.consumer_groups(ids), self.committed(ids))?;
@@ -122,45 +123,45 @@ impl Coordinator {
         Ok(groups)
     }
 
-    /// Older brokers call a group dead that is not there.
+    /// Describes classic groups. Skips `Dead` groups, which is how older brokers report a missing group.
     async fn classic_groups(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
         let request = DescribeGroupsRequest { groups: ids.to_vec(), ..Default::default() };
-        let answer = self.0.call(&request, PATIENCE).await?;
+        let response = self.0.call(&request, REQUEST_TIMEOUT).await?;
         let mut groups = Vec::new();
-        for group in answer.groups {
+        for group in response.groups {
             if exists(&group.group_id, group.error_code)? && group.group_state != "Dead" {
-                groups.push(GroupView::of_classic(group).map_err(|error| self.malformed(&error))?);
+                groups.push(GroupView::from_classic(group).map_err(|error| self.malformed(&error))?);
             }
         }
         Ok(groups)
     }
 
-    /// A broker that cannot describe groups of this type has none.
+    /// Describes consumer groups (KIP-848). Returns none if the broker does not support ConsumerGroupDescribe.
     async fn consumer_groups(&self, ids: &[Text]) -> Result<Vec<GroupView>, ClientError> {
         let request = ConsumerGroupDescribeRequest { group_ids: ids.to_vec(), ..Default::default() };
-        let answer = match self.0.call(&request, PATIENCE).await {
-            Err(ClientError::Version { .. }) => return Ok(Vec::new()),
-            answer => answer?,
+        let response = match self.0.call(&request, REQUEST_TIMEOUT).await {
+            Err(ClientError::UnsupportedVersion { .. }) => return Ok(Vec::new()),
+            response => response?,
         };
         let mut groups = Vec::new();
-        for group in answer.groups {
+        for group in response.groups {
             if exists(&group.group_id, group.error_code)? {
-                groups.push(GroupView::of_consumers(group));
+                groups.push(GroupView::from_consumer(group));
             }
         }
         Ok(groups)
     }
 
-    /// The offsets of groups, by group.
+    /// Fetches the committed offsets of each group.
     async fn committed(&self, ids: &[Text]) -> Result<BTreeMap<Text, BTreeMap<TopicPartition, Offset>>, ClientError> {
-        let all_of = |id: &Text| OffsetFetchRequestGroup { group_id: id.clone(), topics: None, ..Default::default() };
-        let request = OffsetFetchRequest { groups: ids.iter().map(all_of).collect(), ..Default::default() };
-        let deadline = Instant::now() + PATIENCE;
-        let answer = self.0.send_up_to(TOPIC_NAMES_LAST, &request, deadline)?.answer().await?;
-        answer.groups.into_iter().map(|group| Ok((group.group_id.clone(), offsets(group)?))).collect()
+        let to_group = |id: &Text| OffsetFetchRequestGroup { group_id: id.clone(), topics: None, ..Default::default() };
+        let request = OffsetFetchRequest { groups: ids.iter().map(to_group).collect(), ..Default::default() };
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let response = self.0.send_up_to(MAX_TOPIC_NAME_VERSION, &request, deadline)?.recv().await?;
+        response.groups.into_iter().map(|group| Ok((group.group_id.clone(), parse_offsets(group)?))).collect()
     }
 
-    /// Has a group without members go on elsewhere.
+    /// Commits offsets for a group that has no members.
     pub async fn commit(&self, group: &Text, offsets: BTreeMap<TopicPartition, Offset>) -> Result<(), ClientError> {
         let partition = |(partition_index, offset): (i32, Offset)| OffsetCommitRequestPartition {
             partition_index,
@@ -174,17 +175,20 @@ impl Coordinator {
         };
         let topics = by_topic(offsets).into_iter().map(topic).collect();
         let request = OffsetCommitRequest { group_id: group.clone(), topics, ..Default::default() };
-        let deadline = Instant::now() + PATIENCE;
-        let answer = self.0.send_up_to(TOPIC_NAMES_LAST, &request, deadline)?.answer().await?;
-        let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-        partitions.try_for_each(|partition| refusal(group, partition.error_code))
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let response = self.0.send_up_to(MAX_TOPIC_NAME_VERSION, &request, deadline)?.recv().await?;
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.try_for_each(|partition| check_code(group, partition.error_code))
     }
 
-    /// Deletes a group without members, and its offsets. One that is gone is as good as one that was deleted.
+    /// Deletes an empty group and its offsets. Succeeds if the group does not exist.
     pub async fn delete(&self, group: &Text) -> Result<(), ClientError> {
         let request = DeleteGroupsRequest { groups_names: vec![group.clone()], ..Default::default() };
-        let answer = self.0.call(&request, PATIENCE).await?;
-        answer.results.first().map_or(Err(ClientError::Unanswered), |result| exists(group, result.error_code).map(drop))
+        let response = self.0.call(&request, REQUEST_TIMEOUT).await?;
+        response
+            .results
+            .first()
+            .map_or(Err(ClientError::NoResponse), |result| exists(group, result.error_code).map(drop))
     }
 
     fn malformed(&self, error: &impl ToString) -> ClientError {
@@ -192,19 +196,19 @@ impl Coordinator {
     }
 }
 
-pub(super) fn refusal(what: impl ToString, code: ErrorCode) -> Result<(), ClientError> {
-    if code.is_error() { Err(ClientError::refused(what, code, None)) } else { Ok(()) }
+pub(super) fn check_code(resource: impl ToString, code: ErrorCode) -> Result<(), ClientError> {
+    if code.is_error() { Err(ClientError::rejected(resource, code, None)) } else { Ok(()) }
 }
 
 pub(super) fn exists(id: &Text, code: ErrorCode) -> Result<bool, ClientError> {
     match code {
         ErrorCode::GroupIdNotFound | ErrorCode::TransactionalIdNotFound => Ok(false),
-        code => refusal(id, code).map(|()| true),
+        code => check_code(id, code).map(|()| true),
     }
 }
 
-fn offsets(group: OffsetFetchResponseGroup) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
-    refusal(&group.group_id, group.error_code)?;
+fn parse_offsets(group: OffsetFetchResponseGroup) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
+    check_code(&group.group_id, group.error_code)?;
     let mut offsets = BTreeMap::new();
     for topic in group.topics {
         for partition in topic.partitions.into_iter().filter(|partition| partition.committed_offset >= 0) {

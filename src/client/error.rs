@@ -1,4 +1,4 @@
-//! What can go wrong for a client, in a form that can be handed to every record it happened to.
+//! The client's error type. It is cloneable, so that one failure can be reported for every affected record.
 
 use std::time::Duration;
 
@@ -10,71 +10,71 @@ use crate::wire::{ApiKey, ErrorCode};
 pub enum ClientError {
     #[error("{address} cannot be reached: {cause}")]
     Unreachable { address: String, cause: String },
-    #[error("the connection to {address} broke: {cause}")]
-    Broken { address: String, cause: String },
-    #[error("{address} did not answer within {} ms", .after.as_millis())]
-    Silent { address: String, after: Duration },
-    #[error("{address} answered what cannot be read: {cause}")]
+    #[error("lost the connection to {address}: {cause}")]
+    Disconnected { address: String, cause: String },
+    #[error("{address} did not respond within {} ms", .after.as_millis())]
+    TimedOut { address: String, after: Duration },
+    #[error("{address} sent a malformed response: {cause}")]
     Malformed { address: String, cause: String },
-    #[error("{address} speaks no version of {api} that we speak")]
-    Version { address: String, api: ApiKey },
-    #[error("too many requests wait to be sent to {address}")]
+    #[error("{address} supports no version of {api} that this client supports")]
+    UnsupportedVersion { address: String, api: ApiKey },
+    #[error("too many requests are queued for {address}")]
     Busy { address: String },
-    #[error("the request cannot be written: {0}")]
+    #[error("failed to encode the request: {0}")]
     Encode(String),
-    #[error("no address of a broker is known")]
+    #[error("no broker address is known")]
     NoAddress,
     #[error("fewer than {count} brokers are up")]
     TooFewBrokers { count: usize },
     #[error("the leader of {0} is not known")]
     NoLeader(String),
-    #[error("{what}: {code}, {message}")]
-    Refused { what: String, code: ErrorCode, message: String },
-    #[error("not done in time; what failed last: {last}")]
+    #[error("{resource}: {code}, {message}")]
+    Rejected { resource: String, code: ErrorCode, message: String },
+    #[error("timed out; last error: {last}")]
     Expired { last: Box<Self> },
-    #[error("nothing came back in time")]
-    Unanswered,
-    #[error("too much waits to be delivered")]
-    Full,
-    #[error("what stands at {0} cannot be read: {1}")]
+    #[error("no response was received in time")]
+    NoResponse,
+    #[error("the producer's buffer is full")]
+    BufferFull,
+    #[error("failed to decode the records at offset {0}: {1}")]
     Record(Offset, RecordError),
     #[error("the client has been closed")]
     Closed,
 }
 
 impl ClientError {
-    /// A broker's refusal of `what`, in the broker's words or in Kafka's.
-    pub(super) fn refused(what: impl ToString, code: ErrorCode, message: Option<&str>) -> Self {
+    /// Creates the error for a broker's error code. Without a `message`, uses Kafka's default message for the code.
+    pub(super) fn rejected(resource: impl ToString, code: ErrorCode, message: Option<&str>) -> Self {
         let message = message.unwrap_or_else(|| code.message()).to_owned();
-        Self::Refused { what: what.to_string(), code, message }
+        Self::Rejected { resource: resource.to_string(), code, message }
     }
 
-    /// Whether the same request may succeed later, or elsewhere.
+    /// Returns whether the same request may succeed later or on another broker.
     pub fn is_retriable(&self) -> bool {
         match self {
-            Self::Refused { code, .. } => code.is_retriable(),
+            Self::Rejected { code, .. } => code.is_retriable(),
             Self::Unreachable { .. }
-            | Self::Broken { .. }
-            | Self::Silent { .. }
+            | Self::Disconnected { .. }
+            | Self::TimedOut { .. }
             | Self::Malformed { .. }
             | Self::Busy { .. }
             | Self::NoAddress
             | Self::TooFewBrokers { .. }
             | Self::NoLeader(_) => true,
-            Self::Version { .. }
+            Self::UnsupportedVersion { .. }
             | Self::Encode(_)
             | Self::Expired { .. }
-            | Self::Unanswered
-            | Self::Full
+            | Self::NoResponse
+            | Self::BufferFull
             | Self::Record(..)
             | Self::Closed => false,
         }
     }
 
-    /// The broker's code, if a broker refused.
+    /// Returns the error code, if a broker rejected the request.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            Self::Refused { code, .. } => Some(*code),
+            Self::Rejected { code, .. } => Some(*code),
             _ => None,
         }
     }

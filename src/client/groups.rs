@@ -1,4 +1,4 @@
-//! Groups as their coordinators describe them.
+//! Group descriptions, built from DescribeGroups and ConsumerGroupDescribe responses.
 
 use std::collections::BTreeMap;
 
@@ -12,32 +12,32 @@ use crate::wire::{DecodeError, Text};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupView {
     pub id: Text,
-    /// As ListGroups names it.
+    /// The group type, as reported by ListGroups.
     pub group_type: &'static str,
     pub state: Text,
-    /// Which assignor shares out the partitions; empty while nobody has agreed on one.
+    /// The name of the partition assignor. Empty until the group has selected one.
     pub assignor: Text,
-    /// The address of its coordinator.
+    /// The address of the group's coordinator.
     pub coordinator: String,
     pub members: Vec<MemberView>,
-    /// Where the group goes on in each partition.
+    /// The committed offset of each partition.
     pub committed: BTreeMap<TopicPartition, Offset>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberView {
     pub id: Text,
-    /// Its name, if it keeps one over restarts.
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<Text>,
     pub client_id: Text,
     pub host: Text,
-    /// What it reads.
+    /// The partitions assigned to the member.
     pub assigned: Vec<TopicPartition>,
 }
 
 impl GroupView {
-    /// Members that are no consumers, such as those of Kafka Connect, share out something else than partitions.
-    pub(super) fn of_classic(group: classic::DescribedGroup) -> Result<Self, DecodeError> {
+    /// Converts a classic group. Members that are not consumers, such as Kafka Connect workers, get no partitions.
+    pub(super) fn from_classic(group: classic::DescribedGroup) -> Result<Self, DecodeError> {
         let are_consumers = group.protocol_type == PROTOCOL_TYPE;
         let member = |member: classic::DescribedGroupMember| {
             let assigned = match are_consumers {
@@ -63,7 +63,7 @@ impl GroupView {
         })
     }
 
-    pub(super) fn of_consumers(group: consumer::DescribedGroup) -> Self {
+    pub(super) fn from_consumer(group: consumer::DescribedGroup) -> Self {
         let assigned = |topic: consumer::TopicPartitions| partitions((topic.topic_name, topic.partitions));
         let member = |member: consumer::Member| MemberView {
             id: member.member_id,

@@ -1,7 +1,6 @@
-//! Links: the connections of one producer or consumer, one per broker, made when first wanted.
+//! The connection pool of a producer or consumer. Holds one connection per broker, opened on first use.
 //!
-//! Invariants: at most one attempt to connect to a broker is under way, and none sooner after a failure than its
-//! backoff allows.
+//! At most one connection attempt per broker is in progress, and attempts back off after a failure.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,55 +9,55 @@ use tokio::time::Instant;
 use super::{ClientError, Connection, backoff};
 use crate::base::ids::NodeId;
 
-/// The connections, by broker.
+/// A pool with one connection per broker.
 #[derive(Default)]
-pub(super) struct Links(BTreeMap<NodeId, Link>);
+pub(super) struct ConnectionPool(BTreeMap<NodeId, PoolEntry>);
 
 #[derive(Default)]
-struct Link {
+struct PoolEntry {
     connection: Option<Connection>,
-    /// When each request that has no answer yet was sent, oldest first.
+    /// The send time of each in-flight request, oldest first.
     sent: VecDeque<Instant>,
-    is_dialling: bool,
+    is_connecting: bool,
     failures: u32,
     retry_at: Option<Instant>,
 }
 
-impl Links {
-    /// The connection to a broker, if it has fewer than `most` requests without an answer.
-    pub(super) fn ready(&self, node: NodeId, most: usize) -> Option<Connection> {
-        let link = self.0.get(&node)?;
-        let connection = link.connection.as_ref()?;
-        (connection.is_open() && link.sent.len() < most).then(|| connection.clone())
+impl ConnectionPool {
+    /// Returns the connection to a broker if it is open and has fewer than `max_in_flight` requests in flight.
+    pub(super) fn ready(&self, node: NodeId, max_in_flight: usize) -> Option<Connection> {
+        let entry = self.0.get(&node)?;
+        let connection = entry.connection.as_ref()?;
+        (connection.is_open() && entry.sent.len() < max_in_flight).then(|| connection.clone())
     }
 
-    /// Whether the broker could not be reached lately.
+    /// Returns whether the last attempt to connect to the broker failed.
     pub(super) fn is_failing(&self, node: NodeId) -> bool {
-        self.0.get(&node).is_some_and(|link| link.failures > 0)
+        self.0.get(&node).is_some_and(|entry| entry.failures > 0)
     }
 
-    /// Whether the caller should connect now; it then must, and say how it went.
+    /// Returns whether to connect to the broker now. If so, the caller must connect and then call `on_connected`.
     pub(super) fn should_dial(&mut self, node: NodeId, now: Instant) -> bool {
-        let link = self.0.entry(node).or_default();
-        let is_open = link.connection.as_ref().is_some_and(Connection::is_open);
-        let is_due = link.retry_at.is_none_or(|retry_at| retry_at <= now);
-        // Answers of the old connection must be in, so that they are not counted for the new one.
-        let is_wanted = !is_open && !link.is_dialling && link.sent.is_empty() && is_due;
-        link.is_dialling |= is_wanted;
-        is_wanted
+        let entry = self.0.entry(node).or_default();
+        let is_open = entry.connection.as_ref().is_some_and(Connection::is_open);
+        let is_due = entry.retry_at.is_none_or(|retry_at| retry_at <= now);
+        // Wait for the old connection's requests to complete, so that they are not counted against the new one.
+        let should_dial = !is_open && !entry.is_connecting && entry.sent.is_empty() && is_due;
+        entry.is_connecting |= should_dial;
+        should_dial
     }
 
-    pub(super) fn on_dialled(&mut self, node: NodeId, result: Result<Connection, ClientError>, now: Instant) {
-        let link = self.0.entry(node).or_default();
-        link.is_dialling = false;
+    pub(super) fn on_connected(&mut self, node: NodeId, result: Result<Connection, ClientError>, now: Instant) {
+        let entry = self.0.entry(node).or_default();
+        entry.is_connecting = false;
         match result {
             Ok(connection) => {
-                link.connection = Some(connection);
-                link.failures = 0;
+                entry.connection = Some(connection);
+                entry.failures = 0;
             }
             Err(_) => {
-                link.failures += 1;
-                link.retry_at = Some(now + backoff(link.failures));
+                entry.failures += 1;
+                entry.retry_at = Some(now + backoff(entry.failures));
             }
         }
     }
@@ -67,18 +66,18 @@ impl Links {
         self.0.entry(node).or_default().sent.push_back(now);
     }
 
-    pub(super) fn on_answered(&mut self, node: NodeId) {
+    pub(super) fn on_response(&mut self, node: NodeId) {
         self.0.entry(node).or_default().sent.pop_front();
     }
 
-    /// Whether a broker has left a request unanswered since before `then`.
-    pub(super) fn is_silent_since(&self, then: Instant) -> bool {
-        self.0.values().any(|link| link.sent.front().is_some_and(|sent| *sent < then))
+    /// Returns whether any request that was sent before `cutoff` is still in flight.
+    pub(super) fn has_request_before(&self, cutoff: Instant) -> bool {
+        self.0.values().any(|entry| entry.sent.front().is_some_and(|sent| *sent < cutoff))
     }
 
-    /// Ends the connection to a broker; its requests fail.
+    /// Closes the connection to a broker, which fails its in-flight requests.
     pub(super) fn close(&self, node: NodeId) {
-        if let Some(connection) = self.0.get(&node).and_then(|link| link.connection.as_ref()) {
+        if let Some(connection) = self.0.get(&node).and_then(|entry| entry.connection.as_ref()) {
             connection.close();
         }
     }

@@ -1,34 +1,30 @@
-//! A small Kafka client of our own: for the lab, for benchmarks, for commands about groups and
-//! transactions, and for simulated runs,
-//! where every choice must come from a seed. Never part of a server.
+//! A small Kafka client for the lab, benchmarks, the group and transaction commands, and deterministic simulations. The
+//! server never uses it.
 //!
 //! ```text
-//!   Producer ──┐                       ┌── Connection ⇢ broker 1
-//!              ├── Links (by leader) ──┤
-//!   Consumer ──┘         │             └── Connection ⇢ broker 2
-//!                     Cluster: who leads what; asks any broker when that is in doubt
+//!   Producer ──┐                      ┌── Connection ⇢ broker 1
+//!              ├── ConnectionPool ────┤
+//!   Consumer ──┘         │            └── Connection ⇢ broker 2
+//!                     Cluster: caches partition leaders, refreshed from any broker
 //! ```
 //!
-//! A [`Cluster`] knows where brokers are and which of them leads which partition. [`Producer`] and [`Consumer`] are
-//! one task each, with connections of their own, so that a fetch that waits for records holds up no produce request.
-//! Both learn of a new leader in three ways: by the hint in a refusal (KIP-951), by asking when a connection breaks,
-//! and by asking when a broker has been silent for a while.
+//! A [`Cluster`] caches broker addresses and partition leaders. Each [`Producer`] and [`Consumer`] is one task with its
+//! own connections, so a waiting fetch never blocks a produce request. Both discover a new leader from the hint in an
+//! error response (KIP-951), or by refreshing the metadata when a connection breaks or a broker stops responding.
 //!
-//! What the producer promises, per partition: records are written in the order they were sent, and each at most once,
-//! whatever breaks in between. A record that is acknowledged was written; one that is given up may have been.
+//! The producer writes each partition's records in the order they were sent, and at most once, despite any failures. An
+//! acknowledged record has been written. A failed record may or may not have been written.
 //!
-//! A [`Coordinator`] says how groups and transactions are, changes offsets, and aborts.
+//! A [`Coordinator`] describes groups and transactions, changes committed offsets, and aborts transactions.
 //!
-//! Absent on purpose: membership in groups, transactions, compression, TLS and SASL, jitter (there are few of us, and
-//! runs are repeated), partitioners (the caller names the partition), metrics.
-//!
-//! Reading order: errors, one connection, the cluster, links, then who uses them.
+//! The client has no group membership, transactional producer, compression, TLS, SASL, metrics or partitioner (the
+//! caller picks the partition). Backoff has no jitter, because there are few clients and runs must be repeatable.
 
 mod error;
 pub use error::ClientError;
 
 mod connection;
-pub use connection::{Connection, Reply};
+pub use connection::{Connection, ResponseHandle};
 
 mod view;
 pub use view::{Leader, PartitionView, TopicPartition, TopicView};
@@ -42,7 +38,7 @@ mod producer;
 pub use producer::{Delivery, Producer, ProducerOptions};
 
 mod consumer;
-pub use consumer::{Consumer, Fetched};
+pub use consumer::{Consumer, FetchedRecords};
 
 mod offsets;
 pub use offsets::OffsetSpec;
@@ -57,7 +53,7 @@ mod groups;
 pub use groups::{GroupView, MemberView};
 
 mod transactions;
-pub use transactions::{OpenFrom, TransactionView};
+pub use transactions::{TransactionView, TxnStartOffsets};
 
 #[cfg(test)]
 mod tests;
@@ -72,21 +68,21 @@ use crate::base::network::Network;
 
 /// The parts of a [`World`] that a client needs.
 #[derive(Clone)]
-pub struct Seams {
+pub struct ClientRuntime {
     pub network: Arc<dyn Network>,
     pub executor: Arc<dyn Executor>,
     pub clock: Arc<dyn WallClock>,
 }
 
-impl From<&World> for Seams {
+impl From<&World> for ClientRuntime {
     fn from(world: &World) -> Self {
         Self { network: world.network.clone(), executor: world.executor.clone(), clock: world.clock.clone() }
     }
 }
 
-/// How long to wait before trying again what has failed so many times in a row.
+/// Returns the retry backoff after `failures` consecutive failures.
 fn backoff(failures: u32) -> Duration {
-    const FIRST_MS: u64 = 20;
-    const LONGEST_MS: u64 = 200;
-    Duration::from_millis((FIRST_MS << failures.saturating_sub(1).min(10)).min(LONGEST_MS))
+    const INITIAL_MS: u64 = 20;
+    const MAX_MS: u64 = 200;
+    Duration::from_millis((INITIAL_MS << failures.saturating_sub(1).min(10)).min(MAX_MS))
 }

@@ -1,4 +1,4 @@
-//! ListOffsets: where partitions begin and end, and what was written when. Their leaders know.
+//! Queries partition leaders for start offsets, end offsets and offsets by timestamp, using ListOffsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::ASK_PATIENCE;
+use super::cluster::QUERY_TIMEOUT;
 use super::view::by_topic;
 use super::{ClientError, Cluster, TopicPartition, backoff};
 use crate::base::clock::WallMillis;
@@ -14,18 +14,18 @@ use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
 use crate::wire::Text;
 use crate::wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
-/// Which offset of a partition is wanted.
+/// The offset to look up in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OffsetSpec {
     Earliest,
-    /// The end of what is committed.
+    /// The high watermark.
     Latest,
-    /// Of the first record that is as old as this or younger; -1 if there is none.
+    /// The offset of the first record with this timestamp or a later one, or -1 if there is none.
     Timestamp(WallMillis),
 }
 
 impl OffsetSpec {
-    /// How the protocol writes it.
+    /// Returns the value for the `timestamp` field of a ListOffsets request.
     fn timestamp(self) -> i64 {
         match self {
             Self::Latest => -1,
@@ -35,25 +35,25 @@ impl OffsetSpec {
     }
 }
 
-/// What was learned of each partition.
+/// The offset or error of each partition.
 type Offsets = BTreeMap<TopicPartition, Result<Offset, ClientError>>;
 
 impl Cluster {
-    /// One offset of each partition.
+    /// Looks up an offset in each partition. Fails if any lookup fails.
     pub async fn offsets(
         &self,
         partitions: &[TopicPartition],
         spec: OffsetSpec,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
-        let offsets = self.known_offsets(partitions, spec, patience).await;
+        let offsets = self.try_offsets(partitions, spec, timeout).await;
         offsets.into_iter().map(|(partition, offset)| Ok((partition, offset?))).collect()
     }
 
-    /// One offset of each partition, or why it could not be learned in time.
-    pub async fn known_offsets(&self, partitions: &[TopicPartition], spec: OffsetSpec, patience: Duration) -> Offsets {
-        let deadline = Instant::now() + patience;
-        let mut offsets = self.ask_leaders(partitions, spec).await;
+    /// Looks up an offset in each partition, retrying until the timeout. Returns a separate result for each partition.
+    pub async fn try_offsets(&self, partitions: &[TopicPartition], spec: OffsetSpec, timeout: Duration) -> Offsets {
+        let deadline = Instant::now() + timeout;
+        let mut offsets = self.query_leaders(partitions, spec).await;
         for failures in 1.. {
             let failed = offsets.iter().filter(|(_, offset)| offset.as_ref().is_err_and(ClientError::is_retriable));
             let failed: Vec<TopicPartition> = failed.map(|(partition, _)| partition.clone()).collect();
@@ -61,16 +61,16 @@ impl Cluster {
                 break;
             }
             let topics: BTreeSet<&Text> = failed.iter().map(|partition| &partition.topic).collect();
-            // If this fails too, the old leaders are asked again.
+            // If the refresh fails, the retry goes to the old leaders.
             let _ = self.refresh(&topics.into_iter().cloned().collect::<Vec<_>>()).await;
             sleep(backoff(failures)).await;
-            offsets.extend(self.ask_leaders(&failed, spec).await);
+            offsets.extend(self.query_leaders(&failed, spec).await);
         }
         offsets
     }
 
-    /// Asks each leader once, for all its partitions together.
-    async fn ask_leaders(&self, partitions: &[TopicPartition], spec: OffsetSpec) -> Offsets {
+    /// Sends one ListOffsets request to each leader, covering all its partitions.
+    async fn query_leaders(&self, partitions: &[TopicPartition], spec: OffsetSpec) -> Offsets {
         let mut offsets = Offsets::new();
         let mut by_leader: BTreeMap<NodeId, Vec<(TopicPartition, LeaderEpoch)>> = BTreeMap::new();
         for partition in partitions {
@@ -79,34 +79,41 @@ impl Cluster {
                 None => drop(offsets.insert(partition.clone(), Err(ClientError::NoLeader(partition.to_string())))),
             }
         }
-        let asked = by_leader.into_iter().map(|(leader, partitions)| self.ask_leader(leader, partitions, spec));
-        offsets.extend(join_all(asked).await.into_iter().flatten());
+        let queries = by_leader.into_iter().map(|(leader, partitions)| self.query_leader(leader, partitions, spec));
+        offsets.extend(join_all(queries).await.into_iter().flatten());
         offsets
     }
 
-    async fn ask_leader(&self, leader: NodeId, led: Vec<(TopicPartition, LeaderEpoch)>, spec: OffsetSpec) -> Offsets {
-        let all =
-            |error: &ClientError| led.iter().map(|(partition, _)| (partition.clone(), Err(error.clone()))).collect();
-        let mut offsets: Offsets = all(&ClientError::Unanswered);
-        let request = ListOffsetsRequest { replica_id: -1, topics: wanted(&led, spec), ..Default::default() };
-        let asked = async { self.dial(leader).await?.call(&request, ASK_PATIENCE).await };
-        let answer = match asked.await {
-            Ok(answer) => answer,
-            Err(error) => return all(&error),
+    async fn query_leader(
+        &self,
+        leader: NodeId,
+        partitions: Vec<(TopicPartition, LeaderEpoch)>,
+        spec: OffsetSpec,
+    ) -> Offsets {
+        let fail_all = |error: &ClientError| {
+            partitions.iter().map(|(partition, _)| (partition.clone(), Err(error.clone()))).collect()
         };
-        for topic in answer.topics {
+        let mut offsets: Offsets = fail_all(&ClientError::NoResponse);
+        let request =
+            ListOffsetsRequest { replica_id: -1, topics: request_topics(&partitions, spec), ..Default::default() };
+        let query = async { self.dial(leader).await?.call(&request, QUERY_TIMEOUT).await };
+        let response = match query.await {
+            Ok(response) => response,
+            Err(error) => return fail_all(&error),
+        };
+        for topic in response.topics {
             for part in topic.partitions {
                 let partition = TopicPartition::new(&topic.name, PartitionIndex(part.partition_index));
-                let refused = part.error_code.is_error();
-                let refused = refused.then(|| ClientError::refused(&partition, part.error_code, None));
-                offsets.insert(partition, refused.map_or(Ok(Offset(part.offset)), Err));
+                let is_error = part.error_code.is_error();
+                let error = is_error.then(|| ClientError::rejected(&partition, part.error_code, None));
+                offsets.insert(partition, error.map_or(Ok(Offset(part.offset)), Err));
             }
         }
         offsets
     }
 }
 
-fn wanted(partitions: &[(TopicPartition, LeaderEpoch)], spec: OffsetSpec) -> Vec<ListOffsetsTopic> {
+fn request_topics(partitions: &[(TopicPartition, LeaderEpoch)], spec: OffsetSpec) -> Vec<ListOffsetsTopic> {
     let partition = |(partition_index, epoch): (i32, LeaderEpoch)| ListOffsetsPartition {
         partition_index,
         current_leader_epoch: epoch.0,

@@ -1,8 +1,8 @@
-//! An idempotent producer with `acks=all`: every record is written at most once, in the order of sending per partition.
+//! An idempotent producer with `acks=all`. Writes each record at most once, in send order within its partition.
 //!
-//! Open loop: [`Producer::send`] never waits. Records go at once while a broker has fewer than five requests to answer,
-//! and gather into batches while it has not. What fails is sent again, with the same sequence numbers, until its time
-//! is up.
+//! [`Producer::send`] never blocks. Records are sent immediately while their broker has fewer than five requests in
+//! flight, and accumulate into batches otherwise. A failed batch is retried with the same sequence numbers until its
+//! delivery timeout expires.
 
 mod lane;
 mod sender;
@@ -22,108 +22,108 @@ use super::{ClientError, Cluster, TopicPartition};
 use crate::base::clock::WallMillis;
 use crate::base::executor::Task;
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::base::limits::{PRODUCER_BYTES_MAX, PRODUCER_INBOX_RECORDS_MAX};
+use crate::base::limits::{MAX_PRODUCER_BUFFER_BYTES, MAX_PRODUCER_QUEUED_RECORDS};
 use crate::wire::Text;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerOptions {
-    /// How long a record may take from `send` to its acknowledgement before it is given up.
-    pub delivery_patience: Duration,
-    /// How long a broker may take for one request.
-    pub request_patience: Duration,
-    /// What a batch may hold before the next one is begun; a larger record is a batch of its own.
+    /// The maximum time from `send` to the acknowledgement, after which the record fails.
+    pub delivery_timeout: Duration,
+    /// The timeout of a single request.
+    pub request_timeout: Duration,
+    /// The maximum size of a batch. A larger record gets a batch of its own.
     pub batch_bytes: usize,
 }
 
 impl Default for ProducerOptions {
     fn default() -> Self {
         Self {
-            delivery_patience: Duration::from_secs(120),
-            request_patience: Duration::from_secs(10),
+            delivery_timeout: Duration::from_secs(120),
+            request_timeout: Duration::from_secs(10),
             batch_bytes: 64 * 1024,
         }
     }
 }
 
-/// Writes records. Dropping it gives up whatever is not delivered yet.
+/// An idempotent producer. Dropping it fails all undelivered records.
 pub struct Producer {
     cluster: Cluster,
     options: ProducerOptions,
-    inbox: mpsc::Sender<(TopicPartition, Unsent)>,
-    room: Arc<Semaphore>,
+    inbox: mpsc::Sender<(TopicPartition, PendingRecord)>,
+    capacity: Arc<Semaphore>,
     _sender: Task,
 }
 
 impl Producer {
     pub fn new(cluster: &Cluster, options: ProducerOptions) -> Self {
-        let (inbox, records) = mpsc::channel(PRODUCER_INBOX_RECORDS_MAX);
+        let (inbox, records) = mpsc::channel(MAX_PRODUCER_QUEUED_RECORDS);
         let sender = sender::Sender::new(cluster.clone(), options, records);
         Self {
             cluster: cluster.clone(),
             options,
             inbox,
-            room: Arc::new(Semaphore::new(PRODUCER_BYTES_MAX)),
-            _sender: cluster.seams().executor.spawn("client.producer", Box::pin(sender.run())),
+            capacity: Arc::new(Semaphore::new(MAX_PRODUCER_BUFFER_BYTES)),
+            _sender: cluster.runtime().executor.spawn("client.producer", Box::pin(sender.run())),
         }
     }
 
-    /// Sends a record; what comes back says where it was written.
+    /// Queues a record and returns a future for its offset.
     pub fn send(&self, topic: &Text, partition: PartitionIndex, key: Option<Bytes>, value: Option<Bytes>) -> Delivery {
-        let (told, delivery) = oneshot::channel();
+        let (sender, delivery) = oneshot::channel();
         let size = key.as_ref().map_or(0, Bytes::len) + value.as_ref().map_or(0, Bytes::len);
-        let room = u32::try_from(size).ok().and_then(|size| self.room.clone().try_acquire_many_owned(size).ok());
-        let Some(room) = room else { return Delivery::refused(ClientError::Full) };
-        let record = Unsent {
-            timestamp: self.cluster.seams().clock.now(),
+        let permit = u32::try_from(size).ok().and_then(|size| self.capacity.clone().try_acquire_many_owned(size).ok());
+        let Some(permit) = permit else { return Delivery::failed(ClientError::BufferFull) };
+        let record = PendingRecord {
+            timestamp: self.cluster.runtime().clock.now(),
             key,
             value,
-            deadline: Instant::now() + self.options.delivery_patience,
-            receipt: Receipt { told, _room: room },
+            deadline: Instant::now() + self.options.delivery_timeout,
+            completion: Completion { sender, _permit: permit },
         };
         match self.inbox.try_send((TopicPartition::new(topic, partition), record)) {
             Ok(()) => {}
-            Err(TrySendError::Full((_, record))) => record.receipt.tell(Err(ClientError::Full)),
-            Err(TrySendError::Closed((_, record))) => record.receipt.tell(Err(ClientError::Closed)),
+            Err(TrySendError::Full((_, record))) => record.completion.complete(Err(ClientError::BufferFull)),
+            Err(TrySendError::Closed((_, record))) => record.completion.complete(Err(ClientError::Closed)),
         }
         Delivery(delivery)
     }
 }
 
-/// A record that is in no batch yet.
-struct Unsent {
+/// A record that has not been added to a batch yet.
+struct PendingRecord {
     timestamp: WallMillis,
     key: Option<Bytes>,
     value: Option<Bytes>,
     deadline: Instant,
-    receipt: Receipt,
+    completion: Completion,
 }
 
-impl Unsent {
+impl PendingRecord {
     fn size(&self) -> usize {
         self.key.as_ref().map_or(0, Bytes::len) + self.value.as_ref().map_or(0, Bytes::len)
     }
 }
 
-/// What a sender of a record holds of it until it can tell how it went.
-struct Receipt {
-    told: oneshot::Sender<Result<Offset, ClientError>>,
-    _room: OwnedSemaphorePermit,
+/// The sender for a record's result, and the buffer capacity that the record holds until it completes.
+struct Completion {
+    sender: oneshot::Sender<Result<Offset, ClientError>>,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Receipt {
-    fn tell(self, result: Result<Offset, ClientError>) {
-        let _ = self.told.send(result); // a caller that does not want to know has dropped the delivery
+impl Completion {
+    fn complete(self, result: Result<Offset, ClientError>) {
+        let _ = self.sender.send(result); // the caller may have dropped the `Delivery`
     }
 }
 
-/// Becomes the offset a record was written at. An error that is not the broker's refusal leaves open whether it was.
-#[must_use = "it says whether the record was written"]
+/// A future for a record's offset. After any error other than a broker's rejection, the record may have been written.
+#[must_use = "only the result shows whether the record was written"]
 pub struct Delivery(oneshot::Receiver<Result<Offset, ClientError>>);
 
 impl Delivery {
-    fn refused(why: ClientError) -> Self {
-        let (told, delivery) = oneshot::channel();
-        let _ = told.send(Err(why)); // the receiver is right here
+    fn failed(error: ClientError) -> Self {
+        let (sender, delivery) = oneshot::channel();
+        let _ = sender.send(Err(error)); // cannot fail: the receiver is still in scope
         Self(delivery)
     }
 }
@@ -132,7 +132,7 @@ impl Future for Delivery {
     type Output = Result<Offset, ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let told = ready!(Pin::new(&mut self.0).poll(cx));
-        Poll::Ready(told.unwrap_or(Err(ClientError::Closed)))
+        let result = ready!(Pin::new(&mut self.0).poll(cx));
+        Poll::Ready(result.unwrap_or(Err(ClientError::Closed)))
     }
 }

@@ -1,4 +1,4 @@
-//! Stories of a client and brokers that fail by script, in paused time.
+//! Tests the client against mock brokers with scripted failures, using paused time.
 
 mod broker;
 
@@ -9,16 +9,16 @@ use bytes::Bytes;
 use super::{ClientError, Cluster, Consumer, Delivery, Producer, ProducerOptions, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::wire::{ErrorCode, Text};
-use broker::{Brokers, Fate, TOPIC};
+use broker::{MockBrokers, ProduceAction, TOPIC};
 
 const FIRST: PartitionIndex = PartitionIndex(0);
 
-fn cluster(brokers: &Brokers) -> Cluster {
-    Cluster::new(brokers.seams(), vec!["b1:9092".to_owned(), "b2:9092".to_owned()], "story")
+fn cluster(brokers: &MockBrokers) -> Cluster {
+    Cluster::new(brokers.runtime(), vec!["b1:9092".to_owned(), "b2:9092".to_owned()], "story")
 }
 
-fn producer(brokers: &Brokers) -> Producer {
-    let options = ProducerOptions { delivery_patience: Duration::from_secs(30), ..Default::default() };
+fn producer(brokers: &MockBrokers) -> Producer {
+    let options = ProducerOptions { delivery_timeout: Duration::from_secs(30), ..Default::default() };
     Producer::new(&cluster(brokers), options)
 }
 
@@ -26,13 +26,13 @@ fn send(producer: &Producer, value: &str) -> Delivery {
     producer.send(&TOPIC, FIRST, None, Some(Bytes::copy_from_slice(value.as_bytes())))
 }
 
-/// Sends records one by one, each a request of its own, without waiting for any.
-async fn send_apart(producer: &Producer, brokers: &Brokers, values: &[&str]) -> Vec<Delivery> {
+/// Sends each record in a separate request, without waiting for the responses.
+async fn send_separately(producer: &Producer, brokers: &MockBrokers, values: &[&str]) -> Vec<Delivery> {
     let mut deliveries = Vec::new();
     for value in values {
-        let seen = brokers.produce_requests().len();
+        let before = brokers.produce_requests().len();
         deliveries.push(send(producer, value));
-        brokers.until(|| brokers.produce_requests().len() > seen).await;
+        brokers.wait_until(|| brokers.produce_requests().len() > before).await;
     }
     deliveries
 }
@@ -40,21 +40,21 @@ async fn send_apart(producer: &Producer, brokers: &Brokers, values: &[&str]) -> 
 async fn offsets(deliveries: Vec<Delivery>) -> Vec<i64> {
     let mut offsets = Vec::new();
     for delivery in deliveries {
-        offsets.push(delivery.await.expect("this story delivers").0);
+        offsets.push(delivery.await.expect("the record should be delivered").0);
     }
     offsets
 }
 
-/// A producer that the leader knows already: its first record is written.
-async fn introduced(brokers: &Brokers) -> Producer {
+/// Returns a producer whose first record has been written, so that the leader has state for it.
+async fn known_producer(brokers: &MockBrokers) -> Producer {
     let producer = producer(brokers);
     assert_eq!(send(&producer, "hello").await, Ok(Offset(0)));
     producer
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_sent_together_travels_together() {
-    let brokers = Brokers::new();
+async fn records_sent_together_share_a_batch() {
+    let brokers = MockBrokers::new();
     let producer = producer(&brokers);
     let deliveries = ["a", "b", "c"].map(|value| send(&producer, value));
     assert_eq!(offsets(deliveries.into()).await, [0, 1, 2]);
@@ -63,146 +63,150 @@ async fn what_was_sent_together_travels_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_asked_for_again_with_the_same_sequence() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
-    brokers.script([Fate::LoseAnswer]);
+async fn lost_response_is_retried_with_the_same_sequence() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
+    brokers.script([ProduceAction::DropResponse]);
     assert_eq!(send(&producer, "once").await, Ok(Offset(1)));
     assert_eq!(brokers.log(), ["hello", "once"]);
     assert_eq!(brokers.produce_requests()[1..], [(1, 0, 1, 1), (1, 0, 1, 1)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_sent_behind_a_failure_stays_behind_it() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
-    brokers.hold_answers();
-    brokers.script([Fate::Refuse(ErrorCode::NotEnoughReplicas)]);
-    let deliveries = send_apart(&producer, &brokers, &["a", "b", "c"]).await;
-    brokers.release_answers();
+async fn retries_preserve_batch_order() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
+    brokers.hold_responses();
+    brokers.script([ProduceAction::Reject(ErrorCode::NotEnoughReplicas)]);
+    let deliveries = send_separately(&producer, &brokers, &["a", "b", "c"]).await;
+    brokers.release_responses();
     assert_eq!(offsets(deliveries).await, [1, 2, 3]);
     assert_eq!(brokers.log(), ["hello", "a", "b", "c"]);
-    let sequences: Vec<i32> = brokers.produce_requests()[1..].iter().map(|seen| seen.2).collect();
-    assert_eq!(sequences, [1, 2, 3, 1, 2, 3], "b and c were out of order the first time, as a was missing");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_batch_written_before_the_answer_was_lost_is_not_written_again_behind_its_followers() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
-    brokers.hold_answers();
-    brokers.script([Fate::Write, Fate::LoseAnswer]);
-    let deliveries = send_apart(&producer, &brokers, &["a", "b"]).await;
-    brokers.release_answers();
-    assert_eq!(offsets(deliveries).await, [1, 2]);
-    assert_eq!(brokers.log(), ["hello", "a", "b"]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_leader_that_knows_nothing_of_the_producer_cannot_take_its_second_batch_for_the_first() {
-    let brokers = Brokers::new();
-    let producer = producer(&brokers);
-    brokers.hold_answers();
-    brokers.script([Fate::Refuse(ErrorCode::NotLeaderOrFollower)]);
-    let mut deliveries = send_apart(&producer, &brokers, &["a"]).await;
-    deliveries.push(send(&producer, "b"));
-    brokers.release_answers();
-    assert_eq!(offsets(deliveries).await, [0, 1]);
-    assert_eq!(brokers.log(), ["a", "b"]);
-    assert_eq!(brokers.produce_requests()[..2], [(1, 0, 0, 1), (1, 0, 0, 1)], "b waits until a is written");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_hint_leads_to_the_new_leader_without_a_question() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
-    let asked = brokers.metadata_requests();
-    brokers.script([Fate::MoveTo(2)]);
-    assert_eq!(send(&producer, "moved").await, Ok(Offset(1)));
-    assert_eq!(brokers.log(), ["hello", "moved"]);
-    let requests = brokers.produce_requests();
-    assert_eq!(requests[1..], [(1, 0, 1, 1), (2, 0, 1, 1)]);
-    assert!(brokers.metadata_requests() <= asked + 1, "the hint was enough; one question may go beside it");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_dead_leader_is_followed_by_the_one_that_metadata_names() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
-    brokers.hold_answers();
-    let deliveries = send_apart(&producer, &brokers, &["a", "b"]).await;
-    brokers.stop(1);
-    brokers.release_answers();
-    brokers.until(|| brokers.metadata_requests() > 3).await;
-    brokers.lead(2);
-    assert_eq!(offsets(deliveries).await, [1, 2]);
-    assert_eq!(brokers.log(), ["hello", "a", "b"]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_silent_leader_is_left_once_another_has_taken_over() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
-    brokers.script([Fate::Silence]);
-    let begun = tokio::time::Instant::now();
-    let delivery = send(&producer, "patient");
-    brokers.until(|| brokers.produce_requests().len() == 2).await;
-    brokers.lead(2);
-    assert_eq!(delivery.await, Ok(Offset(1)));
-    assert!(
-        begun.elapsed() < Duration::from_secs(2),
-        "it took {:?}, as if it had waited for the answer",
-        begun.elapsed()
+    let sequences: Vec<i32> = brokers.produce_requests()[1..].iter().map(|request| request.2).collect();
+    assert_eq!(
+        sequences,
+        [1, 2, 3, 1, 2, 3],
+        "b and c should be resent, because they were out of order while a was missing"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_batch_is_given_up_a_new_epoch_begins_at_sequence_0() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
-    brokers.script([Fate::Refuse(ErrorCode::MessageTooLarge)]);
-    let refused = send(&producer, "large").await.unwrap_err();
-    assert_eq!(refused.code(), Some(ErrorCode::MessageTooLarge));
+async fn pipelined_batch_is_not_duplicated_after_a_lost_response() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
+    brokers.hold_responses();
+    brokers.script([ProduceAction::Write, ProduceAction::DropResponse]);
+    let deliveries = send_separately(&producer, &brokers, &["a", "b"]).await;
+    brokers.release_responses();
+    assert_eq!(offsets(deliveries).await, [1, 2]);
+    assert_eq!(brokers.log(), ["hello", "a", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_batch_waits_until_the_first_is_acknowledged() {
+    let brokers = MockBrokers::new();
+    let producer = producer(&brokers);
+    brokers.hold_responses();
+    brokers.script([ProduceAction::Reject(ErrorCode::NotLeaderOrFollower)]);
+    let mut deliveries = send_separately(&producer, &brokers, &["a"]).await;
+    deliveries.push(send(&producer, "b"));
+    brokers.release_responses();
+    assert_eq!(offsets(deliveries).await, [0, 1]);
+    assert_eq!(brokers.log(), ["a", "b"]);
+    assert_eq!(brokers.produce_requests()[..2], [(1, 0, 0, 1), (1, 0, 0, 1)], "b should wait until a is written");
+}
+
+#[tokio::test(start_paused = true)]
+async fn producer_follows_a_leader_hint() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
+    let before = brokers.metadata_requests();
+    brokers.script([ProduceAction::MoveLeader(2)]);
+    assert_eq!(send(&producer, "moved").await, Ok(Offset(1)));
+    assert_eq!(brokers.log(), ["hello", "moved"]);
+    let requests = brokers.produce_requests();
+    assert_eq!(requests[1..], [(1, 0, 1, 1), (2, 0, 1, 1)]);
+    assert!(brokers.metadata_requests() <= before + 1, "the hint should suffice, with at most one refresh");
+}
+
+#[tokio::test(start_paused = true)]
+async fn producer_finds_the_new_leader_after_a_broker_stops() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
+    brokers.hold_responses();
+    let deliveries = send_separately(&producer, &brokers, &["a", "b"]).await;
+    brokers.stop(1);
+    brokers.release_responses();
+    brokers.wait_until(|| brokers.metadata_requests() > 3).await;
+    brokers.set_leader(2);
+    assert_eq!(offsets(deliveries).await, [1, 2]);
+    assert_eq!(brokers.log(), ["hello", "a", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn producer_switches_from_an_unresponsive_leader_to_the_new_one() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
+    brokers.script([ProduceAction::Hang]);
+    let start = tokio::time::Instant::now();
+    let delivery = send(&producer, "patient");
+    brokers.wait_until(|| brokers.produce_requests().len() == 2).await;
+    brokers.set_leader(2);
+    assert_eq!(delivery.await, Ok(Offset(1)));
+    assert!(
+        start.elapsed() < Duration::from_secs(2),
+        "took {:?}, so the producer probably waited for the request timeout",
+        start.elapsed()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_batch_bumps_the_epoch_and_resets_the_sequence() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
+    brokers.script([ProduceAction::Reject(ErrorCode::MessageTooLarge)]);
+    let error = send(&producer, "large").await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::MessageTooLarge));
     assert_eq!(send(&producer, "after").await, Ok(Offset(1)));
     assert_eq!(brokers.log(), ["hello", "after"]);
     assert_eq!(brokers.produce_requests()[1..], [(1, 0, 1, 1), (1, 1, 0, 1)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_nobody_takes_are_given_up_in_time_and_say_why() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
+async fn undeliverable_record_expires_with_the_last_error() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
     brokers.stop(1);
     brokers.stop(2);
-    let begun = tokio::time::Instant::now();
+    let start = tokio::time::Instant::now();
     let ClientError::Expired { last } = send(&producer, "late").await.unwrap_err() else {
-        panic!("it was delivered, or refused by a broker that is not there");
+        panic!("the record should expire while all brokers are down");
     };
-    assert!(matches!(*last, ClientError::Broken { .. } | ClientError::Unreachable { .. }), "{last}");
-    assert!((29..35).contains(&begun.elapsed().as_secs()), "its patience is 30 s, it took {:?}", begun.elapsed());
+    assert!(matches!(*last, ClientError::Disconnected { .. } | ClientError::Unreachable { .. }), "{last}");
+    assert!((29..35).contains(&start.elapsed().as_secs()), "expected expiry after 30 s, took {:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_reads_on_at_the_new_leader() {
-    let brokers = Brokers::new();
-    let producer = introduced(&brokers).await;
+async fn consumer_continues_at_the_new_leader() {
+    let brokers = MockBrokers::new();
+    let producer = known_producer(&brokers).await;
     let partition = TopicPartition::new(&TOPIC, FIRST);
     let mut consumer = Consumer::assign(&cluster(&brokers), [(partition, Offset(0))]);
     let mut read = Vec::new();
     for value in ["a", "b", "c"] {
-        send(&producer, value).await.expect("somebody leads");
+        send(&producer, value).await.expect("the partition should have a leader");
         while read.last().is_none_or(|last| last != value) {
-            let fetched = consumer.next().await.expect("it can be read");
+            let fetched = consumer.next().await.expect("the fetch should succeed");
             read.extend(fetched.records.into_iter().map(|record| text(record.value.as_ref())));
         }
-        brokers.lead(if value == "a" { 2 } else { 1 });
+        brokers.set_leader(if value == "a" { 2 } else { 1 });
     }
     assert_eq!(read, ["hello", "a", "b", "c"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_is_told_when_its_offset_is_gone() {
-    let brokers = Brokers::new();
+async fn consumer_reports_an_out_of_range_offset() {
+    let brokers = MockBrokers::new();
     let partition = TopicPartition::new(&TOPIC, FIRST);
     let mut consumer = Consumer::assign(&cluster(&brokers), [(partition, Offset(7))]);
     assert_eq!(consumer.next().await.unwrap_err().code(), Some(ErrorCode::OffsetOutOfRange));
@@ -210,6 +214,6 @@ async fn a_consumer_is_told_when_its_offset_is_gone() {
 }
 
 fn text(value: Option<&Bytes>) -> String {
-    let value = value.expect("every record has a value");
-    Text::try_from(value.clone()).expect("values are text").to_string()
+    let value = value.expect("every record should have a value");
+    Text::try_from(value.clone()).expect("values should be UTF-8").to_string()
 }

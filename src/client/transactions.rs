@@ -1,12 +1,12 @@
-//! Transactions as their coordinators describe them, and what partitions say of them.
+//! Describes and aborts transactions, and looks up their start offsets on the partition leaders.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::cluster::ASK_PATIENCE;
-use super::coordinator::{exists, refusal};
+use super::cluster::QUERY_TIMEOUT;
+use super::coordinator::{check_code, exists};
 use super::view::by_topic;
 use super::{ClientError, Cluster, Coordinator, TopicPartition};
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerId};
@@ -16,50 +16,50 @@ use crate::wire::messages::init_producer_id::InitProducerIdRequest;
 use crate::wire::messages::list_transactions::ListTransactionsRequest;
 use crate::wire::{ErrorCode, Text};
 
-/// How long a coordinator may take for one request.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout of a coordinator request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout of the producer that takes an id away from its last one. It never begins a transaction.
-const TIMEOUT_MS: i32 = 60_000;
+/// The transaction timeout that `fence` sends in InitProducerId. That producer never starts a transaction.
+const FENCE_TXN_TIMEOUT_MS: i32 = 60_000;
 
-/// A transactional id with its producer, and its transaction if there is one.
+/// A transactional id with its producer and its current transaction, if any.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransactionView {
     pub id: Text,
-    /// In Kafka's words.
+    /// Kafka's name for the transaction state.
     pub state: Text,
     pub producer: ProducerId,
     pub epoch: i16,
     pub timeout_ms: i32,
-    /// When the transaction began, in milliseconds since 1970.
+    /// The start time of the transaction, in milliseconds since the Unix epoch.
     pub started: Option<i64>,
     pub partitions: Vec<TopicPartition>,
-    /// The address of its coordinator.
+    /// The address of the transaction's coordinator.
     pub coordinator: String,
 }
 
-/// Where a transaction began in each partition; nothing where it is not open.
-pub type OpenFrom = BTreeMap<TopicPartition, Result<Option<Offset>, ClientError>>;
+/// A transaction's first offset in each partition, or `None` where the transaction is not open.
+pub type TxnStartOffsets = BTreeMap<TopicPartition, Result<Option<Offset>, ClientError>>;
 
 impl Coordinator {
-    /// The transactional ids that it knows.
+    /// Lists this coordinator's transactional ids.
     pub async fn transactional_ids(&self) -> Result<Vec<Text>, ClientError> {
-        let answer = self.0.call(&ListTransactionsRequest::default(), PATIENCE).await?;
-        refusal("ListTransactions", answer.error_code)?;
-        Ok(answer.transaction_states.into_iter().map(|transaction| transaction.transactional_id).collect())
+        let response = self.0.call(&ListTransactionsRequest::default(), REQUEST_TIMEOUT).await?;
+        check_code("ListTransactions", response.error_code)?;
+        Ok(response.transaction_states.into_iter().map(|transaction| transaction.transactional_id).collect())
     }
 
-    /// All of its transactions.
+    /// Describes all of this coordinator's transactions.
     pub async fn transactions(&self) -> Result<Vec<TransactionView>, ClientError> {
         self.describe_transactions(self.transactional_ids().await?).await
     }
 
-    /// Those of the transactions that exist.
+    /// Describes the given transactional ids, omitting any that do not exist.
     pub async fn describe_transactions(&self, ids: Vec<Text>) -> Result<Vec<TransactionView>, ClientError> {
         let request = DescribeTransactionsRequest { transactional_ids: ids, ..Default::default() };
-        let answer = self.0.call(&request, PATIENCE).await?;
+        let response = self.0.call(&request, REQUEST_TIMEOUT).await?;
         let mut transactions = Vec::new();
-        for transaction in answer.transaction_states {
+        for transaction in response.transaction_states {
             if exists(&transaction.transactional_id, transaction.error_code)? {
                 transactions.push(TransactionView::new(transaction, self.0.address()));
             }
@@ -67,14 +67,14 @@ impl Coordinator {
         Ok(transactions)
     }
 
-    /// Takes an id away from its producer, which aborts the transaction that it has left open.
+    /// Fences the current producer of a transactional id, which aborts its open transaction.
     pub async fn fence(&self, id: &Text) -> Result<(), ClientError> {
         let request = InitProducerIdRequest {
             transactional_id: Some(id.clone()),
-            transaction_timeout_ms: TIMEOUT_MS,
+            transaction_timeout_ms: FENCE_TXN_TIMEOUT_MS,
             ..Default::default()
         };
-        refusal(id, self.0.call(&request, PATIENCE).await?.error_code)
+        check_code(id, self.0.call(&request, REQUEST_TIMEOUT).await?.error_code)
     }
 }
 
@@ -97,52 +97,57 @@ impl TransactionView {
 }
 
 impl Cluster {
-    /// Asks the leaders of these partitions where the transaction of a producer began.
-    pub async fn open_from(
+    /// Queries the partition leaders for the first offset of a producer's open transaction.
+    pub async fn txn_start_offsets(
         &self,
         producer: ProducerId,
         partitions: &[TopicPartition],
-    ) -> Result<OpenFrom, ClientError> {
+    ) -> Result<TxnStartOffsets, ClientError> {
         self.refresh(&by_topic(partitions.iter().map(|it| (it.clone(), ()))).into_keys().collect::<Vec<_>>()).await?;
-        let (mut open, mut by_leader) = (OpenFrom::new(), BTreeMap::<NodeId, Vec<_>>::new());
+        let (mut offsets, mut by_leader) = (TxnStartOffsets::new(), BTreeMap::<NodeId, Vec<_>>::new());
         for partition in partitions {
             match self.leader(partition) {
                 Some(leader) => by_leader.entry(leader.node).or_default().push(partition.clone()),
-                None => drop(open.insert(partition.clone(), Err(ClientError::NoLeader(partition.to_string())))),
+                None => drop(offsets.insert(partition.clone(), Err(ClientError::NoLeader(partition.to_string())))),
             }
         }
-        let asked = by_leader.into_iter().map(|(leader, led)| self.ask_producers(leader, producer, led));
-        open.extend(join_all(asked).await.into_iter().flatten());
-        Ok(open)
+        let queries = by_leader.into_iter().map(|(leader, group)| self.describe_producers(leader, producer, group));
+        offsets.extend(join_all(queries).await.into_iter().flatten());
+        Ok(offsets)
     }
 
-    async fn ask_producers(&self, leader: NodeId, producer: ProducerId, led: Vec<TopicPartition>) -> OpenFrom {
-        let all = |error: &ClientError| -> OpenFrom {
-            led.iter().map(|partition| (partition.clone(), Err(error.clone()))).collect()
+    async fn describe_producers(
+        &self,
+        leader: NodeId,
+        producer: ProducerId,
+        partitions: Vec<TopicPartition>,
+    ) -> TxnStartOffsets {
+        let fail_all = |error: &ClientError| -> TxnStartOffsets {
+            partitions.iter().map(|partition| (partition.clone(), Err(error.clone()))).collect()
         };
-        let mut open = all(&ClientError::Unanswered);
+        let mut offsets = fail_all(&ClientError::NoResponse);
         let topic = |(name, indexes): (Text, Vec<(i32, ())>)| TopicRequest {
             name,
             partition_indexes: indexes.into_iter().map(|(index, ())| index).collect(),
             ..Default::default()
         };
-        let topics = by_topic(led.iter().map(|partition| (partition.clone(), ()))).into_iter().map(topic);
+        let topics = by_topic(partitions.iter().map(|partition| (partition.clone(), ()))).into_iter().map(topic);
         let request = DescribeProducersRequest { topics: topics.collect(), ..Default::default() };
-        let asked = async { self.dial(leader).await?.call(&request, ASK_PATIENCE).await };
-        let answer = match asked.await {
-            Ok(answer) => answer,
-            Err(error) => return all(&error),
+        let query = async { self.dial(leader).await?.call(&request, QUERY_TIMEOUT).await };
+        let response = match query.await {
+            Ok(response) => response,
+            Err(error) => return fail_all(&error),
         };
-        for topic in answer.topics {
-            for answered in topic.partitions {
-                let partition = TopicPartition::new(&topic.name, PartitionIndex(answered.partition_index));
-                let mut producers = answered.active_producers.iter().filter(|it| it.producer_id == producer.0);
-                let began = producers.find_map(|it| Some(Offset(it.current_txn_start_offset)).filter(|at| at.0 >= 0));
-                let refused = answered.error_code != ErrorCode::None;
-                let refused = refused.then(|| ClientError::refused(&partition, answered.error_code, None));
-                open.insert(partition, refused.map_or(Ok(began), Err));
+        for topic in response.topics {
+            for part in topic.partitions {
+                let partition = TopicPartition::new(&topic.name, PartitionIndex(part.partition_index));
+                let mut producers = part.active_producers.iter().filter(|it| it.producer_id == producer.0);
+                let start = producers.find_map(|it| Some(Offset(it.current_txn_start_offset)).filter(|at| at.0 >= 0));
+                let is_error = part.error_code != ErrorCode::None;
+                let error = is_error.then(|| ClientError::rejected(&partition, part.error_code, None));
+                offsets.insert(partition, error.map_or(Ok(start), Err));
             }
         }
-        open
+        offsets
     }
 }

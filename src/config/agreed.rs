@@ -1,20 +1,21 @@
-//! Settings that decide what is committed and who may lead. Controller, leaders and followers must read them alike, so
-//! only the cluster's metadata counts. What a node is started with goes there if the cluster has nothing yet.
+//! Settings that must be identical on all nodes, because they decide what is committed and who may lead.
+//!
+//! They are read only from the cluster metadata. A node's startup value is stored there if the cluster has none yet.
 
-use super::load::Resolved;
+use super::load::ResolvedConfig;
 use super::problem::Origin;
 
 const DURABILITY: &str = "dohle.durability";
 
-/// Their names as keys of a server.
-pub const AGREED: [&str; 3] = ["min.insync.replicas", "unclean.leader.election.enable", DURABILITY];
+/// The server keys whose values are read only from the cluster metadata.
+pub const CLUSTER_SETTING_KEYS: [&str; 3] = ["min.insync.replicas", "unclean.leader.election.enable", DURABILITY];
 
-/// Those that a node was started with, and their values.
-pub fn agreed_settings(settings: &Resolved) -> Vec<(String, String)> {
+/// Returns the cluster settings that this node's startup configuration sets, as key-value pairs.
+pub fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {
     let value = |key| match key {
-        // Kafka's way to say it.
+        // Flushing after every record is how Kafka configures fsync durability.
         DURABILITY if settings.number("log.flush.interval.messages") == 1 => Some("fsync".to_owned()),
         _ => settings.setting(key).filter(|it| it.origin != Origin::Default).map(|it| it.value.to_string()),
     };
-    AGREED.into_iter().filter_map(|key| Some((key.to_owned(), value(key)?))).collect()
+    CLUSTER_SETTING_KEYS.into_iter().filter_map(|key| Some((key.to_owned(), value(key)?))).collect()
 }

@@ -1,213 +1,209 @@
-//! How a broker and its cluster behave: topics that name nothing else, replication, logs, offsets, transactions.
+//! Server keys for broker behaviour: topic defaults, replication, logs, committed offsets and transactions.
 
-use super::key::{Allowed, DAY, GIB, HOUR, KIB, Key, Kind, LONG_MAX, MIB, MINUTE, SECOND, Scope};
+use super::key::{Constraint, DAY, GIB, HOUR, KIB, Key, LONG_MAX, MIB, MINUTE, SECOND, Scope, ValueType};
 use super::key::{boolean, double, int, list, long, scoped, short, text, unset};
 use super::topic::{CLEANUP, COMPRESSION, DURABILITY, TIMESTAMP};
-use crate::base::limits::BATCH_BYTES_MAX;
+use crate::base::limits::MAX_BATCH_BYTES;
 
-/// Read when a node starts.
+/// Keys that are read once at startup.
 pub(super) const STATIC: &[Key] = &scoped(
     Scope::ReadOnly,
     [
         // Topics.
-        int("num.partitions", 1).at_least(1).doc("How many partitions a topic gets when its creator does not say."),
+        int("num.partitions", 1).at_least(1).doc("Number of partitions of a topic created without a count."),
         int("default.replication.factor", 1)
             .at_least(1)
-            .doc("How many replicas a topic gets when its creator does not say."),
+            .doc("Replication factor of a topic that is created without one."),
         boolean("auto.create.topics.enable", true)
-            .doc("Whether a topic is created when a client asks for one that does not exist."),
-        boolean("delete.topic.enable", true).doc("Whether topics can be deleted."),
-        // Brokers that come, go and fall silent.
-        int("broker.session.timeout.ms", 3 * SECOND).at_least(1).unlike_kafka("9000").doc(
-            "After how long of silence a broker is fenced and its partitions get other leaders. Kafka's is \
-            9000; a process that has died, or answers no other node, is noticed long before either.",
+            .doc("Whether a missing topic is created when a client requests its metadata."),
+        boolean("delete.topic.enable", true).doc("Whether clients are allowed to delete topics."),
+        // Broker liveness and leadership.
+        int("broker.session.timeout.ms", 3 * SECOND).at_least(1).kafka_default("9000").doc(
+            "Time without contact after which a broker is fenced and its partitions get new leaders. Kafka's default \
+             is 9000. A crashed or unreachable broker is detected much sooner.",
         ),
-        boolean("controlled.shutdown.enable", true).doc("Whether a broker hands its leaderships over before it stops."),
+        boolean("controlled.shutdown.enable", true).doc("Whether a broker transfers leadership before it stops."),
         boolean("auto.leader.rebalance.enable", true)
-            .doc("Whether leadership goes back to the preferred replicas by itself."),
+            .doc("Whether leadership returns to the preferred replicas automatically."),
         long("leader.imbalance.check.interval.seconds", 300)
             .at_least(1)
-            .doc("How often it is checked whether leadership should go back to the preferred replicas."),
-        // Replication and reading.
-        long("replica.lag.time.max.ms", 10 * SECOND).at_least(1).unlike_kafka("30000").doc(
-            "How long a replica may lag behind the leader's end before it is no longer in sync. Kafka's is 30000; \
-            here it is for replicas that are alive but stuck only, because a dead one is fenced long before. The \
-            leader's value counts, so set it on every broker; a replica whose disk is full gets 200 ms at most.",
+            .doc("Interval between checks for partitions that are not led by their preferred replica."),
+        // Replication and fetching.
+        long("replica.lag.time.max.ms", 10 * SECOND).at_least(1).kafka_default("30000").doc(
+            "Time that a follower may lag behind the leader before it is removed from the ISR. Kafka's default is \
+             30000. This only affects stuck replicas, because a dead broker is fenced much sooner. The leader's value \
+             applies, so set it on every broker. A follower with a full disk is removed within 200 ms.",
         ),
-        int("fetch.max.bytes", 55 * MIB).at_least(1024).doc("The most that one fetch is answered with."),
+        int("fetch.max.bytes", 55 * MIB).at_least(1024).doc("Maximum size of a Fetch response."),
         int("max.incremental.fetch.session.cache.slots", 1_000)
             .at_least(0)
-            .doc("How many incremental fetch sessions a broker remembers."),
+            .doc("Maximum number of incremental fetch sessions cached by a broker."),
         int("max.request.partition.size.limit", 2_000)
             .at_least(1)
-            .doc("How many partitions one answer to DescribeTopicPartitions holds."),
-        // Logs: what topics do not override.
+            .doc("Maximum number of partitions in a DescribeTopicPartitions response."),
+        // Log defaults, for topics that do not override them.
         int("log.retention.hours", 168)
-            .doc("How long records are kept, in hours; log.retention.minutes and log.retention.ms count first."),
-        unset("log.retention.minutes", Kind::Int)
-            .doc("How long records are kept, in minutes; log.retention.ms counts first."),
+            .doc("Retention time in hours. Overridden by log.retention.minutes and log.retention.ms."),
+        unset("log.retention.minutes", ValueType::Int)
+            .doc("Retention time in minutes. Overridden by log.retention.ms."),
         long("log.retention.check.interval.ms", 5 * MINUTE)
             .at_least(1)
-            .doc("How often segments are looked at for deletion."),
+            .doc("Interval between checks for segments that are past retention."),
         int("log.roll.hours", 168)
             .at_least(1)
-            .doc("After how many hours a segment is closed even if it is not full; log.roll.ms counts first."),
+            .doc("Age in hours at which a segment is rolled even if it is not full. Overridden by log.roll.ms."),
         int("log.roll.jitter.hours", 0)
             .at_least(0)
-            .doc("At most how many hours are taken off log.roll.hours at random; log.roll.jitter.ms counts first."),
+            .doc("Maximum random time subtracted from log.roll.hours. Overridden by log.roll.jitter.ms."),
         long("log.flush.scheduler.interval.ms", LONG_MAX)
-            .doc("How often logs are looked at for writing through, where log.flush.interval.ms says nothing."),
-        boolean("log.cleaner.enable", true).doc("Whether compacted topics are compacted."),
+            .doc("Interval between checks for logs to flush. Used if log.flush.interval.ms is not set."),
+        boolean("log.cleaner.enable", true).doc("Whether log compaction runs on this broker."),
         // Committed offsets: __consumer_offsets.
-        int("offset.metadata.max.bytes", 4096).doc("The largest note a consumer may store with an offset."),
+        int("offset.metadata.max.bytes", 4096).doc("Maximum size of the metadata committed with an offset."),
         int("offsets.retention.minutes", 10_080)
             .at_least(1)
-            .doc("How long the offsets of a group without members are kept."),
+            .doc("Retention time for the committed offsets of a group that has no members."),
         long("offsets.retention.check.interval.ms", 10 * MINUTE)
             .at_least(1)
-            .doc("How often expired offsets are removed."),
+            .doc("Interval between checks for expired committed offsets."),
         int("offsets.topic.num.partitions", 50)
             .at_least(1)
-            .doc("How many partitions __consumer_offsets is created with."),
+            .doc("Number of partitions that __consumer_offsets is created with."),
         short("offsets.topic.replication.factor", 3)
             .at_least(1)
-            .doc("How many replicas __consumer_offsets is created with."),
-        int("offsets.topic.segment.bytes", 100 * MIB).at_least(1).doc("The segment size of __consumer_offsets."),
+            .doc("Replication factor that __consumer_offsets is created with."),
+        int("offsets.topic.segment.bytes", 100 * MIB).at_least(1).doc("Segment size of __consumer_offsets."),
         // Transactions: __transaction_state.
         int("transaction.max.timeout.ms", 15 * MINUTE)
             .at_least(1)
-            .doc("The longest timeout a producer may ask for its transactions."),
+            .doc("Maximum transaction timeout that a producer may request."),
         int("transactional.id.expiration.ms", 7 * DAY)
             .at_least(1)
-            .doc("After how long without a transaction a transactional id is forgotten."),
+            .doc("Time without a transaction after which a transactional id expires."),
         int("transaction.remove.expired.transaction.cleanup.interval.ms", HOUR)
             .at_least(1)
-            .doc("How often transactional ids are looked at for expiry."),
+            .doc("Interval between checks for expired transactional ids."),
         int("transaction.state.log.num.partitions", 50)
             .at_least(1)
-            .doc("How many partitions __transaction_state is created with."),
+            .doc("Number of partitions that __transaction_state is created with."),
         short("transaction.state.log.replication.factor", 3)
             .at_least(1)
-            .doc("How many replicas __transaction_state is created with."),
-        int("transaction.state.log.min.isr", 2).at_least(1).doc("The min.insync.replicas of __transaction_state."),
-        int("transaction.state.log.segment.bytes", 100 * MIB)
-            .at_least(1)
-            .doc("The segment size of __transaction_state."),
+            .doc("Replication factor that __transaction_state is created with."),
+        int("transaction.state.log.min.isr", 2).at_least(1).doc("Minimum ISR size of __transaction_state."),
+        int("transaction.state.log.segment.bytes", 100 * MIB).at_least(1).doc("Segment size of __transaction_state."),
     ],
 );
 
-/// May change at run time, for one broker at a time.
+/// Dynamic keys that are set per broker.
 pub(super) const PER_BROKER: &[Key] = &scoped(
     Scope::PerBroker,
     [
         long("leader.replication.throttled.rate", LONG_MAX)
             .at_least(0)
-            .doc("How many bytes per second a broker sends to replicas that are being added."),
+            .doc("Maximum bytes per second that a broker sends to replicas being added by a reassignment."),
         long("follower.replication.throttled.rate", LONG_MAX)
             .at_least(0)
-            .doc("How many bytes per second a broker is sent for its replicas that are being added."),
+            .doc("Maximum bytes per second that a broker receives for replicas being added by a reassignment."),
     ],
 );
 
-/// May change at run time, for one broker or for all: mostly what topics take their own values from.
+/// Dynamic keys that are set per broker or cluster-wide. Most are defaults for topic keys.
 pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     Scope::ClusterWide,
     [
         text("dohle.durability", "replicated").one_of(DURABILITY).doc(
-            "What an acknowledgement promises where a topic's durability says nothing: replicated, interval or \
-            fsync.",
+            "Guarantee that an acknowledged write has in topics that do not set durability: replicated, interval \
+             or fsync.",
         ),
         int("min.insync.replicas", 1)
             .at_least(1)
-            .doc("How many replicas must be in sync for a write with acks=all to be accepted."),
+            .doc("Minimum number of in-sync replicas needed to accept a write with acks=all."),
         boolean("unclean.leader.election.enable", false)
             .alias(&["log.unclean.leader.election.enable"])
-            .doc("Whether a replica that may lack acknowledged records can become leader when nobody else is left."),
+            .doc("Whether a replica that may lack acknowledged records can be elected leader as a last resort."),
         int("message.max.bytes", 1_048_588)
-            .allow(Allowed::Within(0, BATCH_BYTES_MAX as i64))
-            .doc("The largest batch a producer may send, as it is on the wire."),
+            .allow(Constraint::Within(0, MAX_BATCH_BYTES as i64))
+            .doc("Maximum size of a produced record batch, as sent over the network."),
         text("compression.type", "producer")
             .one_of(COMPRESSION)
-            .doc("How batches are stored: as the producer compressed them, or in one codec."),
+            .doc("Codec that batches are stored with. The value producer keeps the producer's codec."),
         boolean("dohle.compression.validation.enable", true).doc(
-            "Whether the records of compressed batches are checked when they are produced, where a topic's \
-            compression.validation.enable says nothing.",
+            "Whether the broker validates the records inside compressed batches when they are produced. Topics can \
+             override this with compression.validation.enable.",
         ),
         int("compression.gzip.level", -1)
-            .allow(Allowed::WithinOr(1, 9, -1))
-            .doc("The level when compression.type is gzip; -1 is the codec's own default."),
-        int("compression.lz4.level", 9).allow(Allowed::Within(1, 17)).doc("The level when compression.type is lz4."),
+            .allow(Constraint::WithinOr(1, 9, -1))
+            .doc("Compression level if compression.type is gzip. -1 selects the codec's default."),
+        int("compression.lz4.level", 9).allow(Constraint::Within(1, 17)).doc("Level used if compression.type is lz4."),
         int("compression.zstd.level", 3)
-            .allow(Allowed::Within(-131_072, 22))
-            .doc("The level when compression.type is zstd."),
+            .allow(Constraint::Within(-131_072, 22))
+            .doc("Level used if compression.type is zstd."),
         list("log.cleanup.policy", "delete")
             .one_of(CLEANUP)
-            .doc("Whether old segments are deleted, compacted to the last record of each key, both, or kept forever."),
-        unset("log.retention.ms", Kind::Long).at_least(-1).doc(
-            "How long records are kept, in milliseconds; -1 is forever. Unset, log.retention.minutes and \
-            log.retention.hours count.",
+            .doc("Cleanup of old segments: delete, compact (keep the last record per key), both, or empty for none."),
+        unset("log.retention.ms", ValueType::Long).at_least(-1).doc(
+            "Retention time in milliseconds, or -1 for no limit. If not set, log.retention.minutes or \
+             log.retention.hours applies.",
         ),
         long("log.retention.bytes", -1)
-            .doc("How large a partition may grow before its oldest segments are deleted; -1 is without limit."),
-        int("log.segment.bytes", GIB).at_least(MIB).doc("How large a segment file grows before the next one is begun."),
-        unset("log.roll.ms", Kind::Long).at_least(1).doc(
-            "After how many milliseconds a segment is closed even if it is not full; unset, log.roll.hours \
-            counts.",
-        ),
-        unset("log.roll.jitter.ms", Kind::Long).at_least(0).doc(
-            "At most how many milliseconds are taken off log.roll.ms at random; unset, log.roll.jitter.hours \
-            counts.",
-        ),
+            .doc("Partition size above which the oldest segments are deleted, or -1 for no limit."),
+        int("log.segment.bytes", GIB).at_least(MIB).doc("Size at which a log segment is rolled."),
+        unset("log.roll.ms", ValueType::Long)
+            .at_least(1)
+            .doc("Age at which a segment is rolled even if it is not full. If not set, log.roll.hours applies."),
+        unset("log.roll.jitter.ms", ValueType::Long)
+            .at_least(0)
+            .doc("Maximum random time subtracted from log.roll.ms. If not set, log.roll.jitter.hours applies."),
         int("log.index.size.max.bytes", 10 * MIB)
             .at_least(4)
-            .doc("How large the index of a segment may grow; a full index closes the segment."),
+            .doc("Maximum size of a segment's index. The segment is rolled when its index is full."),
         int("log.index.interval.bytes", 4096)
             .at_least(0)
-            .doc("How many bytes of records lie between two entries of an index."),
+            .doc("Bytes of records between two consecutive entries of a segment's index."),
         long("log.segment.delete.delay.ms", MINUTE)
             .at_least(0)
-            .doc("How long the files of a deleted segment stay for readers that still hold them."),
+            .doc("Delay before the files of a deleted segment are removed, so that reads in progress can finish."),
         long("log.flush.interval.messages", LONG_MAX)
             .at_least(1)
-            .doc("After how many records a partition is written through to the disk."),
-        unset("log.flush.interval.ms", Kind::Long)
+            .doc("Number of records after which a partition is flushed to disk."),
+        unset("log.flush.interval.ms", ValueType::Long)
             .at_least(0)
-            .doc("How long a record may wait before it is written through to the disk."),
+            .doc("Maximum time before an appended record is flushed to disk."),
         text("log.message.timestamp.type", "CreateTime")
             .one_of(TIMESTAMP)
-            .doc("Whether a record carries the time its producer gave it, or the time it was appended."),
+            .doc("Source of record timestamps: the producer (CreateTime) or the broker (LogAppendTime)."),
         long("log.message.timestamp.before.max.ms", LONG_MAX)
             .at_least(0)
-            .doc("How far a producer's timestamp may lie in the past."),
+            .doc("Maximum time by which a produced timestamp may be behind the broker's clock."),
         long("log.message.timestamp.after.max.ms", HOUR)
             .at_least(0)
-            .doc("How far a producer's timestamp may lie in the future."),
+            .doc("Maximum time by which a produced timestamp may be ahead of the broker's clock."),
         // Compaction.
         double("log.cleaner.min.cleanable.ratio", 0.5)
-            .allow(Allowed::Ratio)
-            .doc("Which share of a log must be uncompacted before compaction is worth its work."),
+            .allow(Constraint::Ratio)
+            .doc("Fraction of a log that must be uncompacted before the log is compacted."),
         long("log.cleaner.min.compaction.lag.ms", 0)
             .at_least(0)
-            .doc("How long a record stays untouched by compaction."),
+            .doc("Minimum age of a record before compaction may remove it."),
         long("log.cleaner.max.compaction.lag.ms", LONG_MAX)
             .at_least(1)
-            .doc("After how long a record must have been considered by compaction."),
+            .doc("Maximum time before a record is considered for compaction."),
         long("log.cleaner.delete.retention.ms", DAY)
             .at_least(0)
-            .doc("How long a compacted topic keeps the marker of a deleted key, so that slow readers see it."),
+            .doc("Time that a compacted topic keeps tombstones, so that slow consumers see the deletions."),
         long("log.cleaner.dedupe.buffer.size", 128 * MIB)
             .at_least(KIB)
-            .doc("How much memory compaction takes to remember keys."),
+            .doc("Memory that compaction uses for its map of record keys."),
         double("log.cleaner.io.max.bytes.per.second", f64::MAX)
-            .doc("How many bytes per second compaction reads and writes."),
+            .doc("Maximum bytes per second that compaction reads and writes."),
         long("log.cleaner.backoff.ms", 15 * SECOND)
             .at_least(0)
-            .doc("How long compaction sleeps when there is nothing to do."),
+            .doc("Time that the log cleaner sleeps when no log needs compaction."),
         // Producers.
         int("producer.id.expiration.ms", DAY)
             .at_least(1)
-            .doc("After how long without a write a producer's sequence numbers are forgotten."),
+            .doc("Time without a write after which a producer's sequence numbers are discarded."),
         boolean("transaction.partition.verification.enable", true)
-            .doc("Whether a write in a transaction is checked against what its coordinator knows."),
+            .doc("Whether transactional writes are verified with the transaction coordinator."),
     ],
 );

@@ -1,164 +1,163 @@
-//! A group's keys, and the server's keys that give them their defaults and bounds.
+//! Group keys, and the server keys that provide their defaults and bounds.
 
-use super::key::{Allowed, INT_MAX, Key, MIB, MINUTE, SECOND, Scope};
-use super::key::{boolean, int, list, long, same, scoped, text};
+use super::key::{Constraint, INT_MAX, Key, MIB, MINUTE, SECOND, Scope};
+use super::key::{boolean, int, list, long, scoped, synonym, text};
 
-/// Keys of one group; `kafka-configs --entity-type groups` sets them.
+/// Per-group keys, set with `kafka-configs --entity-type groups`.
 pub(super) const KEYS: &[Key] = &scoped(
     Scope::Group,
     [
         int("consumer.session.timeout.ms", 45 * SECOND)
             .at_least(1)
-            .from(&[same("group.consumer.session.timeout.ms")])
+            .inherits(&[synonym("group.consumer.session.timeout.ms")])
             .between(Some("group.consumer.min.session.timeout.ms"), Some("group.consumer.max.session.timeout.ms"))
-            .doc("After how long without a heartbeat a consumer is taken out of the group."),
+            .doc("Time without a heartbeat after which a consumer is removed from the group."),
         int("consumer.heartbeat.interval.ms", 5 * SECOND)
             .at_least(1)
-            .from(&[same("group.consumer.heartbeat.interval.ms")])
+            .inherits(&[synonym("group.consumer.heartbeat.interval.ms")])
             .between(Some("group.consumer.min.heartbeat.interval.ms"), Some("group.consumer.max.heartbeat.interval.ms"))
-            .doc("How often a consumer of the group sends a heartbeat."),
+            .doc("Interval between the heartbeats of each consumer in the group."),
         int("consumer.assignment.interval.ms", SECOND)
             .at_least(0)
-            .from(&[same("group.consumer.assignment.interval.ms")])
+            .inherits(&[synonym("group.consumer.assignment.interval.ms")])
             .between(
                 Some("group.consumer.min.assignment.interval.ms"),
                 Some("group.consumer.max.assignment.interval.ms"),
             )
-            .doc("How long a new assignment waits for more members after the last one."),
+            .doc("Minimum time between two assignments of the group, so that more members can join."),
         int("share.session.timeout.ms", 45 * SECOND)
             .at_least(1)
-            .from(&[same("group.share.session.timeout.ms")])
+            .inherits(&[synonym("group.share.session.timeout.ms")])
             .between(Some("group.share.min.session.timeout.ms"), Some("group.share.max.session.timeout.ms"))
-            .doc("After how long without a heartbeat a share consumer is taken out of the group."),
+            .doc("Time without a heartbeat after which a share consumer is removed from the group."),
         int("share.heartbeat.interval.ms", 5 * SECOND)
             .at_least(1)
-            .from(&[same("group.share.heartbeat.interval.ms")])
+            .inherits(&[synonym("group.share.heartbeat.interval.ms")])
             .between(Some("group.share.min.heartbeat.interval.ms"), Some("group.share.max.heartbeat.interval.ms"))
-            .doc("How often a share consumer sends a heartbeat."),
+            .doc("Interval between the heartbeats of a share consumer."),
         int("share.assignment.interval.ms", SECOND)
             .at_least(0)
-            .from(&[same("group.share.assignment.interval.ms")])
+            .inherits(&[synonym("group.share.assignment.interval.ms")])
             .between(Some("group.share.min.assignment.interval.ms"), Some("group.share.max.assignment.interval.ms"))
-            .doc("How long a new assignment of a share group waits for more members after the last one."),
+            .doc("Minimum time between two assignments of a share group, so that more members can join."),
         int("share.record.lock.duration.ms", 30 * SECOND)
             .at_least(SECOND)
-            .from(&[same("group.share.record.lock.duration.ms")])
+            .inherits(&[synonym("group.share.record.lock.duration.ms")])
             .between(Some("group.share.min.record.lock.duration.ms"), Some("group.share.max.record.lock.duration.ms"))
-            .doc("How long a share consumer may hold a record before others may have it."),
+            .doc("Time that a record stays locked by a share consumer before it can be redelivered."),
         int("share.delivery.count.limit", 5)
             .at_least(2)
-            .from(&[same("group.share.delivery.count.limit")])
+            .inherits(&[synonym("group.share.delivery.count.limit")])
             .between(Some("group.share.min.delivery.count.limit"), Some("group.share.max.delivery.count.limit"))
-            .doc("How often a record is delivered before a share group gives it up."),
+            .doc("Maximum number of times that a share group delivers a record."),
         int("share.partition.max.record.locks", 2_000)
             .at_least(100)
-            .from(&[same("group.share.partition.max.record.locks")])
+            .inherits(&[synonym("group.share.partition.max.record.locks")])
             .between(
                 Some("group.share.min.partition.max.record.locks"),
                 Some("group.share.max.partition.max.record.locks"),
             )
-            .doc("How many records of a partition a share group may hold at once."),
+            .doc("Maximum number of records per partition that a share group may have locked at once."),
         text("share.auto.offset.reset", "latest")
-            .allow(Allowed::Form("latest, earliest or by_duration:P…", |reset| {
+            .allow(Constraint::Format("latest, earliest or by_duration:P…", |reset| {
                 matches!(reset, "latest" | "earliest")
                     || reset.strip_prefix("by_duration:P").is_some_and(|at| !at.is_empty())
             }))
-            .doc("Where a new share group begins."),
+            .doc("Position at which a new share group starts to consume."),
         text("share.isolation.level", "read_uncommitted")
             .one_of(&["read_uncommitted", "read_committed"])
-            .doc("Whether a share group sees records of transactions that are still open."),
-        boolean("share.renew.acknowledge.enable", true)
-            .doc("Whether share consumers may ask for more time with a record they hold."),
+            .doc("Whether a share group receives records of open transactions."),
+        boolean("share.renew.acknowledge.enable", true).doc("Whether share consumers may renew the lock on a record."),
         int("streams.session.timeout.ms", 45 * SECOND)
             .at_least(1)
-            .from(&[same("group.streams.session.timeout.ms")])
+            .inherits(&[synonym("group.streams.session.timeout.ms")])
             .between(Some("group.streams.min.session.timeout.ms"), Some("group.streams.max.session.timeout.ms"))
-            .doc("After how long without a heartbeat a streams client is taken out of the group."),
+            .doc("Time without a heartbeat after which a streams client is removed from the group."),
         int("streams.heartbeat.interval.ms", 5 * SECOND)
             .at_least(1)
-            .from(&[same("group.streams.heartbeat.interval.ms")])
+            .inherits(&[synonym("group.streams.heartbeat.interval.ms")])
             .between(Some("group.streams.min.heartbeat.interval.ms"), Some("group.streams.max.heartbeat.interval.ms"))
-            .doc("How often a streams client sends a heartbeat."),
+            .doc("Interval between the heartbeats of a streams client."),
         int("streams.assignment.interval.ms", SECOND)
             .at_least(0)
-            .from(&[same("group.streams.assignment.interval.ms")])
+            .inherits(&[synonym("group.streams.assignment.interval.ms")])
             .between(Some("group.streams.min.assignment.interval.ms"), Some("group.streams.max.assignment.interval.ms"))
-            .doc("How long a new assignment of a streams group waits for more members after the last one."),
+            .doc("Minimum time between two assignments of a streams group, so that more members can join."),
         int("streams.initial.rebalance.delay.ms", 3 * SECOND)
             .at_least(0)
-            .from(&[same("group.streams.initial.rebalance.delay.ms")])
-            .doc("How long the first assignment of a streams group waits for more members."),
+            .inherits(&[synonym("group.streams.initial.rebalance.delay.ms")])
+            .doc("Delay before the first assignment of a streams group, so that more members can join."),
         int("streams.num.standby.replicas", 0)
             .at_least(0)
-            .from(&[same("group.streams.num.standby.replicas")])
+            .inherits(&[synonym("group.streams.num.standby.replicas")])
             .between(None, Some("group.streams.max.standby.replicas"))
-            .doc("How many spare copies of each task's state a streams group keeps."),
+            .doc("Number of standby replicas of each task's state in a streams group."),
     ],
 );
 
-/// The server's side, read at start.
+/// Server keys for groups that are read once at startup.
 pub(super) const SERVER: &[Key] = &scoped(
     Scope::ReadOnly,
     [
-        // All kinds of groups.
+        // All group types.
         list("group.coordinator.rebalance.protocols", "classic,consumer,streams")
             .one_of(&["classic", "consumer", "share", "streams"])
-            .doc("Which kinds of groups are served."),
-        // Classic groups: the client leader assigns.
+            .doc("Group protocols that the coordinator accepts."),
+        // Classic groups, where the group leader computes the assignment.
         int("group.initial.rebalance.delay.ms", 3 * SECOND)
             .at_least(0)
-            .doc("How long the first rebalance of a new classic group waits for more members."),
+            .doc("Delay before the first rebalance of a new classic group, so that more members can join."),
         int("group.min.session.timeout.ms", 6 * SECOND)
-            .doc("The shortest session timeout a member of a classic group may ask for."),
+            .doc("Minimum session timeout that a member of a classic group may request."),
         int("group.max.session.timeout.ms", 30 * MINUTE)
-            .doc("The longest session timeout a member of a classic group may ask for."),
+            .doc("Maximum session timeout that a member of a classic group may request."),
         long("dohle.group.member.memory.bytes", 64 * MIB).at_least(MIB).doc(
-            "How much memory the metadata and subscriptions of all group members may use on one broker. Beyond that, \
-            new members get COORDINATOR_NOT_AVAILABLE and retry.",
+            "Memory limit per broker for the metadata and subscriptions of all group members. Above the limit, new \
+             members get COORDINATOR_NOT_AVAILABLE and retry.",
         ),
-        int("group.max.size", INT_MAX).at_least(1).doc("How many members a classic group may have."),
-        // Consumer groups: the coordinator assigns (KIP-848).
+        int("group.max.size", INT_MAX).at_least(1).doc("Maximum number of members in a classic group."),
+        // Consumer groups, where the coordinator computes the assignment (KIP-848).
         int("group.consumer.session.timeout.ms", 45 * SECOND)
             .at_least(1)
-            .doc("After how long without a heartbeat a consumer is taken out of its group."),
+            .doc("Time without a heartbeat after which a consumer is removed from its group."),
         int("group.consumer.min.session.timeout.ms", 45 * SECOND)
             .at_least(1)
-            .doc("The shortest session timeout a consumer group may be given."),
+            .doc("Lower bound for a group's consumer.session.timeout.ms."),
         int("group.consumer.max.session.timeout.ms", MINUTE)
             .at_least(1)
-            .doc("The longest session timeout a consumer group may be given."),
+            .doc("Upper bound for a group's consumer.session.timeout.ms."),
         int("group.consumer.heartbeat.interval.ms", 5 * SECOND)
             .at_least(1)
-            .doc("How often a consumer sends a heartbeat."),
+            .doc("Interval between the heartbeats of a consumer."),
         int("group.consumer.min.heartbeat.interval.ms", 5 * SECOND)
             .at_least(1)
-            .doc("The shortest heartbeat interval a consumer group may be given."),
+            .doc("Lower bound for a group's consumer.heartbeat.interval.ms."),
         int("group.consumer.max.heartbeat.interval.ms", 15 * SECOND)
             .at_least(1)
-            .doc("The longest heartbeat interval a consumer group may be given."),
+            .doc("Upper bound for a group's consumer.heartbeat.interval.ms."),
         int("group.consumer.min.assignment.interval.ms", 0)
             .at_least(0)
-            .doc("The shortest assignment interval a consumer group may be given."),
+            .doc("Lower bound for a group's consumer.assignment.interval.ms."),
         int("group.consumer.max.assignment.interval.ms", 15 * SECOND)
             .at_least(0)
-            .doc("The longest assignment interval a consumer group may be given."),
-        int("group.consumer.max.size", INT_MAX).at_least(1).doc("How many members a consumer group may have."),
+            .doc("Upper bound for a group's consumer.assignment.interval.ms."),
+        int("group.consumer.max.size", INT_MAX).at_least(1).doc("Maximum number of members in a consumer group."),
         list("group.consumer.assignors", "uniform,range")
             .one_of(&["uniform", "range"])
-            .doc("The assignors that consumer groups may use; the first is the default."),
+            .doc("Assignors that consumer groups may use. The first is the default."),
         text("group.consumer.migration.policy", "bidirectional")
             .one_of(&["bidirectional", "upgrade", "downgrade", "disabled"])
-            .doc("Whether a group may change between the classic and the consumer protocol while it has members."),
+            .doc("Directions in which a non-empty group may switch between the classic and consumer protocols."),
         int("group.consumer.regex.refresh.interval.ms", 10 * MINUTE)
             .at_least(10 * SECOND)
-            .doc("How often the topics that match a subscribed pattern are looked up again."),
+            .doc("Interval at which regex subscriptions are matched against the topics again."),
     ],
 );
 
-/// The server's side that may change at run time.
+/// Server keys for groups that can be changed at runtime.
 pub(super) const SERVER_DYNAMIC: &[Key] = &scoped(
     Scope::ClusterWide,
     [int("group.consumer.assignment.interval.ms", SECOND)
         .at_least(0)
-        .doc("How long a new assignment of a consumer group waits for more members after the last one.")],
+        .doc("Minimum time between two assignments of a consumer group, so that more members can join.")],
 );

@@ -1,65 +1,65 @@
-//! Keys that Kafka knows and Dohle accepts without doing anything, each with the reason that people are told.
+//! The reasons shown to an operator who sets a Kafka key or environment variable that Dohle ignores.
 //!
-//! A name that ends in `*` stands for all that begin so. *Loud* ones are warnings: where one is set, something is
-//! expected that will not happen. The others only tune machinery that Dohle does not have.
+//! A trailing `*` matches any suffix. A rule is a warning if the operator probably expects behaviour that Dohle lacks,
+//! and a note if the key only tunes Kafka internals. Types and defaults of these keys are in `unread.rs`.
 
 use super::table;
 
-pub(super) struct Ignored {
-    pub names: &'static [&'static str],
-    pub loud: bool,
+pub(super) struct IgnoreRule {
+    pub patterns: &'static [&'static str],
+    pub warns: bool,
     pub reason: &'static str,
 }
 
-/// The row that a key of a file, a variable or a flag falls under.
-pub(super) fn key(name: &str) -> Option<&'static Ignored> {
-    let covers = |name: &str| KEYS.iter().find(|row| row.covers(name));
-    covers(name).or_else(|| table::for_listener(name).find_map(covers))
+/// Returns the ignore rule for a key, which may have a per-listener prefix.
+pub(super) fn rule_for_key(name: &str) -> Option<&'static IgnoreRule> {
+    let find_rule = |name: &str| KEYS.iter().find(|rule| rule.matches(name));
+    find_rule(name).or_else(|| table::strip_listener_prefix(name).find_map(find_rule))
 }
 
-/// Why a key that Kafka knows does nothing here.
-pub fn reason_to_ignore(name: &str) -> Option<&'static str> {
-    key(name).map(|row| row.reason)
+/// Returns the reason why a Kafka key is ignored, or `None` if no rule matches.
+pub fn ignore_reason(name: &str) -> Option<&'static str> {
+    rule_for_key(name).map(|rule| rule.reason)
 }
 
-/// The row of an environment variable that Kafka's scripts or images read and that is no key at all.
-pub(super) fn variable(name: &str) -> Option<&'static Ignored> {
-    VARIABLES.iter().find(|row| row.covers(name))
+/// Returns the ignore rule for a non-key environment variable that Kafka's scripts or images read.
+pub(super) fn rule_for_variable(name: &str) -> Option<&'static IgnoreRule> {
+    VARIABLES.iter().find(|rule| rule.matches(name))
 }
 
-impl Ignored {
-    fn covers(&self, name: &str) -> bool {
-        self.names.iter().any(|known| match known.strip_suffix('*') {
+impl IgnoreRule {
+    fn matches(&self, name: &str) -> bool {
+        self.patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
-            None => name == *known,
+            None => name == *pattern,
         })
     }
 }
 
-pub(super) const fn quiet(names: &'static [&'static str], reason: &'static str) -> Ignored {
-    Ignored { names, loud: false, reason }
+pub(super) const fn note(patterns: &'static [&'static str], reason: &'static str) -> IgnoreRule {
+    IgnoreRule { patterns, warns: false, reason }
 }
 
-const fn loud(names: &'static [&'static str], reason: &'static str) -> Ignored {
-    Ignored { names, loud: true, reason }
+const fn warning(patterns: &'static [&'static str], reason: &'static str) -> IgnoreRule {
+    IgnoreRule { patterns, warns: true, reason }
 }
 
-const VARIABLES: &[Ignored] = &[
-    quiet(
+const VARIABLES: &[IgnoreRule] = &[
+    note(
         &["KAFKA_HEAP_OPTS", "KAFKA_OPTS", "KAFKA_JVM_*", "KAFKA_GC_*", "KAFKA_JMX_*", "KAFKA_DEBUG"],
-        "there is no JVM to tune",
+        "Dohle does not run on a JVM",
     ),
-    loud(
+    warning(
         &["KAFKA_ADVERTISED_HOST_NAME", "KAFKA_ADVERTISED_PORT"],
-        "KAFKA_ADVERTISED_LISTENERS says what clients are told",
+        "use KAFKA_ADVERTISED_LISTENERS to set the advertised address",
     ),
-    quiet(&["KAFKA_LOG4J_*", "KAFKA_TOOLS_LOG4J_*", "BITNAMI_DEBUG"], "DOHLE_LOG_LEVEL says how much is logged"),
-    quiet(
+    note(&["KAFKA_LOG4J_*", "KAFKA_TOOLS_LOG4J_*", "BITNAMI_DEBUG"], "use DOHLE_LOG_LEVEL to set the log level"),
+    note(
         &["KAFKA_HOME", "KAFKA_VERSION", "KAFKA_BOOTSTRAP_SERVERS", "KAFKA_REST_*"],
-        "it does not configure a server",
+        "this variable does not configure the server",
     ),
-    quiet(&["ALLOW_PLAINTEXT_LISTENER"], "a listener in plain text needs no permission"),
-    quiet(
+    note(&["ALLOW_PLAINTEXT_LISTENER"], "plaintext listeners are always allowed"),
+    note(
         &[
             "KAFKA_ENABLE_KRAFT",
             "KAFKA_INITIAL_CONTROLLERS",
@@ -67,13 +67,10 @@ const VARIABLES: &[Ignored] = &[
             "KAFKA_SKIP_KRAFT_STORAGE_INIT",
             "STORAGE_FORMAT_ARGS",
         ],
-        "there is no storage to format: nodes found their cluster by themselves",
+        "nodes bootstrap the cluster automatically, so storage needs no formatting",
     ),
-    loud(
-        &["KAFKA_CREATE_TOPICS"],
-        "a topic comes with its first record (auto.create.topics.enable) or by `dohle topic create`",
-    ),
-    loud(
+    warning(&["KAFKA_CREATE_TOPICS"], "create topics with `dohle topic create`, or rely on auto.create.topics.enable"),
+    warning(
         &[
             "KAFKA_CLIENT_PASSWORDS",
             "KAFKA_CLIENT_USERS",
@@ -82,9 +79,9 @@ const VARIABLES: &[Ignored] = &[
             "KAFKA_INTER_BROKER_PASSWORD",
             "KAFKA_INTER_BROKER_USER",
         ],
-        "nobody is asked for a password yet",
+        "authentication is not supported yet",
     ),
-    loud(
+    warning(
         &[
             "KAFKA_CERTIFICATE_PASSWORD",
             "KAFKA_SSL_KEYSTORE_CREDENTIALS",
@@ -94,15 +91,15 @@ const VARIABLES: &[Ignored] = &[
             "KAFKA_SSL_TRUSTSTORE_FILENAME",
             "KAFKA_TLS_*",
         ],
-        "TLS is not served yet",
+        "TLS is not supported yet",
     ),
 ];
 
-const KEYS: &[Ignored] = &[
-    loud(&["zookeeper.connect"], "nodes find each other by dohle.seeds instead"),
-    quiet(&["zookeeper.*"], "Dohle needs no ZooKeeper; remove the line"),
-    quiet(&["controller.quorum.auto.join.enable"], "the nodes that found a cluster are its controllers"),
-    quiet(
+const KEYS: &[IgnoreRule] = &[
+    warning(&["zookeeper.connect"], "nodes discover each other through dohle.seeds"),
+    note(&["zookeeper.*"], "Dohle does not use ZooKeeper, so this setting can be removed"),
+    note(&["controller.quorum.auto.join.enable"], "the nodes that bootstrap the cluster are its controllers"),
+    note(
         &[
             "controller.quorum.append.*",
             "controller.quorum.election.*",
@@ -111,24 +108,24 @@ const KEYS: &[Ignored] = &[
             "controller.quorum.retry.*",
             "controller.socket.timeout.ms",
         ],
-        "Dohle sets the timing of its own Raft",
+        "Dohle's Raft implementation uses its own timeouts and limits",
     ),
-    quiet(&["early.start.listeners"], "nodes talk to each other over dohle.peer.listen, not over a Kafka listener"),
-    quiet(
+    note(&["early.start.listeners"], "nodes communicate over dohle.peer.listen, not over a Kafka listener"),
+    note(
         &[
             "sasl.mechanism.inter.broker.protocol",
             "sasl.mechanism.controller.protocol",
             "sasl.client.*",
             "sasl.login.*",
         ],
-        "nodes talk to each other over dohle.peer.listen, without SASL",
+        "nodes communicate over dohle.peer.listen, without SASL",
     ),
-    quiet(
+    note(
         &["metadata.log.max.*", "metadata.log.segment.*", "metadata.max.*", "internal.metadata.*"],
-        "the cluster's metadata is kept small by itself",
+        "Dohle limits the size of the metadata log automatically",
     ),
-    quiet(&["broker.heartbeat.interval.ms"], "brokers hold a session stream open; see broker.session.timeout.ms"),
-    quiet(
+    note(&["broker.heartbeat.interval.ms"], "brokers keep a session stream open (see broker.session.timeout.ms)"),
+    note(
         &[
             "num.network.threads",
             "num.io.threads",
@@ -138,13 +135,13 @@ const KEYS: &[Ignored] = &[
             "group.coordinator.threads",
             "group.coordinator.background.threads",
         ],
-        "Dohle runs one reactor per core and has no such thread pool",
+        "Dohle runs one reactor per core instead of this thread pool",
     ),
-    quiet(
+    note(
         &["socket.listen.backlog.size", "socket.receive.buffer.bytes", "socket.send.buffer.bytes"],
-        "Dohle does not tune its sockets",
+        "Dohle uses the default socket settings",
     ),
-    quiet(
+    note(
         &[
             "initial.broker.registration.timeout.ms",
             "log.dir.failure.timeout.ms",
@@ -157,63 +154,63 @@ const KEYS: &[Ignored] = &[
             "transaction.abort.timed.out.transaction.cleanup.interval.ms",
             "unclean.leader.election.interval.ms",
         ],
-        "Dohle has its own timing for this",
+        "this timing is not configurable in Dohle",
     ),
-    quiet(&["group.share.*", "share.coordinator.*"], "share groups are not served yet"),
-    quiet(&["group.streams.*"], "streams groups are not served yet; Kafka Streams runs on classic groups"),
-    quiet(&["log.cleaner.threads"], "one thread compacts, unless log.cleaner.enable is false"),
-    quiet(&["telemetry.max.bytes"], "clients cannot push their metrics"),
-    loud(&["transaction.two.phase.commit.enable"], "transactions cannot be prepared for another coordinator"),
-    loud(&["cordoned.log.dirs"], "no log dir is kept from getting new partitions"),
-    quiet(
+    note(&["group.share.*", "share.coordinator.*"], "share groups are not supported yet"),
+    note(&["group.streams.*"], "streams groups are not supported yet, so Kafka Streams uses classic groups"),
+    note(&["log.cleaner.threads"], "compaction uses one thread, unless log.cleaner.enable is false"),
+    note(&["telemetry.max.bytes"], "client telemetry is not supported"),
+    warning(&["transaction.two.phase.commit.enable"], "two-phase commit is not supported"),
+    warning(&["cordoned.log.dirs"], "log directories cannot be cordoned"),
+    note(
         &["replica.alter.log.dirs.io.max.bytes.per.second"],
-        "partitions do not move between the log dirs of a broker",
+        "Dohle does not move replicas between the log directories of a broker",
     ),
-    quiet(&["queued.max.requests", "queued.max.request.bytes"], "Dohle has no request queue"),
-    quiet(
+    note(&["queued.max.requests", "queued.max.request.bytes"], "Dohle has no request queue"),
+    note(
         &["producer.purgatory.*", "fetch.purgatory.*", "delete.records.purgatory.*", "share.fetch.purgatory.*"],
         "Dohle has no purgatory",
     ),
-    quiet(
+    note(
         &["num.replica.fetchers", "replica.fetch.*", "replica.socket.*"],
-        "followers do not fetch: the leader pushes to them over long-lived streams",
+        "the leader pushes records over long-lived streams, so followers do not fetch",
     ),
-    quiet(
+    note(
         &["offsets.load.buffer.size", "transaction.state.log.load.buffer.size"],
-        "buffers for loading internal topics size themselves",
+        "buffers for loading internal topics are sized automatically",
     ),
-    quiet(&["offsets.topic.compression.codec"], "internal topics are written uncompressed"),
-    quiet(
+    note(&["offsets.topic.compression.codec"], "internal topics are not compressed"),
+    note(
         &[
             "group.coordinator.append.linger.ms",
             "group.coordinator.cached.buffer.max.bytes",
             "add.partitions.to.txn.retry.*",
         ],
-        "coordinators batch and retry by themselves",
+        "coordinators tune their batching and retries automatically",
     ),
-    quiet(
+    note(
         &["log.cleaner.io.buffer.*", "log.initial.task.delay.ms", "log.preallocate", "server.max.startup.time.ms"],
-        "it tunes machinery that Dohle does not have",
+        "Dohle does not have the mechanism that this key tunes",
     ),
-    quiet(
+    note(
         &["quota.window.*", "controller.quota.window.*", "replication.quota.window.*", "alter.log.dirs.replication.*"],
-        "quotas are token buckets, without windows",
+        "quotas use token buckets instead of windows",
     ),
-    loud(
+    warning(
         &["metric.reporters", "kafka.metrics.reporters"],
-        "Dohle runs no Java classes; Prometheus finds its metrics at /metrics on the admin port",
+        "Dohle cannot load Java classes; scrape /metrics on the admin port with Prometheus",
     ),
-    quiet(
+    note(
         &["metrics.*", "kafka.metrics.polling.*", "auto.include.jmx.reporter"],
-        "metrics are at /metrics on the admin port",
+        "metrics are exposed at /metrics on the admin port",
     ),
-    quiet(&["log4j*", "controller.performance.*"], "Dohle does not log through log4j"),
-    quiet(&["socket.connection.setup.*"], "nodes connect to each other over dohle.peer.listen, with its own timing"),
-    quiet(
+    note(&["log4j*", "controller.performance.*"], "Dohle does not use log4j"),
+    note(&["socket.connection.setup.*"], "the timeouts of connections to dohle.peer.listen are not configurable"),
+    note(
         &["ssl.keystore.password", "ssl.truststore.password"],
-        "TLS is not served yet, and will not read Java's stores",
+        "TLS is not supported yet, and will not use Java key stores",
     ),
-    quiet(
+    note(
         &[
             "ssl.protocol",
             "ssl.provider",
@@ -223,17 +220,17 @@ const KEYS: &[Ignored] = &[
             "ssl.endpoint.identification.algorithm",
             "ssl.allow.*",
         ],
-        "TLS is not served yet, and will not be Java's",
+        "TLS is not supported yet, and will not use Java's implementation",
     ),
-    quiet(
+    note(
         &["log.message.format.version", "inter.broker.protocol.version", "log.message.downconversion.enable"],
-        "Kafka itself has given this key up",
+        "this key is obsolete in Kafka too",
     ),
-    quiet(&["unstable.*"], "Dohle has no unstable versions to switch on"),
-    quiet(&["broker.id.generation.enable", "reserved.broker.max.id"], "the controller gives out node ids by itself"),
-    loud(&["replica.selector.class"], "consumers read from leaders only, in whichever rack those are"),
-    loud(&["sasl.kerberos.*"], "Dohle does not speak Kerberos"),
-    loud(
+    note(&["unstable.*"], "Dohle has no unstable versions to enable"),
+    note(&["broker.id.generation.enable", "reserved.broker.max.id"], "the controller assigns node ids automatically"),
+    warning(&["replica.selector.class"], "consumers always fetch from the leader, regardless of rack"),
+    warning(&["sasl.kerberos.*"], "Kerberos is not supported"),
+    warning(
         &[
             "sasl.oauthbearer.assertion.*",
             "sasl.oauthbearer.client.*",
@@ -241,9 +238,9 @@ const KEYS: &[Ignored] = &[
             "sasl.oauthbearer.scope",
             "sasl.oauthbearer.token.*",
         ],
-        "nodes do not log in anywhere, and so ask for no OAuth token",
+        "nodes do not authenticate as clients, so they never request OAuth tokens",
     ),
-    loud(
+    warning(
         &[
             "client.quota.callback.class",
             "principal.builder.class",
@@ -251,10 +248,10 @@ const KEYS: &[Ignored] = &[
             "ssl.engine.factory.class",
             "security.providers",
         ],
-        "Dohle runs no Java classes",
+        "Dohle cannot load Java classes",
     ),
-    loud(&["config.providers*"], "values such as ${file:…} are not looked up but taken as they are written"),
-    loud(
+    warning(&["config.providers*"], "placeholders such as ${file:…} are not resolved, so values are used literally"),
+    warning(
         &[
             "remote.*",
             "log.local.retention.bytes",
@@ -263,7 +260,7 @@ const KEYS: &[Ignored] = &[
             "rsm.config.*",
             "follower.fetch.last.tiered.offset.enable",
         ],
-        "Dohle has no tiered storage: records stay on the brokers' disks",
+        "tiered storage is not supported, so records stay on the brokers' disks",
     ),
-    loud(&["confluent.*"], "it belongs to Confluent's own server"),
+    warning(&["confluent.*"], "this key is specific to Confluent Server"),
 ];

@@ -1,29 +1,28 @@
-//! The internal topics that coordinators keep their state in, and what the settings say of them.
+//! The internal topics in which coordinators store their state, and the keys that configure them.
 
-use super::Resolved;
+use super::ResolvedConfig;
 
-/// An internal topic, and the broker's settings that say what it is like.
+/// An internal topic and the names of the server keys that configure it.
 pub struct InternalTopic {
     pub name: &'static str,
     pub partitions: &'static str,
     pub replicas: &'static str,
     pub segment_bytes: &'static str,
-    /// Without one, the cluster's setting for all topics counts.
+    /// The key for the topic's minimum ISR size. If `None`, the cluster's `min.insync.replicas` applies.
     pub min_isr: Option<&'static str>,
-    /// What no setting changes.
+    /// Fixed topic configs that no server key changes.
     pub configs: &'static [(&'static str, &'static str)],
 }
 
 impl InternalTopic {
-    /// How many replicas must be in sync, if the topic says so itself. More than it has would keep the coordinators
-    /// waiting for ever.
-    pub fn min_isr_with(&self, replicas: usize, settings: &Resolved) -> Option<usize> {
+    /// Returns the topic's own minimum ISR size, capped at `replicas` because a larger value would block all writes.
+    pub fn min_isr_with(&self, replicas: usize, settings: &ResolvedConfig) -> Option<usize> {
         let configured = settings.number(self.min_isr?);
         Some(usize::try_from(configured).unwrap_or(1).min(replicas))
     }
 }
 
-/// Consumer groups and their committed offsets.
+/// The topic that stores consumer groups and their committed offsets.
 pub const CONSUMER_OFFSETS: InternalTopic = InternalTopic {
     name: "__consumer_offsets",
     partitions: "offsets.topic.num.partitions",
@@ -33,14 +32,14 @@ pub const CONSUMER_OFFSETS: InternalTopic = InternalTopic {
     configs: &[("cleanup.policy", "compact"), ("compression.type", "producer")],
 };
 
-/// Transactional ids and their transactions.
+/// The topic that stores transactional ids and their transactions.
 pub const TRANSACTION_STATE: InternalTopic = InternalTopic {
     name: "__transaction_state",
     partitions: "transaction.state.log.num.partitions",
     replicas: "transaction.state.log.replication.factor",
     segment_bytes: "transaction.state.log.segment.bytes",
     min_isr: Some("transaction.state.log.min.isr"),
-    // A leader that does not know how a transaction ended would have some partitions commit and others abort.
+    // After an unclean election, the leader might not know a transaction's outcome and commit it only partially.
     configs: &[
         ("cleanup.policy", "compact"),
         ("compression.type", "producer"),

@@ -1,4 +1,4 @@
-//! What a key is: a row of a table, and how a text becomes its value.
+//! The definition of a configuration key, and the parsing and validation of its values.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ pub const DAY: i64 = 24 * HOUR;
 pub const KIB: i64 = 1 << 10;
 pub const MIB: i64 = 1 << 20;
 pub const GIB: i64 = 1 << 30;
-/// What Kafka writes for «no limit» in an int, and in a long.
+/// The value that Kafka uses for "no limit" in an int key. `LONG_MAX` is the same for a long key.
 pub const INT_MAX: i64 = i32::MAX as i64;
 pub const LONG_MAX: i64 = i64::MAX;
 
@@ -19,26 +19,26 @@ pub const LONG_MAX: i64 = i64::MAX;
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
     pub name: &'static str,
-    pub kind: Kind,
-    pub preset: Preset,
-    /// Kafka's default, where ours is another.
-    pub kafka_preset: Option<&'static str>,
-    pub allowed: Allowed,
+    pub kind: ValueType,
+    pub default_value: DefaultValue,
+    /// Kafka's default, if it differs from Dohle's.
+    pub kafka_default: Option<&'static str>,
+    pub constraint: Constraint,
     pub scope: Scope,
     pub doc: &'static str,
-    /// The server's keys that a topic's or group's value is taken from while it has none; the strongest first.
+    /// The server keys that a topic or group key inherits its value from, in order of precedence.
     pub synonyms: &'static [Synonym],
-    /// The server's keys that bound a group's value from below and from above.
+    /// The server keys that give the lower and upper bound of a group key.
     pub bounded_by: [Option<&'static str>; 2],
-    /// Other names of the same key in a file.
+    /// Alternative names that are accepted for this key.
     pub aliases: &'static [&'static str],
-    /// The option of `dohle server` that sets it.
+    /// The `dohle server` flag that sets this key.
     pub flag: Option<&'static str>,
 }
 
-/// Kafka's types of values. A class is a name here: nothing runs Java classes.
+/// Kafka's config value types. A `Class` is only a string, because Dohle does not load Java classes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ValueType {
     Boolean,
     Short,
     Int,
@@ -50,144 +50,146 @@ pub enum Kind {
     Password,
 }
 
-/// Where a key may be set, and whether it may change while nodes run.
+/// The level at which a key is set, and whether it can be changed at runtime.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Scope {
-    /// Read when a node starts.
+    /// Read once at startup.
     ReadOnly,
-    /// May change at run time, for one broker at a time.
+    /// Dynamic, set per broker.
     PerBroker,
-    /// May change at run time, for one broker or for all of them.
+    /// Dynamic, set per broker or for all brokers.
     ClusterWide,
     Topic,
     Group,
 }
 
-/// A default, as a constant can hold it.
+/// A key's default value. Unlike [`Value`], it can be built in a `const`.
 #[derive(Clone, Copy, Debug)]
-pub enum Preset {
+pub enum DefaultValue {
     Unset,
     Boolean(bool),
-    Whole(i64),
+    Integer(i64),
     Double(f64),
     Text(&'static str),
 }
 
-/// What a value must be, beyond its type. For a list it holds for each of its elements.
+/// A constraint on a value in addition to its type. For a list, it applies to each element.
 #[derive(Clone, Copy, Debug)]
-pub enum Allowed {
-    Anything,
+pub enum Constraint {
+    Any,
     NotEmpty,
     AtLeast(i64),
     Within(i64, i64),
-    /// Within bounds, or one value outside of them.
+    /// An inclusive range, plus one allowed value outside it.
     WithinOr(i64, i64, i64),
     Ratio,
-    /// One of these, in any case of letters.
+    /// One of these strings, compared case-insensitively.
     OneOf(&'static [&'static str]),
-    /// A form with a description and a test.
-    Form(&'static str, fn(&str) -> bool),
+    /// A description of the expected format, and a function that checks it.
+    Format(&'static str, fn(&str) -> bool),
 }
 
-/// A server's key that a topic's or group's key takes its value from, and how many of our units one of its units is.
+/// A server key that a topic or group key inherits from. `factor` converts the server key's unit.
 #[derive(Clone, Copy, Debug)]
 pub struct Synonym {
     pub name: &'static str,
     pub factor: i64,
 }
 
-/// A value that passed its key's check.
+/// A parsed and validated config value.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Value {
     Unset,
     Boolean(bool),
-    /// Short, int and long alike; the key keeps them in range.
-    Whole(i64),
+    /// A short, int or long. The key's type determines the range.
+    Integer(i64),
     Double(f64),
-    /// Text, class and password.
+    /// A string, class name or password.
     Text(String),
     List(Vec<String>),
 }
 
-/// A text that is not a value of its key.
+/// The error for a string that is not a valid value of its key.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{key} = {shown:?}: expected {expected}")]
-pub struct BadValue {
+#[error("{key} = {value:?}: expected {expected}")]
+pub struct InvalidValue {
     key: String,
-    shown: String,
+    value: String,
     expected: String,
-    objection: String,
+    kafka_reason: String,
 }
 
-impl BadValue {
-    /// What clients are told, who know it from Kafka.
-    pub fn as_kafka_says(&self) -> String {
-        format!("Invalid value {} for configuration {}: {}", self.shown, self.key, self.objection)
+impl InvalidValue {
+    /// Formats the error in Kafka's wording, for responses to clients.
+    pub fn to_kafka_message(&self) -> String {
+        format!("Invalid value {} for configuration {}: {}", self.value, self.key, self.kafka_reason)
     }
 }
 
 impl Key {
-    /// Reads a value. Blanks around it, and around the elements of a list, do not count.
-    pub fn parse(&self, text: &str) -> Result<Value, BadValue> {
-        self.value_of(text.trim()).ok_or_else(|| BadValue {
+    /// Parses and validates a value, ignoring whitespace around it and around list elements.
+    pub fn parse(&self, text: &str) -> Result<Value, InvalidValue> {
+        self.parse_value(text.trim()).ok_or_else(|| InvalidValue {
             key: self.name.to_owned(),
-            shown: if self.kind == Kind::Password { HIDDEN } else { text.trim() }.to_owned(),
-            expected: self.expects(),
-            objection: self.objection(text.trim()),
+            value: if self.kind == ValueType::Password { HIDDEN } else { text.trim() }.to_owned(),
+            expected: self.describe_expected(),
+            kafka_reason: self.kafka_reason(text.trim()),
         })
     }
 
-    /// Reads a value that was one when it was set: where bounds have become narrower since, the nearest number counts.
+    /// Parses a stored value. An integer is clamped to the key's range, which may have narrowed since it was set.
     pub fn parse_stored(&self, text: &str) -> Option<Value> {
-        let (lowest, highest) = self.bounds();
-        let is_whole = matches!(self.kind, Kind::Short | Kind::Int | Kind::Long);
-        let nearest = || text.trim().parse().ok().map(|number: i64| Value::Whole(number.clamp(lowest, highest)));
-        self.parse(text).ok().or_else(|| nearest().filter(|_| is_whole))
+        let (min, max) = self.bounds();
+        let is_integer = matches!(self.kind, ValueType::Short | ValueType::Int | ValueType::Long);
+        let nearest = || text.trim().parse().ok().map(|number: i64| Value::Integer(number.clamp(min, max)));
+        self.parse(text).ok().or_else(|| nearest().filter(|_| is_integer))
     }
 
     pub fn default(&self) -> Value {
-        match self.preset {
-            Preset::Unset => Value::Unset,
-            Preset::Boolean(is) => Value::Boolean(is),
-            Preset::Whole(number) => Value::Whole(number),
-            Preset::Double(number) => Value::Double(number),
-            Preset::Text(text) if self.kind == Kind::List => Value::List(elements(text)),
-            Preset::Text(text) => Value::Text(text.to_owned()),
+        match self.default_value {
+            DefaultValue::Unset => Value::Unset,
+            DefaultValue::Boolean(value) => Value::Boolean(value),
+            DefaultValue::Integer(number) => Value::Integer(number),
+            DefaultValue::Double(number) => Value::Double(number),
+            DefaultValue::Text(text) if self.kind == ValueType::List => Value::List(split_list(text)),
+            DefaultValue::Text(text) => Value::Text(text.to_owned()),
         }
     }
 
-    /// A value as people may see it.
-    pub fn shown(&self, value: &Value) -> String {
+    /// Formats a value for display, hiding passwords.
+    pub fn display_value(&self, value: &Value) -> String {
         match value {
-            Value::Text(_) if self.kind == Kind::Password => HIDDEN.to_owned(),
+            Value::Text(_) if self.kind == ValueType::Password => HIDDEN.to_owned(),
             value => value.to_string(),
         }
     }
 
-    /// What a value must be, as the end of a sentence that begins with «expected».
-    pub fn expects(&self) -> String {
+    /// Describes the valid values, as a phrase that follows "expected" in an error message.
+    pub fn describe_expected(&self) -> String {
         let noun = match self.kind {
-            Kind::Boolean => "true or false",
-            Kind::Short | Kind::Int | Kind::Long => return self.expected_number(),
-            Kind::Double => "a number",
-            Kind::Text => "text",
-            Kind::Class => "the name of a class",
-            Kind::List => "a list with commas",
-            Kind::Password => "a password",
+            ValueType::Boolean => "true or false",
+            ValueType::Short | ValueType::Int | ValueType::Long => return self.expected_number(),
+            ValueType::Double => "a number",
+            ValueType::Text => "text",
+            ValueType::Class => "a class name",
+            ValueType::List => "a comma-separated list",
+            ValueType::Password => "a password",
         };
-        let each = if self.kind == Kind::List { "a list with commas of " } else { "" };
-        match self.allowed {
-            Allowed::Ratio => "a number from 0 to 1".to_owned(),
-            Allowed::NotEmpty => format!("{noun}, not empty"),
-            Allowed::OneOf(words) => format!("{each}{}", alternatives(words)),
-            Allowed::Form(description, _) => format!("{each}{description}"),
-            Allowed::Anything | Allowed::AtLeast(_) | Allowed::Within(..) | Allowed::WithinOr(..) => noun.to_owned(),
+        let each = if self.kind == ValueType::List { "a comma-separated list of " } else { "" };
+        match self.constraint {
+            Constraint::Ratio => "a number from 0 to 1".to_owned(),
+            Constraint::NotEmpty => format!("{noun}, not empty"),
+            Constraint::OneOf(choices) => format!("{each}{}", join_choices(choices)),
+            Constraint::Format(description, _) => format!("{each}{description}"),
+            Constraint::Any | Constraint::AtLeast(_) | Constraint::Within(..) | Constraint::WithinOr(..) => {
+                noun.to_owned()
+            }
         }
     }
 
-    /// A number in units that people think in, where the key's name tells its unit and the number is a round one.
-    pub fn in_words(&self, value: &Value) -> Option<String> {
-        let Value::Whole(number) = *value else { return None };
+    /// Formats a round duration or size in a larger unit, such as "7 days". The key's name determines the base unit.
+    pub fn humanize(&self, value: &Value) -> Option<String> {
+        let Value::Integer(number) = *value else { return None };
         if number == LONG_MAX || number == INT_MAX {
             return Some("no limit".to_owned());
         }
@@ -211,106 +213,112 @@ impl Key {
         self.scope != Scope::ReadOnly
     }
 
-    /// Kafka's reason for refusing a text, and what is expected where that does not say it.
-    fn objection(&self, text: &str) -> String {
-        match (self.kind, self.allowed) {
-            (Kind::Boolean, _) => "Expected value to be either true or false".to_owned(),
-            (Kind::Short | Kind::Int | Kind::Long, _) => {
-                let ((lowest, highest), (type_lowest, type_highest)) = (self.bounds(), self.kind.bounds());
-                let number = text.parse().ok().filter(|number| (type_lowest..=type_highest).contains(number));
+    /// Returns Kafka's error message for an invalid value, plus the expected format where Kafka omits it.
+    fn kafka_reason(&self, text: &str) -> String {
+        match (self.kind, self.constraint) {
+            (ValueType::Boolean, _) => "Expected value to be either true or false".to_owned(),
+            (ValueType::Short | ValueType::Int | ValueType::Long, _) => {
+                let ((min, max), (type_min, type_max)) = (self.bounds(), self.kind.bounds());
+                let number = text.parse().ok().filter(|number| (type_min..=type_max).contains(number));
                 match number {
-                    Some(number) if number < lowest => format!("Value must be at least {lowest}"),
-                    Some(_) => format!("Value must be no more than {highest}"),
+                    Some(number) if number < min => format!("Value must be at least {min}"),
+                    Some(_) => format!("Value must be no more than {max}"),
                     None => {
                         let kind = self.kind.to_string().to_uppercase();
-                        format!("Not a number of type {kind}; expected {}", self.expects())
+                        format!("Not a number of type {kind}; expected {}", self.describe_expected())
                     }
                 }
             }
-            (Kind::Double, _) => match text.parse::<f64>() {
+            (ValueType::Double, _) => match text.parse::<f64>() {
                 Ok(number) if number < 0.0 => "Value must be at least 0".to_owned(),
                 Ok(_) => "Value must be no more than 1".to_owned(),
-                Err(_) => format!("Not a number of type DOUBLE; expected {}", self.expects()),
+                Err(_) => format!("Not a number of type DOUBLE; expected {}", self.describe_expected()),
             },
-            (_, Allowed::OneOf(words)) => format!("String must be one of: {}", words.join(", ")),
-            _ => format!("expected {}", self.expects()),
+            (_, Constraint::OneOf(choices)) => format!("String must be one of: {}", choices.join(", ")),
+            _ => format!("expected {}", self.describe_expected()),
         }
     }
 
-    fn value_of(&self, text: &str) -> Option<Value> {
+    fn parse_value(&self, text: &str) -> Option<Value> {
         match self.kind {
-            Kind::Boolean => self.word(text, &["true", "false"]).map(|word| Value::Boolean(word == "true")),
-            Kind::Short | Kind::Int | Kind::Long => {
+            ValueType::Boolean => {
+                self.parse_string(text, &["true", "false"]).map(|choice| Value::Boolean(choice == "true"))
+            }
+            ValueType::Short | ValueType::Int | ValueType::Long => {
                 let number = text.parse().ok()?;
-                self.admits(number).then_some(Value::Whole(number))
+                self.is_in_range(number).then_some(Value::Integer(number))
             }
-            Kind::Double => {
+            ValueType::Double => {
                 let number: f64 = text.parse().ok()?;
-                let fits = !matches!(self.allowed, Allowed::Ratio) || (0.0..=1.0).contains(&number);
-                (number.is_finite() && fits).then_some(Value::Double(number))
+                let is_valid = !matches!(self.constraint, Constraint::Ratio) || (0.0..=1.0).contains(&number);
+                (number.is_finite() && is_valid).then_some(Value::Double(number))
             }
-            Kind::List => {
-                let found = elements(text).iter().map(|element| self.word(element, &[])).collect::<Option<_>>()?;
-                Some(Value::List(found))
+            ValueType::List => {
+                let parsed =
+                    split_list(text).iter().map(|element| self.parse_string(element, &[])).collect::<Option<_>>()?;
+                Some(Value::List(parsed))
             }
-            Kind::Text | Kind::Class | Kind::Password => self.word(text, &[]).map(Value::Text),
+            ValueType::Text | ValueType::Class | ValueType::Password => self.parse_string(text, &[]).map(Value::Text),
         }
     }
 
-    /// The text as the table spells it, if it is allowed; `words` count where the row itself names none.
-    fn word(&self, text: &str, words: &[&str]) -> Option<String> {
-        let words = if let Allowed::OneOf(words) = self.allowed { words } else { words };
-        let fits = match self.allowed {
-            Allowed::NotEmpty => !text.is_empty(),
-            Allowed::Form(_, test) => test(text),
+    /// Validates a string and returns its canonical spelling. `choices` applies unless the key lists its own choices.
+    fn parse_string(&self, text: &str, choices: &[&str]) -> Option<String> {
+        let choices = if let Constraint::OneOf(choices) = self.constraint { choices } else { choices };
+        let is_valid = match self.constraint {
+            Constraint::NotEmpty => !text.is_empty(),
+            Constraint::Format(_, test) => test(text),
             _ => true,
         };
-        if words.is_empty() {
-            return fits.then(|| text.to_owned());
+        if choices.is_empty() {
+            return is_valid.then(|| text.to_owned());
         }
-        words.iter().find(|word| word.eq_ignore_ascii_case(text)).map(|word| (*word).to_owned())
+        choices.iter().find(|choice| choice.eq_ignore_ascii_case(text)).map(|choice| (*choice).to_owned())
     }
 
-    fn admits(&self, number: i64) -> bool {
-        let (lowest, highest) = self.bounds();
-        let exception = matches!(self.allowed, Allowed::WithinOr(_, _, also) if also == number);
-        exception || (lowest..=highest).contains(&number)
+    fn is_in_range(&self, number: i64) -> bool {
+        let (min, max) = self.bounds();
+        let exception = matches!(self.constraint, Constraint::WithinOr(_, _, extra) if extra == number);
+        exception || (min..=max).contains(&number)
     }
 
-    /// The lowest and the highest number that both the type and the row allow.
+    /// Returns the inclusive range allowed by the key's type and constraint.
     fn bounds(&self) -> (i64, i64) {
-        let (lowest, highest) = self.kind.bounds();
-        match self.allowed {
-            Allowed::AtLeast(least) => (least, highest),
-            Allowed::Within(least, most) | Allowed::WithinOr(least, most, _) => (least, most),
-            _ => (lowest, highest),
+        let (min, max) = self.kind.bounds();
+        match self.constraint {
+            Constraint::AtLeast(lower) => (lower, max),
+            Constraint::Within(lower, upper) | Constraint::WithinOr(lower, upper, _) => (lower, upper),
+            _ => (min, max),
         }
     }
 
     fn expected_number(&self) -> String {
-        let ((lowest, highest), (type_lowest, type_highest)) = (self.bounds(), self.kind.bounds());
-        let range = match (lowest == type_lowest, highest == type_highest) {
+        let ((min, max), (type_min, type_max)) = (self.bounds(), self.kind.bounds());
+        let range = match (min == type_min, max == type_max) {
             (true, true) => String::new(),
-            (false, true) => format!(", at least {lowest}"),
-            (_, false) => format!(" from {lowest} to {highest}"),
+            (false, true) => format!(", at least {min}"),
+            (_, false) => format!(" from {min} to {max}"),
         };
-        let exception =
-            if let Allowed::WithinOr(_, _, also) = self.allowed { format!(", or {also}") } else { String::new() };
+        let exception = if let Constraint::WithinOr(_, _, extra) = self.constraint {
+            format!(", or {extra}")
+        } else {
+            String::new()
+        };
         format!("a whole number{range}{exception}")
     }
 }
 
-/// What stands for a password wherever people read.
+/// The placeholder that is displayed instead of a password.
 const HIDDEN: &str = "[hidden]";
 
-/// The elements of a list as Kafka writes it; an empty text is an empty list.
-fn elements(text: &str) -> Vec<String> {
+/// Splits a comma-separated list. An empty string is an empty list.
+fn split_list(text: &str) -> Vec<String> {
     if text.is_empty() { Vec::new() } else { text.split(',').map(|element| element.trim().to_owned()).collect() }
 }
 
-/// «a», «a or b», «a, b or c»; the empty word is called by name.
-fn alternatives(words: &[&str]) -> String {
-    let named: Vec<&str> = words.iter().map(|word| if word.is_empty() { "nothing" } else { word }).collect();
+/// Joins choices as "a, b or c". An empty string is shown as "nothing".
+fn join_choices(choices: &[&str]) -> String {
+    let named: Vec<&str> = choices.iter().map(|choice| if choice.is_empty() { "nothing" } else { choice }).collect();
     match named.split_last() {
         Some((last, [])) => (*last).to_owned(),
         Some((last, others)) => format!("{} or {last}", others.join(", ")),
@@ -318,7 +326,7 @@ fn alternatives(words: &[&str]) -> String {
     }
 }
 
-impl Kind {
+impl ValueType {
     fn bounds(self) -> (i64, i64) {
         match self {
             Self::Short => (i64::from(i16::MIN), i64::from(i16::MAX)),
@@ -328,7 +336,7 @@ impl Kind {
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for ValueType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Boolean => "boolean",
@@ -360,21 +368,21 @@ impl fmt::Display for Scope {
     }
 }
 
-/// As a file would say it; nothing for a value that is not set.
+/// Formats the value as in a properties file. An unset value is empty.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unset => Ok(()),
-            Self::Boolean(is) => is.fmt(f),
-            Self::Whole(number) => number.fmt(f),
-            Self::Double(number) => f.write_str(&format!("{number:?}").replace('e', "E")), // as Java writes it
+            Self::Boolean(value) => value.fmt(f),
+            Self::Integer(number) => number.fmt(f),
+            Self::Double(number) => f.write_str(&format!("{number:?}").replace('e', "E")), // Java's exponent format
             Self::Text(text) => f.write_str(text),
-            Self::List(elements) => f.write_str(&elements.join(",")),
+            Self::List(items) => f.write_str(&items.join(",")),
         }
     }
 }
 
-impl Serialize for Kind {
+impl Serialize for ValueType {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
@@ -386,62 +394,62 @@ impl Serialize for Scope {
     }
 }
 
-// How rows are written: a type, a name and a default, then what is not ordinary about the key, and its meaning last.
+// Builders for the key tables. A definition starts with the type, name and default, and ends with `doc`.
 
 pub(super) const fn boolean(name: &'static str, default: bool) -> Key {
-    row(name, Kind::Boolean, Preset::Boolean(default))
+    new_key(name, ValueType::Boolean, DefaultValue::Boolean(default))
 }
 
 pub(super) const fn short(name: &'static str, default: i64) -> Key {
-    row(name, Kind::Short, Preset::Whole(default))
+    new_key(name, ValueType::Short, DefaultValue::Integer(default))
 }
 
 pub(super) const fn int(name: &'static str, default: i64) -> Key {
-    row(name, Kind::Int, Preset::Whole(default))
+    new_key(name, ValueType::Int, DefaultValue::Integer(default))
 }
 
 pub(super) const fn long(name: &'static str, default: i64) -> Key {
-    row(name, Kind::Long, Preset::Whole(default))
+    new_key(name, ValueType::Long, DefaultValue::Integer(default))
 }
 
 pub(super) const fn double(name: &'static str, default: f64) -> Key {
-    row(name, Kind::Double, Preset::Double(default))
+    new_key(name, ValueType::Double, DefaultValue::Double(default))
 }
 
 pub(super) const fn text(name: &'static str, default: &'static str) -> Key {
-    row(name, Kind::Text, Preset::Text(default))
+    new_key(name, ValueType::Text, DefaultValue::Text(default))
 }
 
 pub(super) const fn list(name: &'static str, default: &'static str) -> Key {
-    row(name, Kind::List, Preset::Text(default))
+    new_key(name, ValueType::List, DefaultValue::Text(default))
 }
 
 pub(super) const fn class(name: &'static str, default: &'static str) -> Key {
-    row(name, Kind::Class, Preset::Text(default))
+    new_key(name, ValueType::Class, DefaultValue::Text(default))
 }
 
-/// A key without a default.
-pub(super) const fn unset(name: &'static str, kind: Kind) -> Key {
-    row(name, kind, Preset::Unset)
+/// Defines a key without a default.
+pub(super) const fn unset(name: &'static str, kind: ValueType) -> Key {
+    new_key(name, kind, DefaultValue::Unset)
 }
 
-/// A table: rows of one scope.
-pub(super) const fn scoped<const N: usize>(scope: Scope, mut rows: [Key; N]) -> [Key; N] {
-    let mut place = 0;
-    while place < N {
-        rows[place].scope = scope;
-        place += 1;
+/// Sets the scope of every key in a table.
+pub(super) const fn scoped<const N: usize>(scope: Scope, mut keys: [Key; N]) -> [Key; N] {
+    let mut index = 0;
+    while index < N {
+        keys[index].scope = scope;
+        index += 1;
     }
-    rows
+    keys
 }
 
-const fn row(name: &'static str, kind: Kind, preset: Preset) -> Key {
+const fn new_key(name: &'static str, kind: ValueType, default_value: DefaultValue) -> Key {
     Key {
         name,
         kind,
-        preset,
-        kafka_preset: None,
-        allowed: Allowed::Anything,
+        default_value,
+        kafka_default: None,
+        constraint: Constraint::Any,
         scope: Scope::ReadOnly,
         doc: "",
         synonyms: &[],
@@ -457,33 +465,33 @@ impl Key {
         self
     }
 
-    pub(super) const fn allow(mut self, allowed: Allowed) -> Self {
-        self.allowed = allowed;
+    pub(super) const fn allow(mut self, constraint: Constraint) -> Self {
+        self.constraint = constraint;
         self
     }
 
-    pub(super) const fn at_least(self, least: i64) -> Self {
-        self.allow(Allowed::AtLeast(least))
+    pub(super) const fn at_least(self, lower: i64) -> Self {
+        self.allow(Constraint::AtLeast(lower))
     }
 
-    pub(super) const fn one_of(self, words: &'static [&'static str]) -> Self {
-        self.allow(Allowed::OneOf(words))
+    pub(super) const fn one_of(self, choices: &'static [&'static str]) -> Self {
+        self.allow(Constraint::OneOf(choices))
     }
 
-    /// Kafka's default, where ours is another.
-    pub(super) const fn unlike_kafka(mut self, preset: &'static str) -> Self {
-        self.kafka_preset = Some(preset);
+    /// Records Kafka's default for a key whose default differs in Dohle.
+    pub(super) const fn kafka_default(mut self, default_value: &'static str) -> Self {
+        self.kafka_default = Some(default_value);
         self
     }
 
-    pub(super) const fn from(mut self, synonyms: &'static [Synonym]) -> Self {
+    pub(super) const fn inherits(mut self, synonyms: &'static [Synonym]) -> Self {
         self.synonyms = synonyms;
         self
     }
 
-    /// The server's keys that bound the value.
-    pub(super) const fn between(mut self, least: Option<&'static str>, most: Option<&'static str>) -> Self {
-        self.bounded_by = [least, most];
+    /// Sets the server keys that give the lower and upper bound of the value.
+    pub(super) const fn between(mut self, lower: Option<&'static str>, upper: Option<&'static str>) -> Self {
+        self.bounded_by = [lower, upper];
         self
     }
 
@@ -498,12 +506,12 @@ impl Key {
     }
 }
 
-/// The same value under the server's name.
-pub(super) const fn same(name: &'static str) -> Synonym {
+/// Creates a synonym for a server key with the same unit.
+pub(super) const fn synonym(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
 }
 
-/// The server's name counts in a larger unit.
-pub(super) const fn times(name: &'static str, factor: i64) -> Synonym {
+/// Creates a synonym for a server key whose unit is `factor` times larger.
+pub(super) const fn scaled_synonym(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }

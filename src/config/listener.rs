@@ -1,4 +1,4 @@
-//! Addresses and listeners as settings write them.
+//! Parsing and formatting of addresses and listeners.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -9,14 +9,14 @@ pub const KAFKA_PORT: u16 = 9092;
 pub const PEER_PORT: u16 = 9093;
 pub const ADMIN_PORT: u16 = 9094;
 
-/// A host and a port; an empty host is every address of the machine.
+/// A host and port. An empty host means all interfaces.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Address {
     pub host: String,
     pub port: u16,
 }
 
-/// What is spoken on a listener.
+/// The security protocol of a listener.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protocol {
     Plaintext,
@@ -25,18 +25,18 @@ pub enum Protocol {
     SaslSsl,
 }
 
-/// A place where Kafka clients connect.
+/// An endpoint that accepts Kafka client connections.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listener {
     pub name: String,
     pub protocol: Protocol,
     pub bind: Address,
-    /// What clients are told, where that was set.
+    /// The address advertised to clients, if configured.
     pub advertised: Option<Address>,
 }
 
 impl Address {
-    /// Reads `HOST:PORT`, `:PORT`, `PORT` or `HOST`; an IPv6 host stands in brackets.
+    /// Parses `HOST:PORT`, `:PORT`, `PORT` or `HOST`. An IPv6 host must be in brackets.
     pub fn parse(text: &str, default_port: u16) -> Option<Self> {
         let (host, port) = match text.strip_prefix('[') {
             Some(rest) => {
@@ -56,18 +56,18 @@ impl Address {
         (!text.is_empty() && host.bytes().all(is_host)).then(|| Self { host: host.to_owned(), port })
     }
 
-    /// Whether it means every address of the machine, and so nothing that others can dial.
+    /// Returns whether this is a wildcard address, which can be bound but not connected to.
     pub fn is_wildcard(&self) -> bool {
         matches!(self.host.as_str(), "" | "0.0.0.0" | "::")
     }
 
-    /// Whether only the machine itself can dial it, as far as the text tells.
+    /// Returns whether the host is `localhost` or a loopback IP. Does not resolve names.
     pub fn is_loopback(&self) -> bool {
         self.host.eq_ignore_ascii_case("localhost") || self.host.parse().is_ok_and(|host: IpAddr| host.is_loopback())
     }
 
-    /// Whether a machine cannot listen at both; port 0 takes any free port.
-    pub fn clashes_with(&self, other: &Self) -> bool {
+    /// Returns whether binding both addresses would conflict. Port 0 never conflicts.
+    pub fn conflicts_with(&self, other: &Self) -> bool {
         let same_host = self.is_wildcard() || other.is_wildcard() || self.host == other.host;
         self.port == other.port && self.port != 0 && same_host
     }
@@ -76,7 +76,7 @@ impl Address {
 impl Protocol {
     pub(super) const ALL: [Self; 4] = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
 
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name))
     }
 
@@ -90,10 +90,9 @@ impl Protocol {
     }
 }
 
-/// Reads one element of `listeners` or `advertised.listeners`: `NAME://HOST:PORT`, or `HOST:PORT` under a name that is
-/// understood. Names are compared in capitals.
-pub(super) fn named_address(text: &str, understood: &str) -> Option<(String, Address)> {
-    let (name, address) = text.split_once("://").unwrap_or((understood, text));
+/// Parses a `NAME://HOST:PORT` entry and uppercases the name. A bare `HOST:PORT` gets `default_name`.
+pub(super) fn parse_listener(text: &str, default_name: &str) -> Option<(String, Address)> {
+    let (name, address) = text.split_once("://").unwrap_or((default_name, text));
     let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     let address = Address::parse(address, KAFKA_PORT)?;
     is_name.then(|| (name.to_ascii_uppercase(), address))
@@ -136,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_a_host_a_port_or_both() {
+    fn parses_host_port_or_both() {
         let read =
             |text| Address::parse(text, PEER_PORT).map_or_else(|| "refused".to_owned(), |address| address.to_string());
         let addresses = [

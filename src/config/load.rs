@@ -1,109 +1,110 @@
-//! Settings from all sources, resolved: what counts, where it was set and what it beat.
+//! Merges the config file, environment variables and flags, and records where each value came from.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::ignored::{self, Ignored};
+use super::ignored::{self, IgnoreRule};
 use super::key::{Key, Value};
 use super::problem::{Origin, Problem, sort};
-use super::refused::why_idle;
+use super::refused::no_effect_reason;
 use super::{properties, table, toml};
 
-/// A configuration file; its name tells the syntax (`.toml`, else Java's properties) and stands in messages.
+/// A configuration file. It is parsed as TOML if `name` ends in `.toml`, and as Java properties otherwise.
 #[derive(Clone, Copy, Debug)]
 pub struct File<'a> {
     pub name: &'a str,
     pub text: &'a str,
 }
 
-/// One key set once, by whatever source, not checked yet.
+/// An unvalidated key-value pair from a file, an environment variable or a flag.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Given {
+pub struct RawSetting {
     pub key: String,
     pub value: String,
     pub origin: Origin,
 }
 
-/// What one key is set to.
+/// The effective value of a key and its origin.
 #[derive(Clone, Debug)]
 pub struct Setting {
     pub key: &'static Key,
     pub value: Value,
     pub origin: Origin,
-    /// What weaker sources said, the strongest of them first.
+    /// Values from lower-precedence sources, highest precedence first.
     pub overridden: Vec<(Value, Origin)>,
 }
 
-/// Every server's key with its value.
+/// The effective value of every server key.
 #[derive(Clone, Debug)]
-pub struct Resolved {
+pub struct ResolvedConfig {
     settings: BTreeMap<String, Setting>,
-    /// Where `zookeeper.connect` was set, which is no setting here but tells how brokers were to find each other.
+    /// The origin of `zookeeper.connect`, if set. The key is ignored, but is used to detect a missing `dohle.seeds`.
     pub(super) zookeeper: Option<Origin>,
 }
 
-/// Variables of our prefix that are no keys: the command line reads them.
-const RESERVED: &[&str] = &["DOHLE_ADMIN", "DOHLE_LOG_LEVEL"];
+/// `DOHLE_` variables that the command line reads and that are not config keys.
+const RESERVED_VARIABLES: &[&str] = &["DOHLE_ADMIN", "DOHLE_LOG_LEVEL"];
 
-/// What Kafka's images give a new cluster as its id.
-const CLUSTER_IDS: &[&str] = &["CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"];
+/// The variables that Kafka's container images use for the id of a new cluster.
+const CLUSTER_ID_VARIABLES: &[&str] = &["CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"];
 
-/// Resolves flag > environment > file > default. Among variables, ours beat Kafka's.
+/// Merges all sources with the precedence flag > `DOHLE_` variable > `KAFKA_` variable > file > default.
 ///
-/// Values that cannot be read are reported and do not count, so the result is to be used only without errors.
+/// Invalid values are reported and skipped, so use the result only if none of the problems is an error.
 pub fn load(
     file: Option<File<'_>>,
     environment: impl IntoIterator<Item = (String, String)>,
-    flags: &[Given],
-) -> (Resolved, Vec<Problem>) {
-    let mut loading = Loading { resolved: Resolved::default(), problems: Vec::new() };
+    flags: &[RawSetting],
+) -> (ResolvedConfig, Vec<Problem>) {
+    let mut loader = Loader { resolved: ResolvedConfig::default(), problems: Vec::new() };
     if let Some(file) = file {
-        loading.file(file);
+        loader.file(file);
     }
     let mut variables: Vec<(String, String)> = environment.into_iter().collect();
-    variables.retain(|(name, value)| !is_of_kubernetes(name, value));
+    variables.retain(|(name, value)| !is_kubernetes_variable(name, value));
     variables.sort();
     for (name, value) in variables.iter().filter(|(name, _)| !name.starts_with("DOHLE_")) {
-        loading.kafka_variable(name, value);
+        loader.load_kafka_variable(name, value);
     }
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("DOHLE_")) {
-        loading.dohle_variable(name, value);
+        loader.load_dohle_variable(name, value);
     }
-    for given in flags {
-        loading.take(given.clone());
+    for raw in flags {
+        loader.apply(raw.clone());
     }
-    loading.listen_where_advertised();
-    sort(&mut loading.problems);
-    (loading.resolved, loading.problems)
+    loader.derive_listeners();
+    sort(&mut loader.problems);
+    (loader.resolved, loader.problems)
 }
 
-/// Whether a variable tells of a service: Kubernetes tells every container of all that it has, and one may be called
-/// like us or like Kafka.
-fn is_of_kubernetes(name: &str, value: &str) -> bool {
-    name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT") || name.contains("_PORT") && is_link(name, value)
+/// Returns whether Kubernetes injected this variable for a service, which may be named `dohle` or `kafka`.
+fn is_kubernetes_variable(name: &str, value: &str) -> bool {
+    name.ends_with("_SERVICE_HOST")
+        || name.contains("_SERVICE_PORT")
+        || name.contains("_PORT") && is_docker_link(name, value)
 }
 
-/// Docker's old links, which Kubernetes still makes: `X_PORT=tcp://10.0.0.1:9092`, `X_PORT_9092_TCP_ADDR=10.0.0.1`.
-fn is_link(name: &str, value: &str) -> bool {
+/// Returns whether this is a Docker link variable, such as `X_PORT=tcp://10.0.0.1:9092` or `X_PORT_9092_TCP_ADDR`.
+fn is_docker_link(name: &str, value: &str) -> bool {
     ["tcp://", "udp://"].iter().any(|scheme| value.starts_with(scheme)) || name.contains("_TCP_")
 }
 
-/// Names of the two variables that set a key.
-pub(super) fn variables(key: &Key) -> [String; 2] {
+/// Returns the names of the `DOHLE_` and `KAFKA_` environment variables that set a key.
+pub(super) fn variable_names(key: &Key) -> [String; 2] {
     let upper = |name: &str| name.replace('.', "_").to_uppercase();
     let short = key.name.strip_prefix("dohle.").unwrap_or(key.name);
     [format!("DOHLE_{}", upper(short)), format!("KAFKA_{}", upper(key.name))]
 }
 
-impl Given {
-    /// What an option of `dohle server` says, such as `--node-id 3`.
+impl RawSetting {
+    /// Creates a setting from a `dohle server` flag, such as `--node-id 3`.
     pub fn flag(flag: &str, value: &str) -> Self {
-        let key = table::server().find(|key| key.flag == Some(flag)).expect("the command line asks for declared flags");
+        let key = table::server().find(|key| key.flag == Some(flag)).expect("every flag has a declared key");
         Self { key: key.name.to_owned(), value: value.to_owned(), origin: Origin::Flag(flag.to_owned()) }
     }
 
-    /// What `--set key=value` says.
-    pub fn set(argument: &str) -> Result<Self, Problem> {
+    /// Parses the argument of `--set key=value`.
+    pub fn from_set_arg(argument: &str) -> Result<Self, Problem> {
         let (key, value) = argument
             .split_once('=')
             .ok_or_else(|| Problem::error(Origin::Flag(format!("--set {argument}")), "expected key=value"))?;
@@ -112,163 +113,167 @@ impl Given {
     }
 }
 
-struct Loading {
-    resolved: Resolved,
+struct Loader {
+    resolved: ResolvedConfig,
     problems: Vec<Problem>,
 }
 
-impl Loading {
+impl Loader {
     fn file(&mut self, file: File<'_>) {
         let is_toml = file.name.to_ascii_lowercase().ends_with(".toml");
         let (entries, malformed) = if is_toml { toml::parse(file.text) } else { properties::parse(file.text) };
         let name: Arc<str> = file.name.into();
-        let at = |line| Origin::File { name: name.clone(), line };
-        self.problems.extend(malformed.into_iter().map(|line| Problem::error(at(line.line), line.why)));
+        let origin_at = |line| Origin::File { name: name.clone(), line };
+        self.problems.extend(malformed.into_iter().map(|line| Problem::error(origin_at(line.line), line.reason)));
         for entry in entries {
-            self.take(Given { key: entry.key, value: entry.value, origin: at(entry.line) });
+            self.apply(RawSetting { key: entry.key, value: entry.value, origin: origin_at(entry.line) });
         }
     }
 
-    /// `KAFKA_` names are Kafka's image's: `_` is a dot, `__` an underscore, `___` a dash. Other programs set
-    /// variables with this prefix too, so an unknown one is worth a warning only.
-    fn kafka_variable(&mut self, name: &str, value: &str) {
+    /// Applies a `KAFKA_` variable. As in Kafka's image, `_` is a dot, `__` an underscore and `___` a dash.
+    /// Other programs use this prefix too, so an unknown key is only a warning.
+    fn load_kafka_variable(&mut self, name: &str, value: &str) {
         let origin = Origin::Variable(name.to_owned());
-        if let Some(row) = ignored::variable(name) {
-            return self.ignore(name, row, origin);
+        if let Some(rule) = ignored::rule_for_variable(name) {
+            return self.ignore(name, rule, origin);
         }
-        if CLUSTER_IDS.contains(&name) {
-            return self.cluster_id(value, origin);
+        if CLUSTER_ID_VARIABLES.contains(&name) {
+            return self.load_cluster_id(value, origin);
         }
         let Some(key) = name.strip_prefix("KAFKA_") else { return };
-        let key = key.strip_prefix("CFG_").unwrap_or(key).to_ascii_lowercase(); // as another well-known image has it
+        let key = key.strip_prefix("CFG_").unwrap_or(key).to_ascii_lowercase(); // Bitnami's prefix
         let key = key.replace("___", "-").replace("__", "\0").replace('_', ".").replace('\0', "_");
-        if table::server_key(&key).is_none() && ignored::key(&key).is_none() {
-            return self.problems.push(Problem::warning(origin, unknown(&key)));
+        if table::server_key(&key).is_none() && ignored::rule_for_key(&key).is_none() {
+            return self.problems.push(Problem::warning(origin, unknown_key_message(&key)));
         }
-        self.take(Given { key, value: value.to_owned(), origin });
+        self.apply(RawSetting { key, value: value.to_owned(), origin });
     }
 
-    /// A variable with such a common name may be anybody's, and Kafka's images take ids that are none.
-    fn cluster_id(&mut self, value: &str, origin: Origin) {
+    /// Applies a cluster id variable. An invalid id is only a warning, because the variable may belong to another
+    /// program and Kafka's images accept malformed ids.
+    fn load_cluster_id(&mut self, value: &str, origin: Origin) {
         let key = "dohle.cluster.id".to_owned();
-        let bad = table::server_key(&key).and_then(|key| key.parse(value).err());
-        match bad {
-            None => self.take(Given { key, value: value.to_owned(), origin }),
-            Some(bad) => self.problems.push(Problem::warning(origin, format!("it does not count: {bad}"))),
+        let error = table::server_key(&key).and_then(|key| key.parse(value).err());
+        match error {
+            None => self.apply(RawSetting { key, value: value.to_owned(), origin }),
+            Some(error) => self.problems.push(Problem::warning(origin, format!("this variable is ignored: {error}"))),
         }
     }
 
-    /// Kafka's images listen at the ports that they advertise, unless they are told where to listen.
-    fn listen_where_advertised(&mut self) {
+    /// Derives `listeners` from the ports in `KAFKA_ADVERTISED_LISTENERS` if it is unset, as Kafka's images do.
+    fn derive_listeners(&mut self) {
         let advertised = self.resolved.declared("advertised.listeners");
-        let is_of_image = advertised.origin == Origin::Variable("KAFKA_ADVERTISED_LISTENERS".to_owned());
-        if !is_of_image || *self.resolved.origin("listeners") != Origin::Default {
+        let is_from_env = advertised.origin == Origin::Variable("KAFKA_ADVERTISED_LISTENERS".to_owned());
+        if !is_from_env || *self.resolved.origin("listeners") != Origin::Default {
             return;
         }
-        let everywhere = |listener: &String| {
+        let to_wildcard = |listener: &String| {
             let (name, address) = listener.split_once("://")?;
             Some(format!("{name}://:{}", address.rsplit_once(':')?.1))
         };
-        let listeners: Vec<String> = self.resolved.list("advertised.listeners").iter().filter_map(everywhere).collect();
+        let listeners: Vec<String> =
+            self.resolved.list("advertised.listeners").iter().filter_map(to_wildcard).collect();
         let origin = advertised.origin.clone();
         if !listeners.is_empty() {
-            self.take(Given { key: "listeners".to_owned(), value: listeners.join(","), origin });
+            self.apply(RawSetting { key: "listeners".to_owned(), value: listeners.join(","), origin });
         }
     }
 
-    /// `DOHLE_NODE_ID` is `node.id`, and `DOHLE_SEEDS` is `dohle.seeds`: the prefix need not be written twice.
-    fn dohle_variable(&mut self, name: &str, value: &str) {
-        if RESERVED.contains(&name) {
+    /// Applies a `DOHLE_` variable. `DOHLE_NODE_ID` sets `node.id`, and `DOHLE_SEEDS` sets `dohle.seeds`.
+    fn load_dohle_variable(&mut self, name: &str, value: &str) {
+        if RESERVED_VARIABLES.contains(&name) {
             return;
         }
         let key = name.strip_prefix("DOHLE_").unwrap_or(name).to_ascii_lowercase().replace('_', ".");
-        let ours = format!("dohle.{key}");
-        let key = if table::server_key(&ours).is_some() { ours } else { key };
-        self.take(Given { key, value: value.to_owned(), origin: Origin::Variable(name.to_owned()) });
+        let prefixed = format!("dohle.{key}");
+        let key = if table::server_key(&prefixed).is_some() { prefixed } else { key };
+        self.apply(RawSetting { key, value: value.to_owned(), origin: Origin::Variable(name.to_owned()) });
     }
 
-    /// One of the three outcomes: known, ignored, unknown.
-    fn take(&mut self, given: Given) {
-        if given.key == "zookeeper.connect" {
-            self.resolved.zookeeper = Some(given.origin.clone());
+    /// Stores a setting, and reports it if its key is ignored or unknown.
+    fn apply(&mut self, raw: RawSetting) {
+        if raw.key == "zookeeper.connect" {
+            self.resolved.zookeeper = Some(raw.origin.clone());
         }
-        let (row, key) = (ignored::key(&given.key), table::server_key(&given.key));
-        if let Some(row) = row {
-            self.ignore(&given.key, row, given.origin.clone());
-        } else if let Some(why) = key.and_then(why_idle) {
-            self.ignore(&given.key, &ignored::quiet(&[], why), given.origin.clone());
+        let (rule, key) = (ignored::rule_for_key(&raw.key), table::server_key(&raw.key));
+        if let Some(rule) = rule {
+            self.ignore(&raw.key, rule, raw.origin.clone());
+        } else if let Some(reason) = key.and_then(no_effect_reason) {
+            self.ignore(&raw.key, &ignored::note(&[], reason), raw.origin.clone());
         }
         if let Some(key) = key {
-            self.set(key, given); // an ignored key, too: it is shown with the value that was set
-        } else if row.is_none() {
-            self.problems.push(Problem::error(given.origin, unknown(&given.key)));
+            self.set(key, raw); // ignored keys are stored too, so that their values can be shown
+        } else if rule.is_none() {
+            self.problems.push(Problem::error(raw.origin, unknown_key_message(&raw.key)));
         }
     }
 
-    fn set(&mut self, key: &'static Key, given: Given) {
-        let value = match key.parse(&given.value) {
+    fn set(&mut self, key: &'static Key, raw: RawSetting) {
+        let value = match key.parse(&raw.value) {
             Ok(value) => value,
-            // This is how Kafka is asked for an id.
-            Err(bad) if key.name == "node.id" && given.value.trim() == "-1" => {
-                return self.problems.push(Problem::error(given.origin, format!("{bad}; a node without one gets one")));
+            // In Kafka, -1 requests an automatically assigned id.
+            Err(error) if key.name == "node.id" && raw.value.trim() == "-1" => {
+                return self
+                    .problems
+                    .push(Problem::error(raw.origin, format!("{error}; omit node.id to have an id assigned")));
             }
-            Err(bad) => return self.problems.push(Problem::error(given.origin, bad.to_string())),
+            Err(error) => return self.problems.push(Problem::error(raw.origin, error.to_string())),
         };
-        let name = if key.aliases.contains(&given.key.as_str()) { key.name.to_owned() } else { given.key };
-        let setting = self.resolved.settings.entry(name.clone()).or_insert_with(|| Setting::default_of(key));
-        if setting.origin.is_as_strong_as(&given.origin) && setting.origin != Origin::Default {
-            let text = format!("{name} is set at {} too; this one counts", setting.origin);
-            self.problems.push(Problem::warning(given.origin.clone(), text));
+        let name = if key.aliases.contains(&raw.key.as_str()) { key.name.to_owned() } else { raw.key };
+        let setting = self.resolved.settings.entry(name.clone()).or_insert_with(|| Setting::from_default(key));
+        if setting.origin.has_same_precedence(&raw.origin) && setting.origin != Origin::Default {
+            let text = format!("{name} overrides the value set at {}", setting.origin);
+            self.problems.push(Problem::warning(raw.origin.clone(), text));
         }
-        setting.override_with(value, given.origin);
+        setting.override_with(value, raw.origin);
     }
 
-    fn ignore(&mut self, name: &str, row: &Ignored, origin: Origin) {
-        let text = format!("{name} is ignored: {}", row.reason);
-        self.problems.push(if row.loud { Problem::warning(origin, text) } else { Problem::note(origin, text) });
+    fn ignore(&mut self, name: &str, rule: &IgnoreRule, origin: Origin) {
+        let text = format!("{name} is ignored: {}", rule.reason);
+        self.problems.push(if rule.warns { Problem::warning(origin, text) } else { Problem::note(origin, text) });
     }
 }
 
-/// What to say about a key that no table has.
-pub(super) fn unknown(name: &str) -> String {
-    let of_topics = table::topic_key(name).and_then(|key| key.synonyms.first());
-    match (of_topics, table::nearest(name, table::server())) {
-        (Some(synonym), _) => format!("{name:?} is a key of topics: here it is {}", synonym.name),
+/// Builds the error message for an unknown key, with a suggestion if there is one.
+pub(super) fn unknown_key_message(name: &str) -> String {
+    let server_synonym = table::topic_key(name).and_then(|key| key.synonyms.first());
+    match (server_synonym, table::nearest(name, table::server())) {
+        (Some(synonym), _) => format!("{name:?} is a topic key: use {} in the server configuration", synonym.name),
         (None, Some(nearest)) => format!("unknown key {name:?}: did you mean {nearest}?"),
-        (None, None) => format!("unknown key {name:?}; dohle config list shows all keys"),
+        (None, None) => format!("unknown key {name:?}; run `dohle config list` to see all keys"),
     }
 }
 
 impl Setting {
-    fn default_of(key: &'static Key) -> Self {
+    fn from_default(key: &'static Key) -> Self {
         Self { key, value: key.default(), origin: Origin::Default, overridden: Vec::new() }
     }
 
     fn override_with(&mut self, value: Value, origin: Origin) {
-        let weaker = (std::mem::replace(&mut self.value, value), std::mem::replace(&mut self.origin, origin));
-        if weaker.1 != Origin::Default {
-            self.overridden.insert(0, weaker);
+        let previous = (std::mem::replace(&mut self.value, value), std::mem::replace(&mut self.origin, origin));
+        if previous.1 != Origin::Default {
+            self.overridden.insert(0, previous);
         }
     }
 }
 
-impl Default for Resolved {
-    /// Nothing is set: every key has its default.
+impl Default for ResolvedConfig {
+    /// Creates a configuration in which every key has its default.
     fn default() -> Self {
         Self {
-            settings: table::server().map(|key| (key.name.to_owned(), Setting::default_of(key))).collect(),
+            settings: table::server().map(|key| (key.name.to_owned(), Setting::from_default(key))).collect(),
             zookeeper: None,
         }
     }
 }
 
-impl Resolved {
-    /// Every setting by name, those of single listeners (`listener.name.…`) too.
+impl ResolvedConfig {
+    /// Iterates over all settings by name, including per-listener ones (`listener.name.…`).
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.settings.iter().map(|(name, setting)| (name.as_str(), setting))
     }
 
-    /// A setting by its full name; nothing when no table has the name, or no source the listener's own value.
+    /// Returns a setting by its full name, or `None` for an unknown key or an unset per-listener key.
     pub fn setting(&self, name: &str) -> Option<&Setting> {
         self.settings.get(name)
     }
@@ -278,11 +283,11 @@ impl Resolved {
     }
 
     pub fn boolean(&self, name: &str) -> bool {
-        let Value::Boolean(is) = self.declared(name).value else { panic!("{name} is no boolean") };
-        is
+        let Value::Boolean(value) = self.declared(name).value else { panic!("{name} is not a boolean") };
+        value
     }
 
-    /// A short, int or long that has a default.
+    /// Returns the value of a short, int or long key. Panics if the key has no value.
     pub fn number(&self, name: &str) -> i64 {
         self.optional_number(name).unwrap_or_else(|| panic!("{name} has no default"))
     }
@@ -290,17 +295,17 @@ impl Resolved {
     pub fn optional_number(&self, name: &str) -> Option<i64> {
         match self.declared(name).value {
             Value::Unset => None,
-            Value::Whole(number) => Some(number),
-            _ => panic!("{name} is no whole number"),
+            Value::Integer(number) => Some(number),
+            _ => panic!("{name} is not an integer"),
         }
     }
 
     pub fn double(&self, name: &str) -> f64 {
-        let Value::Double(number) = self.declared(name).value else { panic!("{name} is no double") };
+        let Value::Double(number) = self.declared(name).value else { panic!("{name} is not a double") };
         number
     }
 
-    /// Text that has a default.
+    /// Returns the value of a string key. Panics if the key has no value.
     pub fn text(&self, name: &str) -> &str {
         self.optional_text(name).unwrap_or_else(|| panic!("{name} has no default"))
     }
@@ -309,34 +314,34 @@ impl Resolved {
         match &self.declared(name).value {
             Value::Unset => None,
             Value::Text(text) => Some(text),
-            _ => panic!("{name} is no text"),
+            _ => panic!("{name} is not a string"),
         }
     }
 
     pub fn list(&self, name: &str) -> &[String] {
-        let Value::List(elements) = &self.declared(name).value else { panic!("{name} is no list") };
+        let Value::List(elements) = &self.declared(name).value else { panic!("{name} is not a list") };
         elements
     }
 
-    /// What a topic or group without a value of its own gets, and where that was set.
+    /// Returns the value that a topic or group key inherits from the server configuration, and its origin.
     pub fn inherited(&self, key: &Key) -> (Value, &Origin) {
         let set = key.synonyms.iter().find_map(|synonym| {
             let setting = self.declared(synonym.name);
-            let counts = setting.origin != Origin::Default && setting.value != Value::Unset;
-            counts.then(|| (scaled(&setting.value, synonym.factor), &setting.origin))
+            let is_set = setting.origin != Origin::Default && setting.value != Value::Unset;
+            is_set.then(|| (scale(&setting.value, synonym.factor), &setting.origin))
         });
         set.unwrap_or_else(|| (key.default(), &Origin::Default))
     }
 
     fn declared(&self, name: &str) -> &Setting {
-        self.settings.get(name).unwrap_or_else(|| panic!("no table declares {name}"))
+        self.settings.get(name).unwrap_or_else(|| panic!("{name} is not a declared key"))
     }
 }
 
-/// Hours as milliseconds; negative numbers mean «no limit» in every unit.
-fn scaled(value: &Value, factor: i64) -> Value {
+/// Converts a value to a smaller unit. Negative numbers mean "no limit" and are not scaled.
+fn scale(value: &Value, factor: i64) -> Value {
     match *value {
-        Value::Whole(number) if number > 0 => Value::Whole(number.saturating_mul(factor)),
+        Value::Integer(number) if number > 0 => Value::Integer(number.saturating_mul(factor)),
         ref other => other.clone(),
     }
 }

@@ -1,26 +1,22 @@
-//! Configuration: Kafka's dotted keys are the vocabulary, in every source of settings and in every answer about them.
+//! Configuration keys, and the loading and validation of a node's configuration. All keys use Kafka's dotted names.
 //!
-//! A *key* is declared once, as a row of a table: its name, type, default, what is allowed, its scope and what it
-//! means. Parsing, `DescribeConfigs`, the command line and the documentation all read that row. Keys that Kafka does
-//! not have begin with `dohle.`, except the topic keys `durability` and `compression.validation.enable`.
+//! Each key is declared once in a table, with its type, default, constraint, scope and description. Parsing,
+//! `DescribeConfigs`, the command line and the documentation all use that definition. Keys that Kafka does not have
+//! begin with `dohle.`, except the topic keys `durability` and `compression.validation.enable`.
 //!
 //! ```text
-//! flag  >  environment  >  file  >  default          what a node is started with: resolved here
-//! topic > per-broker > cluster-wide > what the node was started with > default      resolved where metadata is known
+//! flag > environment > file > default                             startup config, resolved in this module
+//! topic > per-broker > cluster-wide > startup config > default    dynamic config, resolved from cluster metadata
 //! ```
 //!
-//! A key in a file has one of three outcomes: it is known and checked; it is *ignored*, and we say why (ZooKeeper, the
-//! JVM, thread pools we do not have), though where Kafka still has the key its value is checked and shown; or it is
-//! unknown, which is an error that names the nearest key. What would keep somebody out and is not served yet is refused
-//! (`refused.rs`). All problems of all sources are reported, not only the first.
+//! Loading reports every problem, not only the first. A key is either:
+//! - supported: its value is validated and used.
+//! - ignored, with a reason (`ignored.rs`). If Kafka still has the key, it is validated and shown (`unread.rs`).
+//! - rejected, if it enables a security feature that Dohle does not support yet (`refused.rs`).
+//! - unknown: this is an error that suggests the closest key.
 //!
-//! Invariants: a name is declared once per realm (server, topic, group); every default passes its own check; a
-//! password is never shown.
-//! Absent on purpose: reading files and variables (the caller hands over texts and pairs), settings that change while a
-//! node runs (they are metadata), printing.
-//!
-//! Reading order: what a key is, the tables, how settings are written down and resolved, what a start needs, and how
-//! all of it is shown to people.
+//! Names are unique within a namespace (server, topic, group), every default is valid, and passwords are never shown.
+//! This module does no I/O: the caller reads files and variables. The modules below are listed in reading order.
 
 pub mod key;
 
@@ -47,13 +43,13 @@ pub mod start;
 
 pub mod report;
 
-pub use agreed::{AGREED, agreed_settings};
-pub use ignored::reason_to_ignore;
-pub use key::{Key, Kind, Scope, Value};
-pub use load::{File, Given, Resolved, Setting, load};
+pub use agreed::{CLUSTER_SETTING_KEYS, cluster_settings};
+pub use ignored::ignore_reason;
+pub use key::{Key, Scope, Value, ValueType};
+pub use load::{File, RawSetting, ResolvedConfig, Setting, load};
 pub use problem::{Level, Origin, Problem};
-pub use refused::{reason_to_refuse, why_unserved};
-pub use start::{LOG_FOLDER, NodeConfig, Roles, Seeds};
+pub use refused::{rejection_reason, unsupported_reason};
+pub use start::{LOG_SUBDIR, NodeConfig, Roles, Seeds};
 
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,11 @@
-//! What is wrong, or worth knowing, about a setting, and where it was made.
+//! Errors, warnings and notes about the configuration, each with the origin of the setting.
 
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 
-/// Where a value was set; a later kind beats an earlier one.
+/// The source of a value. Later variants take precedence over earlier ones.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Origin {
     Default,
@@ -14,19 +14,19 @@ pub enum Origin {
     Flag(String),
 }
 
-/// How much a problem matters.
+/// The severity of a configuration problem.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// A line that Kafka needs and we do not; nothing to do.
+    /// The setting is not needed in Dohle. No action is required.
     Note,
-    /// The node starts, but perhaps not as meant.
+    /// The node starts, but may not behave as intended.
     Warning,
     /// The node does not start.
     Error,
 }
 
-/// One sentence about one place.
+/// A diagnostic message about one setting.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Problem {
     pub level: Level,
@@ -35,8 +35,8 @@ pub struct Problem {
 }
 
 impl Origin {
-    /// Whether both are of one kind, so that neither beats the other.
-    pub fn is_as_strong_as(&self, other: &Self) -> bool {
+    /// Returns whether both origins are of the same kind, and so have the same precedence.
+    pub fn has_same_precedence(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 }
@@ -55,9 +55,9 @@ impl Problem {
     }
 }
 
-/// Sorts problems by where the settings were made: those of a file first, from top to bottom.
+/// Sorts problems by origin, with those from a file in line order.
 pub(super) fn sort(problems: &mut [Problem]) {
-    problems.sort_by(|one, other| one.origin.cmp(&other.origin));
+    problems.sort_by(|a, b| a.origin.cmp(&b.origin));
 }
 
 pub fn has_errors(problems: &[Problem]) -> bool {
@@ -74,7 +74,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// As compilers write it, so that editors can jump to the line; an error needs no word for its level.
+/// Formats as `file:line: message`, so that editors can jump to the line. Errors have no level prefix.
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let level = match self.level {

@@ -1,12 +1,12 @@
-//! Java's property files: `key = value` lines.
+//! A parser for Java properties files.
 //!
 //! ```text
-//! # a comment, as is !        a = b    a : b    a b    a        four ways to set a
-//! list = one,\                the line goes on; blanks before «two» do not count
-//!        two                  \t \n \r \f \uXXXX, and \ before any other character is that character
+//! # comment (or ! comment)    a = b    a : b    a b    a        four ways to set the key a
+//! list = one,\                continues on the next line, whose leading whitespace is skipped
+//!        two                  escapes: \t \n \r \f \uXXXX; \ before any other character yields that character
 //! ```
 
-/// One setting as it stands in a file.
+/// A key-value pair from a file, with its line number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
     pub line: usize,
@@ -14,32 +14,32 @@ pub(super) struct Entry {
     pub value: String,
 }
 
-/// A line that cannot be read, and why.
+/// A syntax error in a configuration file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Malformed {
+pub(super) struct SyntaxError {
     pub line: usize,
-    pub why: String,
+    pub reason: String,
 }
 
-/// Reads all lines, also those after one that cannot be read.
-pub(super) fn parse(text: &str) -> (Vec<Entry>, Vec<Malformed>) {
+/// Parses a properties file, continuing after malformed lines.
+pub(super) fn parse(text: &str) -> (Vec<Entry>, Vec<SyntaxError>) {
     let (mut entries, mut malformed) = (Vec::new(), Vec::new());
     for (line, logical) in logical_lines(text.trim_start_matches('\u{feff}')) {
         let (key, value) = split(&logical);
         match (unescape(key), unescape(value)) {
             (Ok(key), Ok(value)) => entries.push(Entry { line, key, value }),
-            (Err(why), _) | (_, Err(why)) => malformed.push(Malformed { line, why }),
+            (Err(reason), _) | (_, Err(reason)) => malformed.push(SyntaxError { line, reason }),
         }
     }
     (entries, malformed)
 }
 
-/// Lines with their numbers, without comments and blank ones, each joined with those that continue it.
+/// Returns the numbered lines with continuations joined, skipping comments and blank lines.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut natural = text.lines().enumerate();
+    let mut physical = text.lines().enumerate();
     let mut lines = Vec::new();
-    while let Some((place, first)) = natural.next() {
+    while let Some((index, first)) = physical.next() {
         let first = first.trim_start_matches(is_blank);
         if first.is_empty() || first.starts_with(['#', '!']) {
             continue;
@@ -47,10 +47,10 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
         let mut line = first.to_owned();
         while is_continued(&line) {
             line.pop();
-            let Some((_, next)) = natural.next() else { break };
+            let Some((_, next)) = physical.next() else { break };
             line.push_str(next.trim_start_matches(is_blank));
         }
-        lines.push((place + 1, line));
+        lines.push((index + 1, line));
     }
     lines
 }
@@ -59,12 +59,12 @@ fn is_blank(character: char) -> bool {
     matches!(character, ' ' | '\t' | '\x0c')
 }
 
-/// An even number of backslashes at the end is that many halves of an escaped one.
+/// Returns whether the line ends in an unescaped backslash, that is, an odd number of them.
 fn is_continued(line: &str) -> bool {
     line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
 }
 
-/// The key ends at the first `=`, `:` or blank that no backslash stands before.
+/// Splits a line into key and value at the first unescaped `=`, `:` or whitespace.
 fn split(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line.find(|character| {
@@ -77,14 +77,14 @@ fn split(line: &str) -> (&str, &str) {
     (key, rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(is_blank))
 }
 
-/// UTF-16 in between, because `\uXXXX` is one half of a character outside of the first 65,536.
+/// Decodes escapes. Uses UTF-16 internally, because `\uXXXX` can be half of a surrogate pair.
 fn unescape(text: &str) -> Result<String, String> {
     let mut units: Vec<u16> = Vec::with_capacity(text.len());
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
         let plain = match (character, if character == '\\' { characters.next() } else { None }) {
             ('\\', Some('u')) => {
-                units.push(code_unit(&mut characters)?);
+                units.push(parse_code_unit(&mut characters)?);
                 continue;
             }
             ('\\', Some('t')) => '\t',
@@ -96,30 +96,30 @@ fn unescape(text: &str) -> Result<String, String> {
         };
         units.extend_from_slice(plain.encode_utf16(&mut [0; 2]));
     }
-    String::from_utf16(&units).map_err(|_| "half of a character: \\uD800 to \\uDFFF come in pairs".to_owned())
+    String::from_utf16(&units).map_err(|_| "unpaired surrogate: \\uD800 to \\uDFFF must be used in pairs".to_owned())
 }
 
-fn code_unit(characters: &mut std::str::Chars<'_>) -> Result<u16, String> {
+fn parse_code_unit(characters: &mut std::str::Chars<'_>) -> Result<u16, String> {
     let digits: String = characters.by_ref().take(4).collect();
     let all_hex = digits.len() == 4 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     let unit = all_hex.then(|| u16::from_str_radix(&digits, 16).ok()).flatten();
-    unit.ok_or_else(|| format!("\\u{digits} is no character: \\u is followed by four hexadecimal digits"))
+    unit.ok_or_else(|| format!("invalid escape \\u{digits}: expected four hexadecimal digits after \\u"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What a file says, one setting per line.
+    /// Parses `text` and formats each entry or error on its own line.
     fn read(text: &str) -> String {
         let (entries, malformed) = parse(text);
         let entries = entries.iter().map(|entry| format!("{}: {:?} = {:?}\n", entry.line, entry.key, entry.value));
-        let malformed = malformed.iter().map(|malformed| format!("{}: {}\n", malformed.line, malformed.why));
+        let malformed = malformed.iter().map(|malformed| format!("{}: {}\n", malformed.line, malformed.reason));
         entries.chain(malformed).collect()
     }
 
     #[test]
-    fn there_are_four_ways_to_separate_a_key_from_its_value() {
+    fn accepts_all_key_value_separators() {
         let text = "a=1\nb : 2\nc 3\n  d\t=\t4\ne\nf==\ng = = h\n";
         assert_eq!(
             read(text),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_blank_lines_count_as_lines_only() {
+    fn skips_comments_and_blank_lines() {
         assert_eq!(
             read("# one\n\n   ! three\n \t \na=b # part of the value\n"),
             "5: \"a\" = \"b # part of the value\"\n"
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_goes_on_after_an_odd_number_of_backslashes() {
+    fn odd_number_of_backslashes_continues_the_line() {
         assert_eq!(read("seeds=a,\\\n      b,\\\n\tc\nnext=1"), "1: \"seeds\" = \"a,b,c\"\n4: \"next\" = \"1\"\n");
         assert_eq!(read("path=c:\\\\\nnext=1"), "1: \"path\" = \"c:\\\\\"\n2: \"next\" = \"1\"\n");
         assert_eq!(read("a=1\\\n# not a comment"), "1: \"a\" = \"1# not a comment\"\n");
@@ -148,25 +148,24 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_as_on_any_system() {
+    fn accepts_all_line_endings() {
         assert_eq!(read("a=1\r\nb=2\rc=3\n"), "1: \"a\" = \"1\"\n2: \"b\" = \"2\"\n3: \"c\" = \"3\"\n");
         assert_eq!(read("a=1,\\\r\n  2\r\n"), "1: \"a\" = \"1,2\"\n");
     }
 
     #[test]
-    fn escapes_stand_for_characters() {
+    fn decodes_escapes() {
         assert_eq!(read("a\\ b\\=c\\:=x"), "1: \"a b=c:\" = \"x\"\n");
         assert_eq!(read("a=\\t\\n\\q\\u00fc\\ud83d\\udc26"), "1: \"a\" = \"\\t\\nqü🐦\"\n");
     }
 
     #[test]
-    fn lines_that_cannot_be_read_do_not_hide_the_others() {
+    fn continues_after_malformed_lines() {
         assert_eq!(
             read("a=\\u12\nb=\\uwxyz\nc=\\ud83d\nd=4\n"),
-            "4: \"d\" = \"4\"\n\
-             1: \\u12 is no character: \\u is followed by four hexadecimal digits\n\
-             2: \\uwxyz is no character: \\u is followed by four hexadecimal digits\n\
-             3: half of a character: \\uD800 to \\uDFFF come in pairs\n"
+            "4: \"d\" = \"4\"\n1: invalid escape \\u12: expected four hexadecimal digits after \\u\n2: invalid escape \
+             \\uwxyz: expected four hexadecimal digits after \\u\n3: unpaired surrogate: \\uD800 to \\uDFFF must be \
+             used in pairs\n"
         );
     }
 }

@@ -1,29 +1,29 @@
-//! Settings that keep somebody out, or something from being done, and are not served yet.
+//! Rejects settings that enable security features that Dohle does not support yet.
 //!
-//! To ignore one would leave something open that an operator believes is closed, so a node with it does not start.
-//! Settings that only say how TLS, SASL or an authorizer work are harmless: without a listener that speaks them, which
-//! `start.rs` refuses, they do nothing in Kafka either.
+//! Ignoring such a setting would leave open what the operator believes is protected, so the node does not start. Keys
+//! that only tune TLS, SASL or an authorizer are accepted. As in Kafka, they have no effect unless the feature is
+//! enabled, and `start.rs` rejects TLS and SASL listeners.
 
 use super::key::{Key, Value};
-use super::load::Resolved;
+use super::load::ResolvedConfig;
 use super::problem::Problem;
 
-/// What is not served, with the values that do not ask for it and the reason to refuse all others.
-const UNSERVED: &[(&str, &[&str], &str)] = &[
-    ("authorizer.class.name", &[], "access is not checked yet, and every client may do everything"),
-    ("super.users", &[], "access is not checked yet, and every client may do what these users may"),
-    ("ssl.client.auth", &["none", "requested"], "TLS is not served yet, and clients need no certificate"),
+/// Unsupported keys, each with the values that disable the feature and the reason for rejecting other values.
+const UNSUPPORTED: &[(&str, &[&str], &str)] = &[
+    ("authorizer.class.name", &[], "authorization is not supported yet, so every client has full access"),
+    ("super.users", &[], "authorization is not supported yet, so every client is a super user"),
+    ("ssl.client.auth", &["none", "requested"], "TLS is not supported yet, so clients need no certificate"),
     (
         "security.inter.broker.protocol",
         &["PLAINTEXT"],
-        "nodes talk to each other over dohle.peer.listen, in plain text and without a password",
+        "nodes communicate over dohle.peer.listen, without encryption or authentication",
     ),
-    ("create.topic.policy.class.name", &[], "Dohle runs no Java classes, and what this policy forbids would be done"),
-    ("alter.config.policy.class.name", &[], "Dohle runs no Java classes, and what this policy forbids would be done"),
+    ("create.topic.policy.class.name", &[], "Dohle cannot load Java classes, so this policy would not be enforced"),
+    ("alter.config.policy.class.name", &[], "Dohle cannot load Java classes, so this policy would not be enforced"),
 ];
 
-/// How the keys begin that do nothing without a listener that speaks TLS or SASL, or without an authorizer.
-const HARMLESS: &[&str] = &[
+/// Prefixes of keys that have no effect without a TLS or SASL listener or an authorizer.
+const HARMLESS_PREFIXES: &[&str] = &[
     "allow.everyone.if.no.acl.found",
     "connection.failed.authentication.delay.ms",
     "connections.max.reauth.ms",
@@ -34,35 +34,35 @@ const HARMLESS: &[&str] = &[
     "ssl.",
 ];
 
-/// What follows from a key's not being served.
-pub fn why_unserved(key: &Key) -> Option<&'static str> {
-    unserved(key).map(|(_, why)| why).or_else(|| why_idle(key))
+/// Returns an explanation if the key belongs to an unsupported security feature.
+pub fn unsupported_reason(key: &Key) -> Option<&'static str> {
+    find_unsupported(key).map(|(_, reason)| reason).or_else(|| no_effect_reason(key))
 }
 
-/// Why a key that may have any value does nothing yet.
-pub(super) fn why_idle(key: &Key) -> Option<&'static str> {
-    let is_harmless = HARMLESS.iter().any(|harmless| key.name.starts_with(harmless));
-    (is_harmless && unserved(key).is_none()).then_some("there are no TLS, SASL and access checks yet")
+/// Returns an explanation if the key is a security key that accepts any value but has no effect yet.
+pub(super) fn no_effect_reason(key: &Key) -> Option<&'static str> {
+    let is_harmless = HARMLESS_PREFIXES.iter().any(|prefix| key.name.starts_with(prefix));
+    (is_harmless && find_unsupported(key).is_none()).then_some("TLS, SASL and authorization are not supported yet")
 }
 
-/// Why a value must not be set as long as it would do nothing.
-pub fn reason_to_refuse(key: &Key, value: &Value) -> Option<&'static str> {
-    let (off, why) = unserved(key)?;
+/// Returns the reason for rejecting `value`, if it would enable an unsupported security feature.
+pub fn rejection_reason(key: &Key, value: &Value) -> Option<&'static str> {
+    let (off, reason) = find_unsupported(key)?;
     let value = value.to_string();
     let is_off = value.is_empty() || off.iter().any(|off| off.eq_ignore_ascii_case(&value));
-    (!is_off).then_some(why)
+    (!is_off).then_some(reason)
 }
 
-/// What `UNSERVED` has of a key.
-fn unserved(key: &Key) -> Option<(&'static [&'static str], &'static str)> {
-    UNSERVED.iter().find(|(name, ..)| *name == key.name).map(|(_, off, why)| (*off, *why))
+/// Looks up a key in `UNSUPPORTED`.
+fn find_unsupported(key: &Key) -> Option<(&'static [&'static str], &'static str)> {
+    UNSUPPORTED.iter().find(|(name, ..)| *name == key.name).map(|(_, off, reason)| (*off, *reason))
 }
 
-/// An error for each setting of a start that must not be ignored.
-pub(super) fn refusals(settings: &Resolved) -> impl Iterator<Item = Problem> {
+/// Returns an error for each startup setting that enables an unsupported security feature.
+pub(super) fn validate(settings: &ResolvedConfig) -> impl Iterator<Item = Problem> {
     settings.iter().filter_map(|(name, setting)| {
-        let why = reason_to_refuse(setting.key, &setting.value)?;
-        let text = format!("{name} is refused: {why}; leave it out if that is all right");
+        let reason = rejection_reason(setting.key, &setting.value)?;
+        let text = format!("{name} is rejected: {reason}; remove the setting to start without this protection");
         Some(Problem::error(setting.origin.clone(), text))
     })
 }
@@ -72,20 +72,20 @@ mod tests {
     use super::*;
     use crate::config::table;
 
-    /// A new key of this kind has to be put into one of the two lists, with a thought.
+    /// Every new security key must be added deliberately to `UNSUPPORTED` or `HARMLESS_PREFIXES`.
     #[test]
-    fn every_key_that_guards_something_is_refused_or_does_nothing_by_itself() {
-        const GUARDS: &[&str] =
+    fn every_security_key_is_rejected_or_harmless() {
+        const SECURITY_TERMS: &[&str] =
             &["acl", "auth", "policy.class", "principal", "sasl", "security", "ssl", "super.users", "token"];
         const READ_WITH_LISTENERS: &str = "listener.security.protocol.map";
-        for key in table::server().filter(|key| GUARDS.iter().any(|guard| key.name.contains(guard))) {
-            let is_safe = why_unserved(key).is_some() || key.name == READ_WITH_LISTENERS;
-            assert!(is_safe, "{} may let everybody in", key.name);
+        for key in table::server().filter(|key| SECURITY_TERMS.iter().any(|term| key.name.contains(term))) {
+            let is_safe = unsupported_reason(key).is_some() || key.name == READ_WITH_LISTENERS;
+            assert!(is_safe, "security key {} is neither rejected nor listed as harmless", key.name);
         }
-        for (name, off, _) in UNSERVED {
+        for (name, off, _) in UNSUPPORTED {
             let key = table::server_key(name).unwrap_or_else(|| panic!("{name} is not declared"));
-            assert_eq!(reason_to_refuse(key, &key.default()), None, "{name} is refused as it is by itself");
-            assert!(off.iter().all(|off| key.parse(off).is_ok()), "{name} cannot be switched off");
+            assert_eq!(rejection_reason(key, &key.default()), None, "the default value of {name} is rejected");
+            assert!(off.iter().all(|off| key.parse(off).is_ok()), "{name} has an invalid value for disabling it");
         }
     }
 }

@@ -1,30 +1,30 @@
-//! What `dohle config list`, `explain` and `check` say, as text for people and as JSON for programs.
+//! The output of `dohle config list`, `explain` and `check`, as text or JSON.
 
 use serde::Serialize;
 
 use super::key::{Key, Scope};
-use super::load::{File, Resolved, unknown, variables};
+use super::load::{File, ResolvedConfig, unknown_key_message, variable_names};
 use super::problem::{Level, Origin, Problem, has_errors};
 use super::start::NodeConfig;
-use super::{ignored, reason_to_ignore, table, why_unserved};
+use super::{ignore_reason, ignored, table, unsupported_reason};
 
-/// Which of the two ways to write an answer.
+/// The output format of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
     Text,
     Json,
 }
 
-/// What a command says, and whether it should fail.
+/// The output of a config command, and whether the command should fail.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     pub output: String,
     pub has_errors: bool,
 }
 
-/// One row of `list`.
+/// One row in the output of `dohle config list`.
 #[derive(Serialize)]
-struct Listed {
+struct KeySummary {
     name: &'static str,
     r#type: String,
     default: String,
@@ -33,18 +33,18 @@ struct Listed {
     doc: &'static str,
 }
 
-/// One answer of `explain`.
+/// The output of `dohle config explain` for one key.
 #[derive(Serialize)]
-struct Explained {
+struct KeyDetails {
     #[serde(flatten)]
-    key: Listed,
+    key: KeySummary,
     value: String,
     set_by: Origin,
-    overrides: Vec<Overridden>,
-    /// Why it has no effect.
+    overrides: Vec<OverriddenValue>,
+    /// The reason why the key is ignored, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     ignored: Option<&'static str>,
-    /// What follows from its not being served yet.
+    /// An explanation, if the key belongs to an unsupported security feature.
     #[serde(skip_serializing_if = "Option::is_none")]
     not_served: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,21 +53,21 @@ struct Explained {
     aliases: &'static [&'static str],
     flag: Option<&'static str>,
     variables: Vec<String>,
-    /// Server's keys that a topic's or group's key falls back to.
+    /// The server keys that this topic or group key inherits from.
     falls_back_to: Vec<&'static str>,
-    /// Topics' and groups' keys that fall back to a server's key.
+    /// The topic and group keys that inherit from this server key.
     default_of: Vec<&'static str>,
 }
 
 #[derive(Serialize)]
-struct Overridden {
+struct OverriddenValue {
     value: String,
     set_by: Origin,
 }
 
-/// The answer of `check`.
+/// The JSON output of `dohle config check`.
 #[derive(Serialize)]
-struct Checked<'a> {
+struct CheckResult<'a> {
     file: &'a str,
     errors: usize,
     warnings: usize,
@@ -75,61 +75,68 @@ struct Checked<'a> {
     problems: &'a [Problem],
 }
 
-/// All keys that have an effect, or those of one scope.
+/// Lists the keys, optionally of one scope only. Ignored server keys are omitted.
 pub fn list(scope: Option<Scope>, format: Format) -> Report {
-    let has_effect = |key: &&Key| !table::unread().any(|unread| std::ptr::eq(unread, *key));
+    let has_effect = |key: &&Key| !table::ignored_keys().any(|other| std::ptr::eq(other, *key));
     let is_listed = |key: &&Key| scope.is_none_or(|scope| key.scope == scope) && has_effect(key);
     let mut keys: Vec<&Key> = table::all().filter(is_listed).collect();
     keys.sort_by_key(|key| (key.name, key.scope));
     let output = match format {
-        Format::Json => json(&keys.into_iter().map(listed).collect::<Vec<_>>()),
+        Format::Json => to_json(&keys.into_iter().map(summarize_key).collect::<Vec<_>>()),
         Format::Text => {
-            let head = ["NAME", "TYPE", "SCOPE", "DYNAMIC", "DEFAULT"].map(str::to_owned).to_vec();
+            let header = ["NAME", "TYPE", "SCOPE", "DYNAMIC", "DEFAULT"].map(str::to_owned).to_vec();
             let rows = keys.into_iter().map(|key| {
-                let row = listed(key);
+                let row = summarize_key(key);
                 let dynamic = if row.dynamic { "yes" } else { "no" };
-                vec![row.name.to_owned(), row.r#type, row.scope.to_string(), dynamic.to_owned(), dash(row.default)]
+                vec![
+                    row.name.to_owned(),
+                    row.r#type,
+                    row.scope.to_string(),
+                    dynamic.to_owned(),
+                    dash_if_empty(row.default),
+                ]
             });
-            columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>())
+            format_columns(&std::iter::once(header).chain(rows).collect::<Vec<_>>())
         }
     };
     Report { output, has_errors: false }
 }
 
-/// Everything about one name: what it means, what it is set to and by whom.
-pub fn explain(name: &str, settings: &Resolved, format: Format) -> Report {
+/// Describes a key: its meaning, its effective value and the origin of that value.
+pub fn explain(name: &str, settings: &ResolvedConfig, format: Format) -> Report {
     let server = table::server_key(name);
     let keys = [server, table::topic_key(name), table::group_key(name)].into_iter().flatten();
-    let found: Vec<(Explained, &Key)> = keys.map(|key| (explained(key, name, settings), key)).collect();
+    let found: Vec<(KeyDetails, &Key)> = keys.map(|key| (describe_key(key, name, settings), key)).collect();
     let output = match (found.is_empty(), format) {
-        (true, _) => return unexplained(name),
-        (false, Format::Json) => json(&found.iter().map(|(explained, _)| explained).collect::<Vec<_>>()),
+        (true, _) => return explain_undeclared(name),
+        (false, Format::Json) => to_json(&found.iter().map(|(details, _)| details).collect::<Vec<_>>()),
         (false, Format::Text) => {
-            found.iter().map(|(explained, key)| in_prose(explained, key)).collect::<Vec<_>>().join("\n")
+            found.iter().map(|(details, key)| format_details(details, key)).collect::<Vec<_>>().join("\n")
         }
     };
     Report { output, has_errors: false }
 }
 
-/// What a start with this file, and nothing else, would complain about.
+/// Reports the problems that a node would find if it were started with only this file.
 pub fn check(file: File<'_>, format: Format) -> Report {
     let (_, problems) = NodeConfig::load(Some(file), [], &[]);
     let count = |level| problems.iter().filter(|problem| problem.level == level).count();
     let (errors, warnings, notes) = (count(Level::Error), count(Level::Warning), count(Level::Note));
     let output = match format {
-        Format::Json => json(&Checked { file: file.name, errors, warnings, notes, problems: &problems }),
+        Format::Json => to_json(&CheckResult { file: file.name, errors, warnings, notes, problems: &problems }),
         Format::Text => {
             let lines: String = problems.iter().map(|problem| format!("{problem}\n")).collect();
-            let verdict = if errors == 0 { "a node can start with it" } else { "no node starts with it" };
-            let counts = [counted(errors, "error"), counted(warnings, "warning"), counted(notes, "note")].join(", ");
+            let verdict = if errors == 0 { "valid" } else { "invalid" };
+            let counts =
+                [pluralize(errors, "error"), pluralize(warnings, "warning"), pluralize(notes, "note")].join(", ");
             format!("{lines}{}: {verdict} ({counts})\n", file.name)
         }
     };
     Report { output, has_errors: has_errors(&problems) }
 }
 
-fn listed(key: &Key) -> Listed {
-    Listed {
+fn summarize_key(key: &Key) -> KeySummary {
+    KeySummary {
         name: key.name,
         r#type: key.kind.to_string(),
         default: key.default().to_string(),
@@ -139,74 +146,75 @@ fn listed(key: &Key) -> Listed {
     }
 }
 
-fn explained(key: &'static Key, name: &str, settings: &Resolved) -> Explained {
-    let is_of_server = !matches!(key.scope, Scope::Topic | Scope::Group);
-    let setting = settings.setting(name).or_else(|| settings.setting(key.name)).filter(|_| is_of_server);
+fn describe_key(key: &'static Key, name: &str, settings: &ResolvedConfig) -> KeyDetails {
+    let is_server_key = !matches!(key.scope, Scope::Topic | Scope::Group);
+    let setting = settings.setting(name).or_else(|| settings.setting(key.name)).filter(|_| is_server_key);
     let (value, set_by) = match setting {
         Some(setting) => (setting.value.clone(), &setting.origin),
         None => settings.inherited(key),
     };
     let overridden = setting.map_or(&[][..], |setting| &setting.overridden);
-    let overrides =
-        overridden.iter().map(|(value, set_by)| Overridden { value: key.shown(value), set_by: set_by.clone() });
-    let falls_back = |other: &&Key| is_of_server && other.synonyms.iter().any(|synonym| synonym.name == key.name);
-    Explained {
-        key: listed(key),
-        value: key.shown(&value),
+    let overrides = overridden
+        .iter()
+        .map(|(value, set_by)| OverriddenValue { value: key.display_value(value), set_by: set_by.clone() });
+    let falls_back = |other: &&Key| is_server_key && other.synonyms.iter().any(|synonym| synonym.name == key.name);
+    KeyDetails {
+        key: summarize_key(key),
+        value: key.display_value(&value),
         set_by: set_by.clone(),
         overrides: overrides.collect(),
-        ignored: reason_to_ignore(key.name),
-        not_served: why_unserved(key),
-        kafka_default: key.kafka_preset,
-        expected: key.expects(),
+        ignored: ignore_reason(key.name),
+        not_served: unsupported_reason(key),
+        kafka_default: key.kafka_default,
+        expected: key.describe_expected(),
         aliases: key.aliases,
         flag: key.flag,
-        variables: if is_of_server { variables(key).to_vec() } else { Vec::new() },
+        variables: if is_server_key { variable_names(key).to_vec() } else { Vec::new() },
         falls_back_to: key.synonyms.iter().map(|synonym| synonym.name).collect(),
         default_of: table::all().filter(falls_back).map(|other| other.name).collect(),
     }
 }
 
-fn in_prose(explained: &Explained, key: &Key) -> String {
-    let in_words = |text: &str| {
-        let words = key.parse(text).ok().and_then(|value| key.in_words(&value));
-        words.map_or_else(|| dash(text.to_owned()), |words| format!("{text} ({words})"))
+fn format_details(details: &KeyDetails, key: &Key) -> String {
+    let humanize = |text: &str| {
+        let words = key.parse(text).ok().and_then(|value| key.humanize(&value));
+        words.map_or_else(|| dash_if_empty(text.to_owned()), |words| format!("{text} ({words})"))
     };
     let set_by = |value: &str, origin: &Origin| match origin {
-        Origin::Default => format!("{}, the default", in_words(value)),
-        origin => format!("{}, set by {origin}", in_words(value)),
+        Origin::Default => format!("{}, the default", humanize(value)),
+        origin => format!("{}, set by {origin}", humanize(value)),
     };
-    let mut facts = vec![("value", set_by(&explained.value, &explained.set_by))];
-    facts.extend(explained.ignored.map(|reason| ("ignored", reason.to_owned())));
-    facts.extend(explained.not_served.map(|why| ("not served", why.to_owned())));
-    facts.extend(explained.overrides.iter().map(|weaker| ("overrides", set_by(&weaker.value, &weaker.set_by))));
-    facts.push(("default", in_words(&explained.key.default)));
-    facts.extend(explained.kafka_default.map(|theirs| ("in Kafka", in_words(theirs))));
-    facts.push(("expected", format!("{} ({})", explained.expected, explained.key.r#type)));
-    let when = if explained.key.dynamic { "may change at run time" } else { "read at start" };
-    facts.push(("scope", format!("{}: {when}", explained.key.scope)));
-    let mut names: Vec<String> = explained.flag.map(str::to_owned).into_iter().collect();
-    names.extend(explained.variables.iter().cloned());
-    names.extend(explained.aliases.iter().map(|alias| (*alias).to_owned()));
-    let also = [
-        ("also", names.join(", ")),
-        ("falls back", explained.falls_back_to.join(", ")),
-        ("default of", explained.default_of.join(", ")),
+    let mut fields = vec![("value", set_by(&details.value, &details.set_by))];
+    fields.extend(details.ignored.map(|reason| ("ignored", reason.to_owned())));
+    fields.extend(details.not_served.map(|reason| ("unsupported", reason.to_owned())));
+    fields.extend(details.overrides.iter().map(|old| ("overrides", set_by(&old.value, &old.set_by))));
+    fields.push(("default", humanize(&details.key.default)));
+    fields.extend(details.kafka_default.map(|default| ("in Kafka", humanize(default))));
+    fields.push(("expected", format!("{} ({})", details.expected, details.key.r#type)));
+    let when = if details.key.dynamic { "can be changed at runtime" } else { "read at startup" };
+    fields.push(("scope", format!("{}: {when}", details.key.scope)));
+    let mut names: Vec<String> = details.flag.map(str::to_owned).into_iter().collect();
+    names.extend(details.variables.iter().cloned());
+    names.extend(details.aliases.iter().map(|alias| (*alias).to_owned()));
+    let related = [
+        ("aliases", names.join(", ")),
+        ("falls back", details.falls_back_to.join(", ")),
+        ("default of", details.default_of.join(", ")),
     ];
-    facts.extend(also.into_iter().filter(|(_, names)| !names.is_empty()));
-    let rows: Vec<Vec<String>> = facts.into_iter().map(|(what, fact)| vec![format!("  {what}"), fact]).collect();
-    format!("{}\n{}\n{}", explained.key.name, wrapped(explained.key.doc), columns(&rows))
+    fields.extend(related.into_iter().filter(|(_, names)| !names.is_empty()));
+    let rows: Vec<Vec<String>> = fields.into_iter().map(|(label, text)| vec![format!("  {label}"), text]).collect();
+    format!("{}\n{}\n{}", details.key.name, wrap(details.key.doc), format_columns(&rows))
 }
 
-fn unexplained(name: &str) -> Report {
-    match ignored::key(name) {
+fn explain_undeclared(name: &str) -> Report {
+    match ignored::rule_for_key(name) {
         Some(row) => Report { output: format!("{name} is ignored: {}\n", row.reason), has_errors: false },
-        None => Report { output: format!("{}\n", unknown(name)), has_errors: true },
+        None => Report { output: format!("{}\n", unknown_key_message(name)), has_errors: true },
     }
 }
 
-/// Rows with their columns aligned; the last one is as wide as it likes.
-fn columns(rows: &[Vec<String>]) -> String {
+/// Formats rows as left-aligned columns.
+fn format_columns(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
     let widths: Vec<usize> = (0..count).map(|column| width(column).unwrap_or(0)).collect();
@@ -217,8 +225,8 @@ fn columns(rows: &[Vec<String>]) -> String {
     rows.iter().map(line).collect()
 }
 
-/// Prose in indented lines that fit a terminal.
-fn wrapped(text: &str) -> String {
+/// Wraps and indents text for a terminal.
+fn wrap(text: &str) -> String {
     const WIDTH: usize = 96;
     let mut lines = String::new();
     let mut width = 0;
@@ -234,15 +242,15 @@ fn wrapped(text: &str) -> String {
     lines + "\n"
 }
 
-fn dash(text: String) -> String {
+fn dash_if_empty(text: String) -> String {
     if text.is_empty() { "-".to_owned() } else { text }
 }
 
-fn counted(count: usize, noun: &str) -> String {
+fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-fn json<T: Serialize>(value: &T) -> String {
-    let text = serde_json::to_string_pretty(value).expect("reports are plain trees with text for keys");
+fn to_json<T: Serialize>(value: &T) -> String {
+    let text = serde_json::to_string_pretty(value).expect("reports always serialize to JSON");
     format!("{text}\n")
 }

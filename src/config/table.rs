@@ -1,13 +1,13 @@
-//! All rows together: looking a key up, and finding what somebody may have meant.
+//! Looks up keys across all key tables, and suggests corrections for misspelled names.
 //!
-//! There are three realms, because Kafka uses some names in two of them: the server's keys (files, variables, flags and
-//! brokers' dynamic settings), topics' keys and groups' keys.
+//! Kafka reuses some names, so there are three namespaces: server keys (set in files, variables, flags and dynamic
+//! broker configs), topic keys and group keys.
 
 use super::key::Key;
 use super::{broker, group, node, topic, unread};
 use crate::base::spelling;
 
-/// The server's keys.
+/// Returns all server keys.
 pub fn server() -> impl Iterator<Item = &'static Key> {
     let tables = [
         node::STATIC,
@@ -19,11 +19,11 @@ pub fn server() -> impl Iterator<Item = &'static Key> {
         group::SERVER,
         group::SERVER_DYNAMIC,
     ];
-    tables.into_iter().flatten().chain(unread())
+    tables.into_iter().flatten().chain(ignored_keys())
 }
 
-/// Those of them that have no effect.
-pub(super) fn unread() -> impl Iterator<Item = &'static Key> {
+/// Returns the server keys that are accepted but have no effect.
+pub(super) fn ignored_keys() -> impl Iterator<Item = &'static Key> {
     [unread::STATIC, unread::PER_BROKER, unread::CLUSTER_WIDE].into_iter().flatten()
 }
 
@@ -47,15 +47,14 @@ pub fn group_key(name: &str) -> Option<&'static Key> {
     group().iter().find(|key| key.name == name)
 }
 
-/// A server's key by its name or an alias. `listener.name.<listener>.[<mechanism>.]<key>` is that key too, for one
-/// listener.
+/// Finds a server key by name, alias or per-listener name (`listener.name.<listener>.[<mechanism>.]<key>`).
 pub fn server_key(name: &str) -> Option<&'static Key> {
-    let known = |name: &str| server().find(|key| key.name == name || key.aliases.contains(&name));
-    known(name).or_else(|| for_listener(name).find_map(known).filter(|key| is_per_listener(key)))
+    let lookup = |name: &str| server().find(|key| key.name == name || key.aliases.contains(&name));
+    lookup(name).or_else(|| strip_listener_prefix(name).find_map(lookup).filter(|key| is_per_listener(key)))
 }
 
-/// What is left of a per-listener name without the listener, and without listener and mechanism.
-pub(super) fn for_listener(name: &str) -> impl Iterator<Item = &str> {
+/// Returns the candidate keys in a per-listener name: without the listener, then also without the mechanism.
+pub(super) fn strip_listener_prefix(name: &str) -> impl Iterator<Item = &str> {
     let key = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')).map(|(_, key)| key);
     let without_mechanism = key.and_then(|rest| rest.split_once('.')).map(|(_, key)| key);
     key.into_iter().chain(without_mechanism)
@@ -66,7 +65,7 @@ fn is_per_listener(key: &Key) -> bool {
     key.name.starts_with("sasl.") || key.name.starts_with("ssl.") || BY_LISTENER.contains(&key.name)
 }
 
-/// The key that somebody who wrote `name` most likely meant.
+/// Returns the key name or alias that is closest to a misspelled `name`.
 pub fn nearest(name: &str, keys: impl Iterator<Item = &'static Key>) -> Option<&'static str> {
     spelling::nearest(name, keys.flat_map(|key| key.aliases.iter().chain([&key.name])).copied())
 }

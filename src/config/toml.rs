@@ -1,46 +1,47 @@
-//! The same settings as TOML: tables join with dots, so `[log] retention.ms = 1000` is `log.retention.ms=1000`.
+//! A parser for TOML config files. Table names are joined with dots: `[log] retention.ms` is `log.retention.ms`.
 
 use std::ops::Range;
 
 use ::toml::Spanned;
 use ::toml::de::{DeTable, DeValue};
 
-use super::properties::{Entry, Malformed};
+use super::properties::{Entry, SyntaxError};
 
-/// Reads all settings, also those after one that cannot be read; in the order of their lines.
-pub(super) fn parse(text: &str) -> (Vec<Entry>, Vec<Malformed>) {
+/// Parses a TOML file, continuing after syntax errors. Returns the entries in line order.
+pub(super) fn parse(text: &str) -> (Vec<Entry>, Vec<SyntaxError>) {
     let (document, errors) = DeTable::parse_recoverable(text);
-    let malformed = errors
-        .iter()
-        .map(|error| Malformed { line: line_of(text, error.span().unwrap_or(0..0)), why: error.message().to_owned() });
-    let mut walk = Walk { text, entries: Vec::new(), malformed: malformed.collect() };
-    walk.table("", document.get_ref());
-    walk.entries.sort_by_key(|entry| entry.line);
-    (walk.entries, walk.malformed)
+    let malformed = errors.iter().map(|error| SyntaxError {
+        line: line_number(text, error.span().unwrap_or(0..0)),
+        reason: error.message().to_owned(),
+    });
+    let mut flattener = Flattener { text, entries: Vec::new(), malformed: malformed.collect() };
+    flattener.table("", document.get_ref());
+    flattener.entries.sort_by_key(|entry| entry.line);
+    (flattener.entries, flattener.malformed)
 }
 
-struct Walk<'a> {
+struct Flattener<'a> {
     text: &'a str,
     entries: Vec<Entry>,
-    malformed: Vec<Malformed>,
+    malformed: Vec<SyntaxError>,
 }
 
-impl Walk<'_> {
+impl Flattener<'_> {
     fn table(&mut self, prefix: &str, table: &DeTable<'_>) {
         for (name, value) in table {
             let key =
                 if prefix.is_empty() { name.get_ref().to_string() } else { format!("{prefix}.{}", name.get_ref()) };
-            let line = line_of(self.text, name.span());
+            let line = line_number(self.text, name.span());
             match value.get_ref() {
                 DeValue::Table(inner) => self.table(&key, inner),
-                leaf => match text_of(leaf) {
+                leaf => match to_property_value(leaf) {
                     Some(value) => self.entries.push(Entry { line, key, value }),
                     None => {
-                        let why = format!(
-                            "{key} is a {}: expected text, a number, true, false or a list of these",
+                        let reason = format!(
+                            "{key} is a {}: expected a string, number, boolean or list of these",
                             leaf.type_str()
                         );
-                        self.malformed.push(Malformed { line, why });
+                        self.malformed.push(SyntaxError { line, reason });
                     }
                 },
             }
@@ -48,22 +49,22 @@ impl Walk<'_> {
     }
 }
 
-/// A value as a property file would write it.
-fn text_of(value: &DeValue<'_>) -> Option<String> {
+/// Converts a TOML value to its properties-file form, or returns `None` if it has none.
+fn to_property_value(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),
         DeValue::Integer(number) => Some(i64::from_str_radix(number.as_str(), number.radix()).ok()?.to_string()),
         DeValue::Float(number) => Some(number.as_str().to_owned()),
-        DeValue::Boolean(is) => Some(is.to_string()),
+        DeValue::Boolean(flag) => Some(flag.to_string()),
         DeValue::Array(elements) => {
             let elements = elements.iter().map(Spanned::get_ref);
-            let elements = elements.map(|element| if element.is_array() { None } else { text_of(element) });
+            let elements = elements.map(|element| if element.is_array() { None } else { to_property_value(element) });
             Some(elements.collect::<Option<Vec<String>>>()?.join(","))
         }
         DeValue::Datetime(_) | DeValue::Table(_) => None,
     }
 }
 
-fn line_of(text: &str, span: Range<usize>) -> usize {
+fn line_number(text: &str, span: Range<usize>) -> usize {
     text.bytes().take(span.start).filter(|byte| *byte == b'\n').count() + 1
 }

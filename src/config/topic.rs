@@ -1,15 +1,15 @@
-//! A topic's keys. While a topic has no value of its own, the server's key of the same meaning counts.
+//! Topic keys. A key that a topic does not set inherits its value from the corresponding server key.
 
-use super::key::{Allowed, DAY, GIB, HOUR, Key, LONG_MAX, MIB, MINUTE, Scope};
-use super::key::{boolean, double, int, list, long, same, scoped, text, times};
-use crate::base::limits::BATCH_BYTES_MAX;
+use super::key::{Constraint, DAY, GIB, HOUR, Key, LONG_MAX, MIB, MINUTE, Scope};
+use super::key::{boolean, double, int, list, long, scaled_synonym, scoped, synonym, text};
+use crate::base::limits::MAX_BATCH_BYTES;
 
 pub(super) const DURABILITY: &[&str] = &["replicated", "interval", "fsync"];
 pub(super) const COMPRESSION: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 pub(super) const CLEANUP: &[&str] = &["delete", "compact"];
 pub(super) const TIMESTAMP: &[&str] = &["CreateTime", "LogAppendTime"];
 
-const THROTTLED: Allowed = Allowed::Form("PARTITION:BROKER or *", |pair| {
+const THROTTLED: Constraint = Constraint::Format("PARTITION:BROKER or *", |pair| {
     let number = |text: &str| text.parse::<u32>().is_ok();
     pair == "*" || pair.split_once(':').is_some_and(|(partition, broker)| number(partition) && number(broker))
 });
@@ -17,145 +17,145 @@ const THROTTLED: Allowed = Allowed::Form("PARTITION:BROKER or *", |pair| {
 pub(super) const KEYS: &[Key] = &scoped(
     Scope::Topic,
     [
-        // How safe a record is.
-        text("durability", "replicated").one_of(DURABILITY).from(&[same("dohle.durability")]).doc(
-            "What an acknowledgement promises: replicated (written by all in-sync replicas, as in Kafka), \
-            interval (also on disk within flush.ms) or fsync (on their disks first).",
+        // Durability.
+        text("durability", "replicated").one_of(DURABILITY).inherits(&[synonym("dohle.durability")]).doc(
+            "Guarantee that an acknowledged write has: replicated (written by all in-sync replicas, as in Kafka), \
+             interval (also flushed within flush.ms) or fsync (flushed by all of them before the acknowledgement).",
         ),
         int("min.insync.replicas", 1)
             .at_least(1)
-            .from(&[same("min.insync.replicas")])
-            .doc("How many replicas must be in sync for a write with acks=all to be accepted."),
+            .inherits(&[synonym("min.insync.replicas")])
+            .doc("Minimum number of in-sync replicas needed to accept a write with acks=all."),
         boolean("unclean.leader.election.enable", false)
-            .from(&[same("unclean.leader.election.enable")])
-            .doc("Whether a replica that may lack acknowledged records can become leader when nobody else is left."),
+            .inherits(&[synonym("unclean.leader.election.enable")])
+            .doc("Whether a replica that may lack acknowledged records can be elected leader as a last resort."),
         long("flush.messages", LONG_MAX)
             .at_least(1)
-            .from(&[same("log.flush.interval.messages")])
-            .doc("After how many records a partition is written through to the disk."),
+            .inherits(&[synonym("log.flush.interval.messages")])
+            .doc("Number of records after which a partition is flushed to disk."),
         long("flush.ms", LONG_MAX)
             .at_least(0)
-            .from(&[same("log.flush.interval.ms"), same("log.flush.scheduler.interval.ms")])
-            .doc("How long a record may wait before it is written through to the disk."),
-        // What is kept.
+            .inherits(&[synonym("log.flush.interval.ms"), synonym("log.flush.scheduler.interval.ms")])
+            .doc("Maximum time before an appended record is flushed to disk."),
+        // Retention and compaction.
         list("cleanup.policy", "delete")
             .one_of(CLEANUP)
-            .from(&[same("log.cleanup.policy")])
-            .doc("Whether old segments are deleted, compacted to the last record of each key, both, or kept forever."),
+            .inherits(&[synonym("log.cleanup.policy")])
+            .doc("Cleanup of old segments: delete, compact (keep the last record per key), both, or empty for none."),
         long("retention.ms", 7 * DAY)
             .at_least(-1)
-            .from(&[
-                same("log.retention.ms"),
-                times("log.retention.minutes", MINUTE),
-                times("log.retention.hours", HOUR),
+            .inherits(&[
+                synonym("log.retention.ms"),
+                scaled_synonym("log.retention.minutes", MINUTE),
+                scaled_synonym("log.retention.hours", HOUR),
             ])
-            .doc("How long records are kept before their segment may be deleted; -1 is forever."),
+            .doc("Time that records are kept before their segment may be deleted, or -1 for no limit."),
         long("retention.bytes", -1)
-            .from(&[same("log.retention.bytes")])
-            .doc("How large a partition may grow before its oldest segments are deleted; -1 is without limit."),
+            .inherits(&[synonym("log.retention.bytes")])
+            .doc("Partition size above which the oldest segments are deleted, or -1 for no limit."),
         long("file.delete.delay.ms", MINUTE)
             .at_least(0)
-            .from(&[same("log.segment.delete.delay.ms")])
-            .doc("How long the files of a deleted segment stay for readers that still hold them."),
+            .inherits(&[synonym("log.segment.delete.delay.ms")])
+            .doc("Delay before the files of a deleted segment are removed, so that reads in progress can finish."),
         long("delete.retention.ms", DAY)
             .at_least(0)
-            .from(&[same("log.cleaner.delete.retention.ms")])
-            .doc("How long a compacted topic keeps the marker of a deleted key, so that slow readers see it."),
+            .inherits(&[synonym("log.cleaner.delete.retention.ms")])
+            .doc("Time that a compacted topic keeps tombstones, so that slow consumers see the deletions."),
         double("min.cleanable.dirty.ratio", 0.5)
-            .allow(Allowed::Ratio)
-            .from(&[same("log.cleaner.min.cleanable.ratio")])
-            .doc("Which share of a log must be uncompacted before compaction is worth its work."),
+            .allow(Constraint::Ratio)
+            .inherits(&[synonym("log.cleaner.min.cleanable.ratio")])
+            .doc("Fraction of a log that must be uncompacted before the log is compacted."),
         long("min.compaction.lag.ms", 0)
             .at_least(0)
-            .from(&[same("log.cleaner.min.compaction.lag.ms")])
-            .doc("How long a record stays untouched by compaction."),
+            .inherits(&[synonym("log.cleaner.min.compaction.lag.ms")])
+            .doc("Minimum age of a record before compaction may remove it."),
         long("max.compaction.lag.ms", LONG_MAX)
             .at_least(1)
-            .from(&[same("log.cleaner.max.compaction.lag.ms")])
-            .doc("After how long a record must have been considered by compaction."),
-        // How it lies on disk.
+            .inherits(&[synonym("log.cleaner.max.compaction.lag.ms")])
+            .doc("Maximum time before a record is considered for compaction."),
+        // Segments and indexes.
         int("segment.bytes", GIB)
             .at_least(MIB)
-            .from(&[same("log.segment.bytes")])
-            .doc("How large a segment file grows before the next one is begun."),
+            .inherits(&[synonym("log.segment.bytes")])
+            .doc("Size at which a log segment is rolled."),
         long("segment.ms", 7 * DAY)
             .at_least(1)
-            .from(&[same("log.roll.ms"), times("log.roll.hours", HOUR)])
-            .doc("After how long a segment is closed even if it is not full."),
+            .inherits(&[synonym("log.roll.ms"), scaled_synonym("log.roll.hours", HOUR)])
+            .doc("Age at which a segment is rolled even if it is not full."),
         long("segment.jitter.ms", 0)
             .at_least(0)
-            .from(&[same("log.roll.jitter.ms"), times("log.roll.jitter.hours", HOUR)])
-            .doc("At most this much is taken off segment.ms at random, so that partitions do not roll together."),
+            .inherits(&[synonym("log.roll.jitter.ms"), scaled_synonym("log.roll.jitter.hours", HOUR)])
+            .doc("Maximum random time subtracted from segment.ms, so that partitions do not all roll at once."),
         int("segment.index.bytes", 10 * MIB)
             .at_least(4)
-            .from(&[same("log.index.size.max.bytes")])
-            .doc("How large the index of a segment may grow; a full index closes the segment."),
+            .inherits(&[synonym("log.index.size.max.bytes")])
+            .doc("Maximum size of a segment's index. The segment is rolled when its index is full."),
         int("index.interval.bytes", 4096)
             .at_least(0)
-            .from(&[same("log.index.interval.bytes")])
-            .doc("How many bytes of records lie between two entries of an index."),
+            .inherits(&[synonym("log.index.interval.bytes")])
+            .doc("Bytes of records between two consecutive entries of a segment's index."),
         boolean("preallocate", false)
-            .from(&[same("log.preallocate")])
-            .doc("Whether the whole space of a new segment is reserved when it is begun."),
-        // What is accepted.
+            .inherits(&[synonym("log.preallocate")])
+            .doc("Whether disk space for a whole segment is reserved when it is created."),
+        // Batch size, compression and timestamps.
         int("max.message.bytes", 1_048_588)
-            .allow(Allowed::Within(0, BATCH_BYTES_MAX as i64))
-            .from(&[same("message.max.bytes")])
-            .doc("The largest batch a producer may send, as it is on the wire."),
+            .allow(Constraint::Within(0, MAX_BATCH_BYTES as i64))
+            .inherits(&[synonym("message.max.bytes")])
+            .doc("Maximum size of a produced record batch, as sent over the network."),
         text("compression.type", "producer")
             .one_of(COMPRESSION)
-            .from(&[same("compression.type")])
-            .doc("How batches are stored: as the producer compressed them, or in one codec."),
-        boolean("compression.validation.enable", true).from(&[same("dohle.compression.validation.enable")]).doc(
-            "Whether the records of compressed batches are checked when they are produced, as Kafka does. If not, \
-            producing costs less, and a batch that cannot be read stops every consumer of its partition.",
+            .inherits(&[synonym("compression.type")])
+            .doc("Codec that batches are stored with. The value producer keeps the producer's codec."),
+        boolean("compression.validation.enable", true).inherits(&[synonym("dohle.compression.validation.enable")]).doc(
+            "Whether the broker validates the records inside compressed batches, as Kafka does. Disabling this makes \
+             producing cheaper, but an unreadable batch then blocks every consumer of its partition.",
         ),
         int("compression.gzip.level", -1)
-            .allow(Allowed::WithinOr(1, 9, -1))
-            .from(&[same("compression.gzip.level")])
-            .doc("The level when compression.type is gzip; -1 is the codec's own default."),
+            .allow(Constraint::WithinOr(1, 9, -1))
+            .inherits(&[synonym("compression.gzip.level")])
+            .doc("Compression level if compression.type is gzip. -1 selects the codec's default."),
         int("compression.lz4.level", 9)
-            .allow(Allowed::Within(1, 17))
-            .from(&[same("compression.lz4.level")])
-            .doc("The level when compression.type is lz4."),
+            .allow(Constraint::Within(1, 17))
+            .inherits(&[synonym("compression.lz4.level")])
+            .doc("Level used if compression.type is lz4."),
         int("compression.zstd.level", 3)
-            .allow(Allowed::Within(-131_072, 22))
-            .from(&[same("compression.zstd.level")])
-            .doc("The level when compression.type is zstd."),
+            .allow(Constraint::Within(-131_072, 22))
+            .inherits(&[synonym("compression.zstd.level")])
+            .doc("Level used if compression.type is zstd."),
         text("message.timestamp.type", "CreateTime")
             .one_of(TIMESTAMP)
-            .from(&[same("log.message.timestamp.type")])
-            .doc("Whether a record carries the time its producer gave it, or the time it was appended."),
+            .inherits(&[synonym("log.message.timestamp.type")])
+            .doc("Source of record timestamps: the producer (CreateTime) or the broker (LogAppendTime)."),
         long("message.timestamp.before.max.ms", LONG_MAX)
             .at_least(0)
-            .from(&[same("log.message.timestamp.before.max.ms")])
-            .doc("How far a producer's timestamp may lie in the past."),
+            .inherits(&[synonym("log.message.timestamp.before.max.ms")])
+            .doc("Maximum time by which a produced timestamp may be behind the broker's clock."),
         long("message.timestamp.after.max.ms", HOUR)
             .at_least(0)
-            .from(&[same("log.message.timestamp.after.max.ms")])
-            .doc("How far a producer's timestamp may lie in the future."),
-        // How fast it is copied.
+            .inherits(&[synonym("log.message.timestamp.after.max.ms")])
+            .doc("Maximum time by which a produced timestamp may be ahead of the broker's clock."),
+        // Replication throttling.
         list("leader.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Kafka's list of throttled replicas; here all that are being added are throttled."),
+            .doc("Replicas to throttle in Kafka. Dohle throttles all replicas that a reassignment is adding."),
         list("follower.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Kafka's list of throttled replicas; here all that are being added are throttled."),
-        // Tiered storage, which Dohle does not have: listed because Kafka's tools ask for every topic key.
+            .doc("Replicas to throttle in Kafka. Dohle throttles all replicas that a reassignment is adding."),
+        // Dohle has no tiered storage. These keys are declared because Kafka's tools request every topic key.
         boolean("remote.storage.enable", false)
             .one_of(&["false"])
-            .doc("Kafka's tiered storage, which Dohle does not have: a topic stays on the brokers' disks."),
+            .doc("Whether the topic uses tiered storage. Must be false, because Dohle has no tiered storage."),
         boolean("remote.log.copy.disable", false)
-            .doc("Whether a tiered topic stops copying segments away; without tiered storage it means nothing."),
+            .doc("Whether uploads to tiered storage are paused. Has no effect in Dohle."),
         boolean("remote.log.delete.on.disable", false)
-            .doc("Whether turning tiered storage off deletes what it holds; without tiered storage it means nothing."),
+            .doc("Whether disabling tiered storage deletes the remote data. Has no effect in Dohle."),
         long("local.retention.ms", -2)
             .at_least(-2)
-            .from(&[same("log.local.retention.ms")])
-            .doc("How long a tiered topic keeps segments locally; -2 is as long as retention.ms."),
+            .inherits(&[synonym("log.local.retention.ms")])
+            .doc("Local retention time of a tiered topic, or -2 to use retention.ms."),
         long("local.retention.bytes", -2)
             .at_least(-2)
-            .from(&[same("log.local.retention.bytes")])
-            .doc("How much a tiered topic keeps locally; -2 is as much as retention.bytes."),
+            .inherits(&[synonym("log.local.retention.bytes")])
+            .doc("Local retention size of a tiered topic, or -2 to use retention.bytes."),
     ],
 );

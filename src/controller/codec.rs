@@ -1,218 +1,222 @@
-//! Commands and replies as `proto/controller.proto` writes them, between brokers and controllers.
+//! Converts controller commands and replies to and from the messages in `proto/controller.proto`.
 //!
-//! Invariants: decoding is total; what cannot be understood is an error that says which part.
-//! Absent on purpose: the commands that a controller gives only to itself (`CreateCluster`, `Activate`, `Fence`).
+//! Decoding never panics: invalid input gives an error that names the bad field. Commands that a controller only
+//! submits to itself, such as `CreateCluster`, `Activate` and `Fence`, have no encoding.
 
 use super::{
     AdoptStrays, AlterConfigs, AlterPartition, AlterPartitions, AlterReassignments, AlteredConfig, AlteredPartition,
     Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, CreatedTopic,
-    DeleteTopics, DeletedTopic, ElectLeaders, ElectionKind, FeatureUpdate, GrownTopic, IsrMember, MorePartitions,
-    NewTopic, PartitionOutcome, ProducerIdBlock, Reassignment, Refusal, Refused, Register, Reply, ReportFull,
-    TakeOffline, TopicName, TopicShape, Unfence, UpdateFeatures,
+    DeleteTopics, DeletedTopic, ElectLeaders, ElectionKind, ExpandedTopic, FeatureUpdate, IsrMember, NewPartitions,
+    NewTopic, PartitionOutcome, ProducerIdBlock, Reassignment, Register, Rejection, RejectionCode, Reply, ReportFull,
+    TakeOffline, TopicRef, TopicSummary, Unfence, UpdateFeatures,
 };
 use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch, PartitionIndex,
     ProducerId, TopicId, Uuid,
 };
-use crate::metadata::codec::{Malformed, decode_registration, encode_registration};
-use crate::metadata::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
+use crate::metadata::codec::{MalformedRecord, decode_registration, encode_registration};
+use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use crate::metadata::report_codec::{decode_log_ends, decode_strays, encode_log_ends, encode_strays};
 use crate::rpc::controller as proto;
-use crate::rpc::metadata::{Everything, TopicLogs};
+use crate::rpc::metadata::{Empty, TopicLogs};
 use bytes::Bytes;
 use proto::submit_reply::Result as Kind;
-use proto::submit_request::Command as Asked;
+use proto::submit_request::Command as Request;
 
-/// A command as a broker sends it; none if only a controller gives it, to itself.
-pub fn encode_command(command: &Command) -> Option<Asked> {
+/// Encodes a command for the active controller. Returns `None` for commands that are internal to the controller.
+pub fn encode_command(command: &Command) -> Option<Request> {
     Some(match command {
         Command::CreateCluster(_) | Command::Activate { .. } | Command::ReserveNodeId { .. } | Command::Fence(_) => {
             return None;
         }
         Command::AllocateNodeId { directory } => {
-            Asked::AllocateNodeId(proto::AllocateNodeId { directory_id: id(directory.0) })
+            Request::AllocateNodeId(proto::AllocateNodeId { directory_id: id(directory.0) })
         }
-        Command::Register(it) => Asked::Register(proto::Register {
+        Command::Register(it) => Request::Register(proto::Register {
             cluster_id: id(it.cluster.0),
             previous_epoch: it.previous_epoch.map(|epoch| epoch.0),
             registration: Some(encode_registration(it.node, BrokerEpoch(0), &it.registration)),
         }),
-        Command::Unfence(it) => {
-            Asked::Unfence(proto::Unfence { node_id: it.node.0, broker_epoch: it.epoch.0, applied: it.applied.0 })
-        }
+        Command::Unfence(it) => Request::Unfence(proto::Unfence {
+            node_id: it.node.0,
+            broker_epoch: it.epoch.0,
+            applied_index: it.applied.0,
+        }),
         Command::ShutDown { node, epoch } => {
-            Asked::ShutDown(proto::ShutDown { node_id: node.0, broker_epoch: epoch.0 })
+            Request::ShutDown(proto::ShutDown { node_id: node.0, broker_epoch: epoch.0 })
         }
-        Command::Drain { node, draining } => Asked::Drain(proto::Drain { node_id: node.0, draining: *draining }),
-        Command::Remove { node } => Asked::Remove(proto::Remove { node_id: node.0 }),
-        Command::TakeOffline(it) => Asked::TakeOffline(encode_take_offline(it)),
+        Command::Drain { node, draining } => Request::Drain(proto::Drain { node_id: node.0, draining: *draining }),
+        Command::Remove { node } => Request::Remove(proto::Remove { node_id: node.0 }),
+        Command::TakeOffline(it) => Request::TakeOffline(encode_take_offline(it)),
         Command::ReportDiskSize { node, epoch, bytes } => {
-            Asked::ReportDiskSize(proto::ReportDiskSize { node_id: node.0, broker_epoch: epoch.0, bytes: *bytes })
+            Request::ReportDiskSize(proto::ReportDiskSize { node_id: node.0, broker_epoch: epoch.0, bytes: *bytes })
         }
-        Command::ReportFull(it) => Asked::ReportFull(proto::ReportFull {
+        Command::ReportFull(it) => Request::ReportFullLogDirs(proto::ReportFullLogDirs {
             node_id: it.node.0,
             broker_epoch: it.epoch.0,
             log_dirs: it.log_dirs.clone(),
         }),
         Command::ReportLogEnds { node, epoch, log_ends } => {
-            Asked::ReportLogEnds(report(*node, *epoch, encode_log_ends(log_ends)))
+            Request::ReportLogEnds(encode_report(*node, *epoch, encode_log_ends(log_ends)))
         }
         Command::ReportStrays { node, epoch, strays } => {
-            Asked::ReportStrays(report(*node, *epoch, encode_strays(strays)))
+            Request::ReportStrays(encode_report(*node, *epoch, encode_strays(strays)))
         }
-        Command::AdoptStrays(it) => Asked::AdoptStrays(proto::AdoptStrays {
+        Command::AdoptStrays(it) => Request::AdoptStrays(proto::AdoptStrays {
             topic_id: id(it.topic.0),
             name: it.name.clone(),
             configs: encode_settings(&it.configs),
         }),
-        Command::PurgeStrays { topic } => Asked::PurgeStrays(proto::PurgeStrays { topic_id: id(topic.0) }),
-        Command::CreateTopics(it) => Asked::CreateTopics(proto::CreateTopics {
+        Command::PurgeStrays { topic } => Request::PurgeStrays(proto::PurgeStrays { topic_id: id(topic.0) }),
+        Command::CreateTopics(it) => Request::CreateTopics(proto::CreateTopics {
             topics: it.topics.iter().map(encode_new_topic).collect(),
             validate_only: it.validate_only,
         }),
-        Command::DeleteTopics(it) => Asked::DeleteTopics(proto::DeleteTopics {
-            topics: it.topics.iter().map(encode_topic_name).collect(),
+        Command::DeleteTopics(it) => Request::DeleteTopics(proto::DeleteTopics {
+            topics: it.topics.iter().map(encode_topic_ref).collect(),
             validate_only: it.validate_only,
         }),
-        Command::CreatePartitions(it) => Asked::CreatePartitions(proto::CreatePartitions {
-            topics: it.topics.iter().map(encode_more_partitions).collect(),
+        Command::CreatePartitions(it) => Request::CreatePartitions(proto::CreatePartitions {
+            topics: it.topics.iter().map(encode_new_partitions).collect(),
             validate_only: it.validate_only,
         }),
-        Command::AlterPartitions(it) => Asked::AlterPartitions(proto::AlterPartitions {
+        Command::AlterPartitions(it) => Request::AlterPartitions(proto::AlterPartitions {
             leader: it.leader.0,
             broker_epoch: it.epoch.0,
             partitions: it.partitions.iter().map(encode_alter_partition).collect(),
         }),
-        Command::ElectLeaders(it) => Asked::ElectLeaders(encode_elect_leaders(it)),
-        Command::AlterReassignments(it) => Asked::AlterReassignments(encode_reassignments(it)),
-        Command::AlterConfigs(it) => Asked::AlterConfigs(proto::AlterConfigs {
+        Command::ElectLeaders(it) => Request::ElectLeaders(encode_elect_leaders(it)),
+        Command::AlterReassignments(it) => Request::AlterReassignments(encode_reassignments(it)),
+        Command::AlterConfigs(it) => Request::AlterConfigs(proto::AlterConfigs {
             resources: it.resources.iter().map(encode_config_alteration).collect(),
             validate_only: it.validate_only,
         }),
-        Command::UpdateFeatures(it) => Asked::UpdateFeatures(encode_update_features(it)),
+        Command::UpdateFeatures(it) => Request::UpdateFeatures(encode_update_features(it)),
         Command::AllocateProducerIds { node, epoch } => {
-            Asked::AllocateProducerIds(proto::AllocateProducerIds { node_id: node.0, broker_epoch: epoch.0 })
+            Request::AllocateProducerIds(proto::AllocateProducerIds { node_id: node.0, broker_epoch: epoch.0 })
         }
     })
 }
 
-/// Reads what [`encode_command`] wrote.
-pub fn decode_command(command: Option<Asked>) -> Result<Command, Malformed> {
-    Ok(match command.ok_or(Malformed::UnknownKind)? {
-        Asked::AllocateNodeId(it) => Command::AllocateNodeId { directory: directory(&it.directory_id)? },
-        Asked::Register(it) => Command::Register(decode_register(it)?),
-        Asked::Unfence(it) => Command::Unfence(Unfence {
+/// Decodes a command that was encoded by [`encode_command`].
+pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedRecord> {
+    Ok(match command.ok_or(MalformedRecord::UnknownKind)? {
+        Request::AllocateNodeId(it) => Command::AllocateNodeId { directory: directory_id(&it.directory_id)? },
+        Request::Register(it) => Command::Register(decode_register(it)?),
+        Request::Unfence(it) => Command::Unfence(Unfence {
             node: NodeId(it.node_id),
             epoch: BrokerEpoch(it.broker_epoch),
-            applied: MetadataIndex(it.applied),
+            applied: MetadataIndex(it.applied_index),
         }),
-        Asked::ShutDown(it) => Command::ShutDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
-        Asked::Drain(it) => Command::Drain { node: NodeId(it.node_id), draining: it.draining },
-        Asked::Remove(it) => Command::Remove { node: NodeId(it.node_id) },
-        Asked::TakeOffline(it) => Command::TakeOffline(decode_take_offline(it)?),
-        Asked::ReportDiskSize(it) => {
+        Request::ShutDown(it) => Command::ShutDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
+        Request::Drain(it) => Command::Drain { node: NodeId(it.node_id), draining: it.draining },
+        Request::Remove(it) => Command::Remove { node: NodeId(it.node_id) },
+        Request::TakeOffline(it) => Command::TakeOffline(decode_take_offline(it)?),
+        Request::ReportDiskSize(it) => {
             Command::ReportDiskSize { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), bytes: it.bytes }
         }
-        Asked::ReportFull(it) => Command::ReportFull(ReportFull {
+        Request::ReportFullLogDirs(it) => Command::ReportFull(ReportFull {
             node: NodeId(it.node_id),
             epoch: BrokerEpoch(it.broker_epoch),
             log_dirs: it.log_dirs,
         }),
-        Asked::ReportLogEnds(it) => {
+        Request::ReportLogEnds(it) => {
             let log_ends = decode_log_ends(&it.topics)?.into();
             Command::ReportLogEnds { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_ends }
         }
-        Asked::ReportStrays(it) => {
+        Request::ReportStrays(it) => {
             let strays = decode_strays(it.topics)?.into();
             Command::ReportStrays { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), strays }
         }
-        Asked::AdoptStrays(it) => {
+        Request::AdoptStrays(it) => {
             let configs = decode_settings(it.configs);
             Command::AdoptStrays(AdoptStrays { topic: topic(&it.topic_id)?, name: it.name, configs })
         }
-        Asked::PurgeStrays(it) => Command::PurgeStrays { topic: topic(&it.topic_id)? },
-        Asked::CreateTopics(it) => {
+        Request::PurgeStrays(it) => Command::PurgeStrays { topic: topic(&it.topic_id)? },
+        Request::CreateTopics(it) => {
             let topics = it.topics.into_iter().map(decode_new_topic).collect::<Result<_, _>>()?;
             Command::CreateTopics(CreateTopics { topics, validate_only: it.validate_only })
         }
-        Asked::DeleteTopics(it) => {
-            let topics = it.topics.into_iter().map(decode_topic_name).collect::<Result<_, _>>()?;
+        Request::DeleteTopics(it) => {
+            let topics = it.topics.into_iter().map(decode_topic_ref).collect::<Result<_, _>>()?;
             Command::DeleteTopics(DeleteTopics { topics, validate_only: it.validate_only })
         }
-        Asked::CreatePartitions(it) => {
-            let topics = it.topics.into_iter().map(decode_more_partitions).collect();
+        Request::CreatePartitions(it) => {
+            let topics = it.topics.into_iter().map(decode_new_partitions).collect();
             Command::CreatePartitions(CreatePartitions { topics, validate_only: it.validate_only })
         }
-        Asked::AlterPartitions(it) => Command::AlterPartitions(AlterPartitions {
+        Request::AlterPartitions(it) => Command::AlterPartitions(AlterPartitions {
             leader: NodeId(it.leader),
             epoch: BrokerEpoch(it.broker_epoch),
             partitions: it.partitions.into_iter().map(decode_alter_partition).collect::<Result<_, _>>()?,
         }),
-        Asked::ElectLeaders(it) => Command::ElectLeaders(decode_elect_leaders(it)?),
-        Asked::AlterReassignments(it) => Command::AlterReassignments(decode_reassignments(it)?),
-        Asked::AlterConfigs(it) => {
+        Request::ElectLeaders(it) => Command::ElectLeaders(decode_elect_leaders(it)?),
+        Request::AlterReassignments(it) => Command::AlterReassignments(decode_reassignments(it)?),
+        Request::AlterConfigs(it) => {
             let resources = it.resources.into_iter().map(decode_config_alteration).collect::<Result<_, _>>()?;
             Command::AlterConfigs(AlterConfigs { resources, validate_only: it.validate_only })
         }
-        Asked::UpdateFeatures(it) => Command::UpdateFeatures(decode_update_features(it)?),
-        Asked::AllocateProducerIds(it) => {
+        Request::UpdateFeatures(it) => Command::UpdateFeatures(decode_update_features(it)?),
+        Request::AllocateProducerIds(it) => {
             Command::AllocateProducerIds { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
         }
     })
 }
 
-/// A reply as the active controller sends it.
+/// Encodes a reply of the active controller.
 pub fn encode_reply(reply: &Reply) -> Kind {
     match reply {
         Reply::Done => Kind::Done(proto::Done {}),
         Reply::NodeId(node) => Kind::NodeId(node.0),
         Reply::Registered { epoch } => Kind::RegisteredEpoch(epoch.0),
-        Reply::Unfenced(may_lead) => Kind::Unfenced(*may_lead),
-        Reply::ShuttingDown { still_leads } => Kind::StillLeads(*still_leads as u64),
+        Reply::Unfenced(is_active) => Kind::Unfenced(*is_active),
+        Reply::ShuttingDown { still_leads } => Kind::RemainingLeaders(*still_leads as u64),
         Reply::CreatedTopics(topics) => {
             Kind::CreatedTopics(proto::CreatedTopics { topics: topics.iter().map(encode_created_topic).collect() })
         }
         Reply::DeletedTopics(topics) => {
             Kind::DeletedTopics(proto::DeletedTopics { topics: topics.iter().map(encode_deleted_topic).collect() })
         }
-        Reply::GrownTopics(topics) => {
-            let grown =
-                |it: &GrownTopic| proto::GrownTopic { name: it.name.clone(), refused: encode_outcome(&it.outcome) };
-            Kind::GrownTopics(proto::GrownTopics { topics: topics.iter().map(grown).collect() })
+        Reply::ExpandedTopics(topics) => {
+            let convert = |it: &ExpandedTopic| proto::ExpandedTopic {
+                name: it.name.clone(),
+                rejection: encode_outcome(&it.outcome),
+            };
+            Kind::ExpandedTopics(proto::ExpandedTopics { topics: topics.iter().map(convert).collect() })
         }
         Reply::AlteredPartitions(partitions) => Kind::AlteredPartitions(proto::AlteredPartitions {
             partitions: partitions.iter().map(encode_altered_partition).collect(),
         }),
         Reply::PartitionOutcomes(partitions) => {
-            let elected = |it: &PartitionOutcome| proto::PartitionOutcome {
+            let convert = |it: &PartitionOutcome| proto::PartitionOutcome {
                 partition: Some(topic_partition(&it.topic, it.partition)),
-                refused: encode_outcome(&it.outcome),
+                rejection: encode_outcome(&it.outcome),
             };
-            Kind::PartitionOutcomes(proto::PartitionOutcomes { partitions: partitions.iter().map(elected).collect() })
+            Kind::PartitionOutcomes(proto::PartitionOutcomes { partitions: partitions.iter().map(convert).collect() })
         }
         Reply::AlteredConfigs(resources) => {
-            let altered = |it: &AlteredConfig| proto::AlteredConfig {
+            let convert = |it: &AlteredConfig| proto::AlteredConfig {
                 target: Some(encode_config_target(&it.target)),
-                refused: encode_outcome(&it.outcome),
+                rejection: encode_outcome(&it.outcome),
             };
-            Kind::AlteredConfigs(proto::AlteredConfigs { resources: resources.iter().map(altered).collect() })
+            Kind::AlteredConfigs(proto::AlteredConfigs { resources: resources.iter().map(convert).collect() })
         }
         Reply::ProducerIds(block) => Kind::ProducerIds(proto::ProducerIds { first: block.first.0, len: block.len }),
     }
 }
 
-/// Reads what [`encode_reply`] wrote, or that the command was refused as a whole. The caller must have handled the
-/// replies that carry no decision (`NotActive`, `Unknown`).
-pub fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Refused>, Malformed> {
-    Ok(Ok(match reply.ok_or(Malformed::UnknownKind)? {
-        Kind::Refused(refused) => return decode_refused(refused).map(Err),
-        Kind::NotActive(_) | Kind::Unknown(_) => return Err(Malformed::UnknownKind),
+/// Decodes a reply or a rejection. The caller must already have handled `NotActive` and `UnknownOutcome`, which carry
+/// no decision.
+pub fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejection>, MalformedRecord> {
+    Ok(Ok(match reply.ok_or(MalformedRecord::UnknownKind)? {
+        Kind::Rejection(error) => return decode_rejection(error).map(Err),
+        Kind::NotActive(_) | Kind::UnknownOutcome(_) => return Err(MalformedRecord::UnknownKind),
         Kind::Done(proto::Done {}) => Reply::Done,
         Kind::NodeId(node) => Reply::NodeId(NodeId(node)),
         Kind::RegisteredEpoch(epoch) => Reply::Registered { epoch: BrokerEpoch(epoch) },
-        Kind::Unfenced(may_lead) => Reply::Unfenced(may_lead),
-        Kind::StillLeads(count) => {
-            let still_leads = usize::try_from(count).map_err(|_| Malformed::OutOfRange("still_leads"))?;
+        Kind::Unfenced(is_active) => Reply::Unfenced(is_active),
+        Kind::RemainingLeaders(count) => {
+            let still_leads = usize::try_from(count).map_err(|_| MalformedRecord::OutOfRange("still_leads"))?;
             Reply::ShuttingDown { still_leads }
         }
         Kind::CreatedTopics(it) => {
@@ -221,54 +225,56 @@ pub fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Refused>, Malfo
         Kind::DeletedTopics(it) => {
             Reply::DeletedTopics(it.topics.into_iter().map(decode_deleted_topic).collect::<Result<_, _>>()?)
         }
-        Kind::GrownTopics(it) => {
-            let grown = |it: proto::GrownTopic| Ok(GrownTopic { name: it.name, outcome: decode_outcome(it.refused)? });
-            Reply::GrownTopics(it.topics.into_iter().map(grown).collect::<Result<_, _>>()?)
+        Kind::ExpandedTopics(it) => {
+            let convert =
+                |it: proto::ExpandedTopic| Ok(ExpandedTopic { name: it.name, outcome: decode_outcome(it.rejection)? });
+            Reply::ExpandedTopics(it.topics.into_iter().map(convert).collect::<Result<_, _>>()?)
         }
         Kind::AlteredPartitions(it) => {
             Reply::AlteredPartitions(it.partitions.into_iter().map(decode_altered_partition).collect::<Result<_, _>>()?)
         }
         Kind::PartitionOutcomes(it) => {
-            let elected = |it: proto::PartitionOutcome| {
-                let proto::TopicPartition { topic, partition } = it.partition.ok_or(Malformed::Missing("partition"))?;
+            let convert = |it: proto::PartitionOutcome| {
+                let proto::TopicPartition { topic, partition } =
+                    it.partition.ok_or(MalformedRecord::Missing("partition"))?;
                 Ok(PartitionOutcome {
                     topic,
                     partition: PartitionIndex(partition),
-                    outcome: decode_outcome(it.refused)?,
+                    outcome: decode_outcome(it.rejection)?,
                 })
             };
-            Reply::PartitionOutcomes(it.partitions.into_iter().map(elected).collect::<Result<_, _>>()?)
+            Reply::PartitionOutcomes(it.partitions.into_iter().map(convert).collect::<Result<_, _>>()?)
         }
         Kind::AlteredConfigs(it) => {
-            let altered = |it: proto::AlteredConfig| {
+            let convert = |it: proto::AlteredConfig| {
                 let target = decode_config_target(it.target)?;
-                Ok(AlteredConfig { target, outcome: decode_outcome(it.refused)? })
+                Ok(AlteredConfig { target, outcome: decode_outcome(it.rejection)? })
             };
-            Reply::AlteredConfigs(it.resources.into_iter().map(altered).collect::<Result<_, _>>()?)
+            Reply::AlteredConfigs(it.resources.into_iter().map(convert).collect::<Result<_, _>>()?)
         }
         Kind::ProducerIds(it) => Reply::ProducerIds(ProducerIdBlock { first: ProducerId(it.first), len: it.len }),
     }))
 }
 
-pub fn encode_refused(refused: &Refused) -> proto::Refused {
-    proto::Refused { code: i32::from(refused.refusal.code()), message: refused.message.clone() }
+pub fn encode_rejection(error: &Rejection) -> proto::Rejection {
+    proto::Rejection { code: i32::from(error.code.number()), message: error.message.clone() }
 }
 
-fn decode_refused(refused: proto::Refused) -> Result<Refused, Malformed> {
-    let refusal = Refusal::of_code(refused.code).ok_or(Malformed::UnknownValue("refused.code"))?;
-    Ok(Refused { refusal, message: refused.message })
+fn decode_rejection(error: proto::Rejection) -> Result<Rejection, MalformedRecord> {
+    let code = RejectionCode::from_code(error.code).ok_or(MalformedRecord::UnknownValue("refused.code"))?;
+    Ok(Rejection { code, message: error.message })
 }
 
-fn encode_outcome(outcome: &Result<(), Refused>) -> Option<proto::Refused> {
-    outcome.as_ref().err().map(encode_refused)
+fn encode_outcome(outcome: &Result<(), Rejection>) -> Option<proto::Rejection> {
+    outcome.as_ref().err().map(encode_rejection)
 }
 
-fn decode_outcome(refused: Option<proto::Refused>) -> Result<Result<(), Refused>, Malformed> {
-    Ok(refused.map(decode_refused).transpose()?.map_or(Ok(()), Err))
+fn decode_outcome(error: Option<proto::Rejection>) -> Result<Result<(), Rejection>, MalformedRecord> {
+    Ok(error.map(decode_rejection).transpose()?.map_or(Ok(()), Err))
 }
 
-fn decode_register(it: proto::Register) -> Result<Register, Malformed> {
-    let registration = it.registration.ok_or(Malformed::Missing("registration"))?;
+fn decode_register(it: proto::Register) -> Result<Register, MalformedRecord> {
+    let registration = it.registration.ok_or(MalformedRecord::Missing("registration"))?;
     Ok(Register {
         cluster: ClusterId(uuid(&it.cluster_id, "cluster_id")?),
         node: NodeId(registration.node_id),
@@ -278,9 +284,9 @@ fn decode_register(it: proto::Register) -> Result<Register, Malformed> {
 }
 
 fn encode_take_offline(it: &TakeOffline) -> proto::TakeOffline {
-    let topic = |of: &[(TopicId, PartitionIndex)]| proto::OfflineReplicas {
-        topic_id: id(of[0].0.0),
-        partitions: of.iter().map(|(_, index)| index.0).collect(),
+    let topic = |replicas: &[(TopicId, PartitionIndex)]| proto::OfflineReplicas {
+        topic_id: id(replicas[0].0.0),
+        partitions: replicas.iter().map(|(_, index)| index.0).collect(),
     };
     proto::TakeOffline {
         node_id: it.node.0,
@@ -289,11 +295,11 @@ fn encode_take_offline(it: &TakeOffline) -> proto::TakeOffline {
     }
 }
 
-fn decode_take_offline(it: proto::TakeOffline) -> Result<TakeOffline, Malformed> {
+fn decode_take_offline(it: proto::TakeOffline) -> Result<TakeOffline, MalformedRecord> {
     let mut replicas = Vec::new();
-    for of in it.topics {
-        let topic = topic(&of.topic_id)?;
-        replicas.extend(of.partitions.into_iter().map(|index| (topic, PartitionIndex(index))));
+    for entry in it.topics {
+        let topic = topic(&entry.topic_id)?;
+        replicas.extend(entry.partitions.into_iter().map(|index| (topic, PartitionIndex(index))));
     }
     Ok(TakeOffline { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), replicas })
 }
@@ -312,9 +318,9 @@ fn encode_new_topic(it: &NewTopic) -> proto::NewTopic {
     }
 }
 
-fn decode_new_topic(it: proto::NewTopic) -> Result<NewTopic, Malformed> {
+fn decode_new_topic(it: proto::NewTopic) -> Result<NewTopic, MalformedRecord> {
     let assignment = |it: proto::Assignment| (PartitionIndex(it.partition), nodes(it.replicas));
-    let factor = i16::try_from(it.replication_factor).map_err(|_| Malformed::OutOfRange("replication_factor"))?;
+    let factor = i16::try_from(it.replication_factor).map_err(|_| MalformedRecord::OutOfRange("replication_factor"))?;
     Ok(NewTopic {
         name: it.name,
         partitions: it.partitions,
@@ -324,58 +330,58 @@ fn decode_new_topic(it: proto::NewTopic) -> Result<NewTopic, Malformed> {
     })
 }
 
-fn report(node: NodeId, epoch: BrokerEpoch, topics: Vec<TopicLogs>) -> proto::ReportLogs {
+fn encode_report(node: NodeId, epoch: BrokerEpoch, topics: Vec<TopicLogs>) -> proto::ReportLogs {
     proto::ReportLogs { node_id: node.0, broker_epoch: epoch.0, topics }
 }
 
-fn encode_settings(configs: &[(String, String)]) -> Vec<proto::Setting> {
-    configs.iter().map(|(key, value)| proto::Setting { key: key.clone(), value: value.clone() }).collect()
+fn encode_settings(configs: &[(String, String)]) -> Vec<proto::ConfigEntry> {
+    configs.iter().map(|(key, value)| proto::ConfigEntry { key: key.clone(), value: value.clone() }).collect()
 }
 
-fn decode_settings(configs: Vec<proto::Setting>) -> Vec<(String, String)> {
+fn decode_settings(configs: Vec<proto::ConfigEntry>) -> Vec<(String, String)> {
     configs.into_iter().map(|setting| (setting.key, setting.value)).collect()
 }
 
 fn encode_created_topic(it: &CreatedTopic) -> proto::CreatedTopic {
     use proto::created_topic::Outcome;
     let outcome = match &it.outcome {
-        Ok(shape) => Outcome::Created(proto::TopicShape {
+        Ok(shape) => Outcome::Created(proto::TopicInfo {
             topic_id: id(shape.id.0),
             partitions: shape.partitions as u32,
             replication_factor: shape.replication_factor as u32,
         }),
-        Err(refused) => Outcome::Refused(encode_refused(refused)),
+        Err(error) => Outcome::Rejection(encode_rejection(error)),
     };
     proto::CreatedTopic { name: it.name.clone(), outcome: Some(outcome) }
 }
 
-fn decode_created_topic(it: proto::CreatedTopic) -> Result<CreatedTopic, Malformed> {
+fn decode_created_topic(it: proto::CreatedTopic) -> Result<CreatedTopic, MalformedRecord> {
     use proto::created_topic::Outcome;
-    let outcome = match it.outcome.ok_or(Malformed::Missing("outcome"))? {
-        Outcome::Created(shape) => Ok(TopicShape {
+    let outcome = match it.outcome.ok_or(MalformedRecord::Missing("outcome"))? {
+        Outcome::Created(shape) => Ok(TopicSummary {
             id: topic(&shape.topic_id)?,
             partitions: shape.partitions as usize,
             replication_factor: shape.replication_factor as usize,
         }),
-        Outcome::Refused(refused) => Err(decode_refused(refused)?),
+        Outcome::Rejection(error) => Err(decode_rejection(error)?),
     };
     Ok(CreatedTopic { name: it.name, outcome })
 }
 
-fn encode_topic_name(it: &TopicName) -> proto::TopicName {
+fn encode_topic_ref(it: &TopicRef) -> proto::TopicName {
     use proto::topic_name::Name;
     let name = match it {
-        TopicName::Name(name) => Name::Text(name.clone()),
-        TopicName::Id(topic) => Name::TopicId(id(topic.0)),
+        TopicRef::Name(name) => Name::Text(name.clone()),
+        TopicRef::Id(topic) => Name::TopicId(id(topic.0)),
     };
     proto::TopicName { name: Some(name) }
 }
 
-fn decode_topic_name(it: proto::TopicName) -> Result<TopicName, Malformed> {
+fn decode_topic_ref(it: proto::TopicName) -> Result<TopicRef, MalformedRecord> {
     use proto::topic_name::Name;
-    Ok(match it.name.ok_or(Malformed::Missing("name"))? {
-        Name::Text(name) => TopicName::Name(name),
-        Name::TopicId(bytes) => TopicName::Id(topic(&bytes)?),
+    Ok(match it.name.ok_or(MalformedRecord::Missing("name"))? {
+        Name::Text(name) => TopicRef::Name(name),
+        Name::TopicId(bytes) => TopicRef::Id(topic(&bytes)?),
     })
 }
 
@@ -383,28 +389,28 @@ fn encode_deleted_topic(it: &DeletedTopic) -> proto::DeletedTopic {
     proto::DeletedTopic {
         name: it.name.clone(),
         topic_id: it.id.map(|topic| id(topic.0)),
-        refused: encode_outcome(&it.outcome),
+        rejection: encode_outcome(&it.outcome),
     }
 }
 
-fn decode_deleted_topic(it: proto::DeletedTopic) -> Result<DeletedTopic, Malformed> {
+fn decode_deleted_topic(it: proto::DeletedTopic) -> Result<DeletedTopic, MalformedRecord> {
     let id = it.topic_id.map(|bytes| topic(&bytes)).transpose()?;
-    Ok(DeletedTopic { name: it.name, id, outcome: decode_outcome(it.refused)? })
+    Ok(DeletedTopic { name: it.name, id, outcome: decode_outcome(it.rejection)? })
 }
 
-fn encode_more_partitions(it: &MorePartitions) -> proto::MorePartitions {
+fn encode_new_partitions(it: &NewPartitions) -> proto::NewPartitions {
     let list = |replicas: &Vec<NodeId>| proto::ReplicaList { replicas: node_ids(replicas) };
     let assignments = it.assignments.as_ref();
-    proto::MorePartitions {
+    proto::NewPartitions {
         name: it.name.clone(),
         count: it.count,
         assignments: assignments.map(|lists| proto::NewAssignments { partitions: lists.iter().map(list).collect() }),
     }
 }
 
-fn decode_more_partitions(it: proto::MorePartitions) -> MorePartitions {
+fn decode_new_partitions(it: proto::NewPartitions) -> NewPartitions {
     let lists = |it: proto::NewAssignments| it.partitions.into_iter().map(|list| nodes(list.replicas)).collect();
-    MorePartitions { name: it.name, count: it.count, assignments: it.assignments.map(lists) }
+    NewPartitions { name: it.name, count: it.count, assignments: it.assignments.map(lists) }
 }
 
 fn encode_alter_partition(it: &AlterPartition) -> proto::AlterPartition {
@@ -415,12 +421,12 @@ fn encode_alter_partition(it: &AlterPartition) -> proto::AlterPartition {
         leader_epoch: it.leader_epoch.0,
         partition_epoch: it.partition_epoch.0,
         isr: it.isr.iter().map(member).collect(),
-        recovering: it.recovery == Recovery::Recovering,
+        recovering: it.recovery == LeaderRecovery::Recovering,
         flushed: it.flushed,
     }
 }
 
-fn decode_alter_partition(it: proto::AlterPartition) -> Result<AlterPartition, Malformed> {
+fn decode_alter_partition(it: proto::AlterPartition) -> Result<AlterPartition, MalformedRecord> {
     let member = |it: proto::IsrMember| IsrMember { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) };
     Ok(AlterPartition {
         topic: topic(&it.topic_id)?,
@@ -428,7 +434,7 @@ fn decode_alter_partition(it: proto::AlterPartition) -> Result<AlterPartition, M
         leader_epoch: LeaderEpoch(it.leader_epoch),
         partition_epoch: PartitionEpoch(it.partition_epoch),
         isr: it.isr.into_iter().map(member).collect(),
-        recovery: recovery(it.recovering),
+        recovery: decode_recovery(it.recovering),
         flushed: it.flushed,
     })
 }
@@ -437,16 +443,16 @@ fn encode_altered_partition(it: &AlteredPartition) -> proto::AlteredPartition {
     use proto::altered_partition::Outcome;
     let outcome = match &it.outcome {
         Ok(partition) => Outcome::Altered(encode_partition(partition)),
-        Err(refused) => Outcome::Refused(encode_refused(refused)),
+        Err(error) => Outcome::Rejection(encode_rejection(error)),
     };
     proto::AlteredPartition { topic_id: id(it.topic.0), partition: it.partition.0, outcome: Some(outcome) }
 }
 
-fn decode_altered_partition(it: proto::AlteredPartition) -> Result<AlteredPartition, Malformed> {
+fn decode_altered_partition(it: proto::AlteredPartition) -> Result<AlteredPartition, MalformedRecord> {
     use proto::altered_partition::Outcome;
-    let outcome = match it.outcome.ok_or(Malformed::Missing("outcome"))? {
+    let outcome = match it.outcome.ok_or(MalformedRecord::Missing("outcome"))? {
         Outcome::Altered(partition) => Ok(decode_partition(partition)),
-        Outcome::Refused(refused) => Err(decode_refused(refused)?),
+        Outcome::Rejection(error) => Err(decode_rejection(error)?),
     };
     Ok(AlteredPartition { topic: topic(&it.topic_id)?, partition: PartitionIndex(it.partition), outcome })
 }
@@ -462,7 +468,7 @@ fn encode_partition(it: &Partition) -> proto::Partition {
         last_known_leader: state.last_known_leader.map(|node| node.0),
         leader_epoch: state.leader_epoch.0,
         partition_epoch: state.partition_epoch.0,
-        recovering: state.recovery == Recovery::Recovering,
+        recovering: state.recovery == LeaderRecovery::Recovering,
         unclean_epoch: state.unclean_epoch.map(|epoch| epoch.0),
         flushed: state.flushed.0,
         adding: state.adding.0,
@@ -479,7 +485,7 @@ fn decode_partition(it: proto::Partition) -> Partition {
         last_known_leader: it.last_known_leader.map(NodeId),
         leader_epoch: LeaderEpoch(it.leader_epoch),
         partition_epoch: PartitionEpoch(it.partition_epoch),
-        recovery: recovery(it.recovering),
+        recovery: decode_recovery(it.recovering),
         unclean_epoch: it.unclean_epoch.map(LeaderEpoch),
         flushed: ReplicaSet(it.flushed),
         adding: ReplicaSet(it.adding),
@@ -490,27 +496,27 @@ fn decode_partition(it: proto::Partition) -> Partition {
 
 fn encode_elect_leaders(it: &ElectLeaders) -> proto::ElectLeaders {
     let kind = match it.kind {
-        ElectionKind::Preferred => proto::Election::Preferred,
-        ElectionKind::Unclean => proto::Election::Unclean,
+        ElectionKind::Preferred => proto::ElectionType::Preferred,
+        ElectionKind::Unclean => proto::ElectionType::Unclean,
     };
-    let place = |(topic, partition): &(String, PartitionIndex)| topic_partition(topic, *partition);
+    let encode = |(topic, partition): &(String, PartitionIndex)| topic_partition(topic, *partition);
     let partitions = it.partitions.as_ref();
     proto::ElectLeaders {
         kind: kind.into(),
-        partitions: partitions.map(|all| proto::ElectionPartitions { partitions: all.iter().map(place).collect() }),
+        partitions: partitions.map(|all| proto::ElectionPartitions { partitions: all.iter().map(encode).collect() }),
     }
 }
 
-fn decode_elect_leaders(it: proto::ElectLeaders) -> Result<ElectLeaders, Malformed> {
+fn decode_elect_leaders(it: proto::ElectLeaders) -> Result<ElectLeaders, MalformedRecord> {
     let kind = match it.kind() {
-        proto::Election::Unspecified => return Err(Malformed::UnknownValue("kind")),
-        proto::Election::Preferred => ElectionKind::Preferred,
-        proto::Election::Unclean => ElectionKind::Unclean,
+        proto::ElectionType::Unspecified => return Err(MalformedRecord::UnknownValue("kind")),
+        proto::ElectionType::Preferred => ElectionKind::Preferred,
+        proto::ElectionType::Unclean => ElectionKind::Unclean,
     };
-    let places = |all: proto::ElectionPartitions| {
+    let decode = |all: proto::ElectionPartitions| {
         all.partitions.into_iter().map(|it| (it.topic, PartitionIndex(it.partition))).collect()
     };
-    Ok(ElectLeaders { kind, partitions: it.partitions.map(places) })
+    Ok(ElectLeaders { kind, partitions: it.partitions.map(decode) })
 }
 
 fn encode_reassignments(it: &AlterReassignments) -> proto::AlterReassignments {
@@ -524,9 +530,9 @@ fn encode_reassignments(it: &AlterReassignments) -> proto::AlterReassignments {
     }
 }
 
-fn decode_reassignments(it: proto::AlterReassignments) -> Result<AlterReassignments, Malformed> {
+fn decode_reassignments(it: proto::AlterReassignments) -> Result<AlterReassignments, MalformedRecord> {
     let reassignment = |it: proto::Reassignment| {
-        let proto::TopicPartition { topic, partition } = it.partition.ok_or(Malformed::Missing("partition"))?;
+        let proto::TopicPartition { topic, partition } = it.partition.ok_or(MalformedRecord::Missing("partition"))?;
         let replicas = it.replicas.map(|list| nodes(list.replicas));
         Ok(Reassignment { topic, partition: PartitionIndex(partition), replicas })
     };
@@ -545,41 +551,41 @@ fn encode_config_alteration(it: &ConfigAlteration) -> proto::ConfigAlteration {
     let operation = |(key, operation): &(String, ConfigOperation)| {
         let operation = match operation {
             ConfigOperation::Set(value) => Operation::Set(value.clone()),
-            ConfigOperation::Delete => Operation::Delete(Everything {}),
-            ConfigOperation::Append(more) => Operation::Append(more.clone()),
-            ConfigOperation::Subtract(fewer) => Operation::Subtract(fewer.clone()),
+            ConfigOperation::Delete => Operation::Delete(Empty {}),
+            ConfigOperation::Append(items) => Operation::Append(items.clone()),
+            ConfigOperation::Subtract(items) => Operation::Subtract(items.clone()),
         };
         proto::ConfigOperation { key: key.clone(), operation: Some(operation) }
     };
     proto::ConfigAlteration {
         target: Some(encode_config_target(&it.target)),
         operations: it.operations.iter().map(operation).collect(),
-        replaces: it.replaces,
+        replace_all: it.replace_all,
     }
 }
 
-fn decode_config_alteration(it: proto::ConfigAlteration) -> Result<ConfigAlteration, Malformed> {
+fn decode_config_alteration(it: proto::ConfigAlteration) -> Result<ConfigAlteration, MalformedRecord> {
     use proto::config_operation::Operation;
     let operation = |it: proto::ConfigOperation| {
-        let operation = match it.operation.ok_or(Malformed::Missing("operation"))? {
+        let operation = match it.operation.ok_or(MalformedRecord::Missing("operation"))? {
             Operation::Set(value) => ConfigOperation::Set(value),
-            Operation::Delete(Everything {}) => ConfigOperation::Delete,
-            Operation::Append(more) => ConfigOperation::Append(more),
-            Operation::Subtract(fewer) => ConfigOperation::Subtract(fewer),
+            Operation::Delete(Empty {}) => ConfigOperation::Delete,
+            Operation::Append(items) => ConfigOperation::Append(items),
+            Operation::Subtract(items) => ConfigOperation::Subtract(items),
         };
         Ok((it.key, operation))
     };
     Ok(ConfigAlteration {
         target: decode_config_target(it.target)?,
         operations: it.operations.into_iter().map(operation).collect::<Result<_, _>>()?,
-        replaces: it.replaces,
+        replace_all: it.replace_all,
     })
 }
 
 fn encode_config_target(it: &ConfigTarget) -> proto::ConfigTarget {
     use proto::config_target::Target;
     let target = match it {
-        ConfigTarget::Cluster => Target::Cluster(Everything {}),
+        ConfigTarget::Cluster => Target::Cluster(Empty {}),
         ConfigTarget::Node(node) => Target::NodeId(node.0),
         ConfigTarget::Topic(name) => Target::Topic(name.clone()),
         ConfigTarget::Group(name) => Target::Group(name.clone()),
@@ -587,10 +593,10 @@ fn encode_config_target(it: &ConfigTarget) -> proto::ConfigTarget {
     proto::ConfigTarget { target: Some(target) }
 }
 
-fn decode_config_target(it: Option<proto::ConfigTarget>) -> Result<ConfigTarget, Malformed> {
+fn decode_config_target(it: Option<proto::ConfigTarget>) -> Result<ConfigTarget, MalformedRecord> {
     use proto::config_target::Target;
-    Ok(match it.and_then(|it| it.target).ok_or(Malformed::Missing("target"))? {
-        Target::Cluster(Everything {}) => ConfigTarget::Cluster,
+    Ok(match it.and_then(|it| it.target).ok_or(MalformedRecord::Missing("target"))? {
+        Target::Cluster(Empty {}) => ConfigTarget::Cluster,
         Target::NodeId(node) => ConfigTarget::Node(NodeId(node)),
         Target::Topic(name) => ConfigTarget::Topic(name),
         Target::Group(name) => ConfigTarget::Group(name),
@@ -606,17 +612,17 @@ fn encode_update_features(it: &UpdateFeatures) -> proto::UpdateFeatures {
     proto::UpdateFeatures { updates: it.updates.iter().map(update).collect(), validate_only: it.validate_only }
 }
 
-fn decode_update_features(it: proto::UpdateFeatures) -> Result<UpdateFeatures, Malformed> {
+fn decode_update_features(it: proto::UpdateFeatures) -> Result<UpdateFeatures, MalformedRecord> {
     let update = |it: proto::FeatureUpdate| {
-        let level = it.level.try_into().map_err(|_| Malformed::OutOfRange("level"))?;
+        let level = it.level.try_into().map_err(|_| MalformedRecord::OutOfRange("level"))?;
         Ok(FeatureUpdate { feature: it.feature, level, is_downgrade: it.is_downgrade })
     };
     let updates = it.updates.into_iter().map(update).collect::<Result<_, _>>()?;
     Ok(UpdateFeatures { updates, validate_only: it.validate_only })
 }
 
-fn recovery(is_recovering: bool) -> Recovery {
-    if is_recovering { Recovery::Recovering } else { Recovery::Recovered }
+fn decode_recovery(is_recovering: bool) -> LeaderRecovery {
+    if is_recovering { LeaderRecovery::Recovering } else { LeaderRecovery::Recovered }
 }
 
 fn node_ids(nodes: &[NodeId]) -> Vec<i32> {
@@ -631,16 +637,16 @@ fn id(id: Uuid) -> Bytes {
     Bytes::copy_from_slice(&id.0)
 }
 
-fn directory(bytes: &Bytes) -> Result<DirectoryId, Malformed> {
+fn directory_id(bytes: &Bytes) -> Result<DirectoryId, MalformedRecord> {
     uuid(bytes, "directory_id").map(DirectoryId)
 }
 
-fn topic(bytes: &Bytes) -> Result<TopicId, Malformed> {
+fn topic(bytes: &Bytes) -> Result<TopicId, MalformedRecord> {
     uuid(bytes, "topic_id").map(TopicId)
 }
 
-fn uuid(bytes: &Bytes, field: &'static str) -> Result<Uuid, Malformed> {
-    bytes.as_ref().try_into().map(Uuid).map_err(|_| Malformed::NotAnId(field))
+fn uuid(bytes: &Bytes, field: &'static str) -> Result<Uuid, MalformedRecord> {
+    bytes.as_ref().try_into().map(Uuid).map_err(|_| MalformedRecord::InvalidId(field))
 }
 
 #[cfg(test)]

@@ -1,40 +1,40 @@
-//! Configurations: set, unset, and what follows from them for partitions.
+//! Handles configuration changes and applies their effects to partitions.
 //!
-//! Invariants: the changes of one topic, node or of the cluster are made all or none; a key that decides about
-//! replicas takes effect in the same batch.
+//! The changes to one resource are atomic. A key that affects leader election takes effect in the same batch of
+//! metadata records.
 
 use super::draft::{Changes, Draft};
-use super::elections::settle_topic;
-use super::{Refusal, Refused};
+use super::elections::update_topic;
+use super::{Rejection, RejectionCode};
 use crate::base::ids::{NodeId, TopicId};
-use crate::metadata::Fact;
+use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
     CLUSTER_DURABILITY, ConfigScope, Configs, DURABILITY, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION,
 };
 use crate::metadata::topics::check_name;
 use std::collections::BTreeMap;
 
-/// The keys that decide who may lead.
-const ABOUT_REPLICAS: [&str; 4] = [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, DURABILITY, CLUSTER_DURABILITY];
+/// The configuration keys that affect which replicas may become leader.
+const ELECTION_KEYS: [&str; 4] = [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, DURABILITY, CLUSTER_DURABILITY];
 
-/// Changes of configurations.
+/// A request to change the configuration of some resources.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlterConfigs {
     pub resources: Vec<ConfigAlteration>,
-    /// Answer as if it were done, but change nothing.
+    /// Whether to only validate the request, without changing anything.
     pub validate_only: bool,
 }
 
-/// The changes for one resource.
+/// The configuration changes for one resource.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigAlteration {
     pub target: ConfigTarget,
     pub operations: Vec<(String, ConfigOperation)>,
-    /// What the operations do not name is deleted.
-    pub replaces: bool,
+    /// Whether to delete all keys that `operations` does not mention.
+    pub replace_all: bool,
 }
 
-/// What a change applies to, as clients name it.
+/// The resource whose configuration is changed, as identified by the client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConfigTarget {
     Cluster,
@@ -43,7 +43,7 @@ pub enum ConfigTarget {
     Group(String),
 }
 
-/// Kafka's operations on one key. The last two are for lists, whose members are separated by commas.
+/// An operation on one configuration key. `Append` and `Subtract` apply to comma-separated lists.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConfigOperation {
     Set(String),
@@ -52,17 +52,17 @@ pub enum ConfigOperation {
     Subtract(String),
 }
 
-/// What became of one resource.
+/// The result of changing one resource's configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlteredConfig {
     pub target: ConfigTarget,
-    pub outcome: Result<(), Refused>,
+    pub outcome: Result<(), Rejection>,
 }
 
 impl AlterConfigs {
-    /// Changes some keys of one resource, and leaves its others as they are.
-    pub fn of(target: ConfigTarget, operations: Vec<(String, ConfigOperation)>) -> Self {
-        Self { resources: vec![ConfigAlteration { target, operations, replaces: false }], validate_only: false }
+    /// Creates a request that changes the given keys of one resource and keeps its other keys.
+    pub fn new(target: ConfigTarget, operations: Vec<(String, ConfigOperation)>) -> Self {
+        Self { resources: vec![ConfigAlteration { target, operations, replace_all: false }], validate_only: false }
     }
 }
 
@@ -77,127 +77,130 @@ pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterConfigs) -> Vec<Altere
     results
 }
 
-fn alter_one(draft: &mut Draft<'_>, resource: &ConfigAlteration) -> Result<(), Refused> {
-    let scope = find(draft, &resource.target)?;
-    let wanted = wanted(draft, &scope, resource)?;
+fn alter_one(draft: &mut Draft<'_>, resource: &ConfigAlteration) -> Result<(), Rejection> {
+    let scope = find_scope(draft, &resource.target)?;
+    let values = new_values(draft, &scope, resource)?;
     let before = draft.image().configs().clone();
-    let mut decides_about_replicas = false;
-    for (key, value) in wanted {
+    let mut affects_elections = false;
+    for (key, value) in values {
         if draft.image().configs().value(&scope, &key) == value.as_deref() {
             continue;
         }
-        decides_about_replicas |= ABOUT_REPLICAS.contains(&key.as_str());
+        affects_elections |= ELECTION_KEYS.contains(&key.as_str());
         draft.record(match value {
-            Some(value) => Fact::ConfigSet { scope: scope.clone(), key, value },
-            None => Fact::ConfigUnset { scope: scope.clone(), key },
+            Some(value) => MetadataRecord::ConfigSet { scope: scope.clone(), key, value },
+            None => MetadataRecord::ConfigUnset { scope: scope.clone(), key },
         });
     }
-    if decides_about_replicas {
-        settle(draft, &scope, &before);
+    if affects_elections {
+        update_partitions(draft, &scope, &before);
     }
     Ok(())
 }
 
-/// What is to be set and unset.
-fn wanted(
+/// Validates the operations and returns the new value of each affected key, or `None` to unset the key.
+fn new_values(
     draft: &Draft<'_>,
     scope: &ConfigScope,
     resource: &ConfigAlteration,
-) -> Result<BTreeMap<String, Option<String>>, Refused> {
-    let mut wanted = BTreeMap::new();
+) -> Result<BTreeMap<String, Option<String>>, Rejection> {
+    let mut values = BTreeMap::new();
     for (key, operation) in &resource.operations {
-        let value = outcome(draft, scope, key, operation)?;
-        if wanted.insert(key.clone(), value).is_some() {
-            return Err(Refusal::InvalidRequest.because(format!("Error due to duplicate config keys: {key}")));
+        let value = apply_operation(draft, scope, key, operation)?;
+        if values.insert(key.clone(), value).is_some() {
+            return Err(RejectionCode::InvalidRequest.because(format!("Error due to duplicate config keys: {key}")));
         }
     }
-    if resource.replaces {
-        for (key, _) in draft.image().configs().of(scope) {
-            wanted.entry(key.to_owned()).or_default();
+    if resource.replace_all {
+        for (key, _) in draft.image().configs().entries(scope) {
+            values.entry(key.to_owned()).or_default();
         }
     }
-    for (key, value) in &wanted {
-        check(draft, scope, key, value.as_deref())?;
+    for (key, value) in &values {
+        validate(draft, scope, key, value.as_deref())?;
     }
-    let stays = draft.image().configs().of(scope).filter(|(key, _)| !wanted.contains_key(*key));
-    let comes = wanted.iter().filter_map(|(key, value)| Some((key.as_str(), value.as_deref()?)));
-    (draft.env.check_together)(scope, &stays.chain(comes).collect())
-        .map_err(|why| Refusal::InvalidConfig.because(why))?;
-    Ok(wanted)
+    let kept = draft.image().configs().entries(scope).filter(|(key, _)| !values.contains_key(*key));
+    let updated = values.iter().filter_map(|(key, value)| Some((key.as_str(), value.as_deref()?)));
+    (draft.env.check_combined)(scope, &kept.chain(updated).collect())
+        .map_err(|reason| RejectionCode::InvalidConfig.because(reason))?;
+    Ok(values)
 }
 
-fn find(draft: &Draft<'_>, target: &ConfigTarget) -> Result<ConfigScope, Refused> {
+fn find_scope(draft: &Draft<'_>, target: &ConfigTarget) -> Result<ConfigScope, Rejection> {
     match target {
         ConfigTarget::Cluster => Ok(ConfigScope::Cluster),
-        // Controllers that are no brokers have an id, but no registration.
+        // Controller-only nodes have an id but no registration.
         ConfigTarget::Node(node) if draft.image().nodes().directory_of(*node).is_some() => Ok(ConfigScope::Node(*node)),
         ConfigTarget::Node(node) => draft.registered(*node).map(|node| ConfigScope::Node(node.id)),
         ConfigTarget::Topic(name) => {
-            check_name(name).map_err(|why| Refusal::InvalidTopic.because(why))?;
-            let unknown = || Refusal::UnknownTopicOrPartition.because(format!("The topic '{name}' does not exist."));
+            check_name(name).map_err(|reason| RejectionCode::InvalidTopic.because(reason))?;
+            let unknown =
+                || RejectionCode::UnknownTopicOrPartition.because(format!("The topic '{name}' does not exist."));
             draft.image().topics().named(name).map(|topic| ConfigScope::Topic(topic.id)).ok_or_else(unknown)
         }
         ConfigTarget::Group(name) => Ok(ConfigScope::Group(name.as_str().into())),
     }
 }
 
-/// The value after an operation.
-fn outcome(
+/// Returns the value of `key` after applying `operation`, or `None` if the key is deleted.
+fn apply_operation(
     draft: &Draft<'_>,
     scope: &ConfigScope,
     key: &str,
     operation: &ConfigOperation,
-) -> Result<Option<String>, Refused> {
+) -> Result<Option<String>, Rejection> {
     let (change, is_append) = match operation {
         ConfigOperation::Set(value) => return Ok(Some(value.clone())),
         ConfigOperation::Delete => return Ok(None),
-        ConfigOperation::Append(more) => (members(more), true),
-        ConfigOperation::Subtract(fewer) => (members(fewer), false),
+        ConfigOperation::Append(items) => (split_list(items), true),
+        ConfigOperation::Subtract(items) => (split_list(items), false),
     };
     let Some(default) = (draft.env.list_default)(scope, key) else {
         let operation = if is_append { "APPEND" } else { "SUBTRACT" };
-        let why = format!("Can't {operation} to key {key} because its type is not LIST.");
-        return Err(Refusal::InvalidConfig.because(why));
+        let reason = format!("Can't {operation} to key {key} because its type is not LIST.");
+        return Err(RejectionCode::InvalidConfig.because(reason));
     };
-    let mut list = members(draft.image().configs().value(scope, key).unwrap_or(&default));
+    let mut list = split_list(draft.image().configs().value(scope, key).unwrap_or(&default));
     if is_append {
-        let new: Vec<String> = change.into_iter().filter(|member| !list.contains(member)).collect();
+        let new: Vec<String> = change.into_iter().filter(|item| !list.contains(item)).collect();
         list.extend(new);
     } else {
-        list.retain(|member| !change.contains(member));
+        list.retain(|item| !change.contains(item));
     }
     Ok(Some(list.join(",")))
 }
 
-fn members(list: &str) -> Vec<String> {
-    list.split(',').map(str::trim).filter(|member| !member.is_empty()).map(str::to_owned).collect()
+fn split_list(list: &str) -> Vec<String> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
-/// As in Kafka, what is wrong with a topic or a group is INVALID_CONFIG, with a broker INVALID_REQUEST.
-fn check(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&str>) -> Result<(), Refused> {
+/// Validates one key. As in Kafka, a bad value is INVALID_CONFIG for topics and groups, and INVALID_REQUEST for
+/// brokers.
+fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&str>) -> Result<(), Rejection> {
     let means_fsync = key == "log.flush.interval.messages" && value.map(str::trim) == Some("1");
-    if (ABOUT_REPLICAS.contains(&key) || means_fsync) && value.is_some() && matches!(scope, ConfigScope::Node(_)) {
-        let why = format!("leaders and controller must agree on {key}: set it for the cluster or for a topic");
-        return Err(Refusal::InvalidConfig.because(why));
+    if (ELECTION_KEYS.contains(&key) || means_fsync) && value.is_some() && matches!(scope, ConfigScope::Node(_)) {
+        let reason = format!("{key} cannot be set per node: set it for the cluster or for a topic");
+        return Err(RejectionCode::InvalidConfig.because(reason));
     }
     let Some(value) = value else {
         if key == MIN_INSYNC_REPLICAS && *scope == ConfigScope::Cluster {
-            let why = "the cluster's min.insync.replicas can be changed, but not taken away";
-            return Err(Refusal::InvalidConfig.because(why));
+            let reason = "the cluster-wide min.insync.replicas can be changed but not deleted";
+            return Err(RejectionCode::InvalidConfig.because(reason));
         }
         return Ok(());
     };
-    let refusal = match scope {
-        ConfigScope::Topic(_) | ConfigScope::Group(_) => Refusal::InvalidConfig,
-        ConfigScope::Cluster | ConfigScope::Node(_) => Refusal::InvalidRequest,
+    let code = match scope {
+        ConfigScope::Topic(_) | ConfigScope::Group(_) => RejectionCode::InvalidConfig,
+        ConfigScope::Cluster | ConfigScope::Node(_) => RejectionCode::InvalidRequest,
     };
-    (draft.env.check_config)(scope, key, value).map_err(|why| refusal.because(why))
+    (draft.env.check_config)(scope, key, value).map_err(|reason| code.because(reason))
 }
 
-/// Applies new rules to the partitions they are for. An ELR that the new min ISR no longer protects is given up in the
-/// same batch: from now on records can be committed that its members lack. So is, without `fsync`, what is known of who
-/// has flushed.
-fn settle(draft: &mut Draft<'_>, scope: &ConfigScope, before: &Configs) {
+/// Applies a changed configuration to the affected partitions, in the same batch.
+///
+/// If the ISR meets the new min ISR, the ELR is cleared, because the leader can now commit records that ELR members
+/// lack. Likewise, without `fsync` durability, ISR members no longer count as flushed.
+fn update_partitions(draft: &mut Draft<'_>, scope: &ConfigScope, before: &Configs) {
     let topics: Vec<TopicId> = match scope {
         ConfigScope::Topic(topic) => vec![*topic],
         ConfigScope::Cluster => draft.image().topics().iter().map(|topic| topic.id).collect(),
@@ -205,8 +208,8 @@ fn settle(draft: &mut Draft<'_>, scope: &ConfigScope, before: &Configs) {
     };
     let mut changes = Changes::default();
     for topic in topics {
-        let begins_to_flush = draft.image().configs().commits_are_flushed(topic) && !before.commits_are_flushed(topic);
-        settle_topic(draft, topic, begins_to_flush, &mut changes);
+        let enables_fsync = draft.image().configs().commits_are_flushed(topic) && !before.commits_are_flushed(topic);
+        update_topic(draft, topic, enables_fsync, &mut changes);
     }
     draft.record_changes(changes);
 }

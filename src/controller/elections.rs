@@ -1,133 +1,133 @@
-//! Elections: what becomes of a partition when its ISR, its replicas' nodes or its rules change.
+//! Elects partition leaders when the ISR, the state of a node or the topic configuration changes.
 //!
-//! Every change of a partition goes through [`Judge::settle`], so that ISR, ELR, leader and epochs always move
+//! Every partition change goes through [`Elector::resolve`], so the ISR, ELR, leader and epochs are always updated
 //! together.
 //!
 //! ```text
-//!   who leads, first that exists                              afterwards
-//!   1  the leader, while it is in the ISR and not fenced      ISR stays
-//!   2  first able replica of the ISR                          ISR stays
-//!   3  first able replica of the ELR, if the ISR is empty     ISR = it
-//!   4  the only replica, or the most complete one once all    ISR = it, RECOVERING
-//!      have reported their log ends, if ISR and ELR are empty
-//!   5  the most complete able replica, if unclean election    ISR = it, RECOVERING, ELR empty
+//!   new leader (the first rule that matches)                     result
+//!   1  the current leader, if it is in the ISR and not fenced    ISR unchanged
+//!   2  the first active replica in the ISR                       ISR unchanged
+//!   3  the first active replica in the ELR, if the ISR is empty  ISR = leader
+//!   4  if ISR and ELR are empty: the only replica, or the most   ISR = leader, RECOVERING
+//!      complete one once all have reported their log ends
+//!   5  the most complete active replica, if unclean election     ISR = leader, RECOVERING, ELR empty
 //!      is allowed
-//!   6  none; the last leader is remembered
+//!   6  no leader                                                 the last leader is remembered
 //! ```
 //!
-//! The most complete replica has the highest last epoch, and among those the highest end offset. Below feature level 3
-//! brokers do not report log ends, so rule 4 takes the last known leader and rule 5 the first able replica.
+//! The most complete replica has the highest last epoch, with ties broken by end offset. Below feature level 3, brokers
+//! do not report log ends, so rule 4 picks the last known leader and rule 5 the first active replica.
 //!
-//! After a recovery of the metadata, rule 3 does not apply, and rules 4 and 5 wait for all brokers (`recovery.rs`).
+//! After a metadata recovery, rule 3 does not apply, and rules 4 and 5 wait for all brokers (`recovery.rs`).
 //!
-//! A replica is able if its node is registered and active and the replica is not offline. Among able ones, those come
-//! first whose node has room on its disks and is not being drained. A leader that is to move (it is full, drained or
-//! shuts down) comes after the others of the ISR.
+//! A replica is active if it is not offline and its node is registered and active. Replicas on nodes that have free
+//! disk space and are not draining are tried first. A leader that is full, draining or shutting down ranks below the
+//! other ISR members.
 //!
-//! Otherwise the order is that of the replica list, with one exception. Clients that have found a broker dead do not
-//! connect to it for some seconds, even when it is back: a partition that it led would seem offline to them. So nodes
-//! that have registered only lately come after the others, and among them the one that registered first is taken.
+//! Otherwise, replicas are tried in assignment order, with one exception. Clients back off from a failed broker for
+//! several seconds, even if it is already back, so its partitions would appear offline. Recently registered nodes
+//! therefore rank last, in order of registration.
 
 use super::draft::{Changes, Draft};
-use super::{PartitionOutcome, Refusal, Refused, recovery, upgrades};
+use super::{PartitionOutcome, Rejection, RejectionCode, recovery, upgrades};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::{ELECTIONS_PER_DECISION_MAX, RETURNED_LATELY_MS};
+use crate::base::limits::{MAX_ELECTIONS_PER_DECISION, RESTART_COOLDOWN_MS};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::{Node, NodeState};
-use crate::metadata::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
+use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::{FeatureLevel, PartitionChange};
 use crate::metadata::reports::LogEnds;
-use crate::metadata::{Fact, Image};
+use crate::metadata::{Image, MetadataRecord};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What is to become of a partition, before a leader is elected.
-pub(super) struct Plan {
+/// The intended state of a partition, which is the input to a leader election.
+pub(super) struct ChangePlan {
     pub isr: ReplicaSet,
-    /// Replicas that may have lost committed records: they leave the ELR.
+    /// Replicas that may have lost committed records. They are removed from the ELR.
     pub lost: ReplicaSet,
-    /// Whether they may have lost all, so that not even the last known leader counts.
+    /// Whether the `lost` replicas may have lost their entire log, which disqualifies them as last known leader.
     pub wiped: bool,
     pub offline: ReplicaSet,
-    pub recovery: Recovery,
-    /// Replicas that have everything that is committed on their disks, as far as they are counted on.
+    pub recovery: LeaderRecovery,
+    /// Replicas that have flushed all committed records to disk. Only ISR and ELR members are kept in this set.
     pub flushed: ReplicaSet,
     pub election: Election,
 }
 
-/// Which replica is preferred as leader.
+/// The policy for choosing a partition's leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Election {
-    /// The present leader.
+    /// Keep the current leader if possible.
     Keep,
-    /// Another member of the ISR.
+    /// Move leadership to another ISR member if possible.
     Move,
-    /// The first of the replica list.
+    /// Elect the first replica in the assignment if possible.
     Preferred,
-    /// The present leader; if no replica can lead cleanly, then any active one.
+    /// Keep the current leader, but fall back to any active replica if no clean election is possible.
     Unclean,
 }
 
-impl Plan {
-    /// The partition's own state is kept; what has changed is its nodes or its configuration.
-    pub fn same(partition: &Partition, election: Election) -> Self {
+impl ChangePlan {
+    /// Creates a plan that keeps the partition's state. Used when only its nodes or its configuration have changed.
+    pub fn new(partition: &Partition, election: Election) -> Self {
         let PartitionState { isr, offline, recovery, flushed, .. } = partition.state;
         Self { isr, lost: ReplicaSet::EMPTY, wiped: false, offline, recovery, flushed, election }
     }
 }
 
-/// Judges the partitions of one topic.
-pub(super) struct Judge<'a> {
+/// A helper that computes the new leader, ISR and ELR for the partitions of one topic.
+pub(super) struct Elector<'a> {
     image: &'a Image,
     now: WallMillis,
     topic: TopicId,
     pub min_insync_replicas: usize,
     unclean: bool,
     /// Whether the topic's durability is `fsync`.
-    flushes: bool,
+    uses_fsync: bool,
 }
 
-/// Which replicas of a partition can do what.
-struct Able {
-    /// Not fenced: a leader can stay.
+/// The replicas of a partition, grouped by their suitability as leader.
+struct Suitability {
+    /// Replicas that are not fenced, and may therefore remain leader.
     serving: ReplicaSet,
-    /// Active: can become leader.
+    /// Replicas on active nodes, which may become leader.
     active: ReplicaSet,
-    /// Active, with room on its disks, and not being drained: should become leader.
-    willing: ReplicaSet,
+    /// Active replicas on nodes that have free disk space and are not draining. Elections try these first.
+    favored: ReplicaSet,
 }
 
-impl<'a> Judge<'a> {
-    pub fn of(draft: &'a Draft<'_>, topic: TopicId) -> Self {
+impl<'a> Elector<'a> {
+    pub fn new(draft: &'a Draft<'_>, topic: TopicId) -> Self {
         let (image, now) = (draft.image(), draft.env.now);
         let min_insync_replicas = image.configs().min_insync_replicas(topic);
         let unclean = image.configs().unclean_leader_election(topic);
-        Self { image, now, topic, min_insync_replicas, unclean, flushes: image.configs().commits_are_flushed(topic) }
+        Self { image, now, topic, min_insync_replicas, unclean, uses_fsync: image.configs().commits_are_flushed(topic) }
     }
 
-    /// Settles a partition and gathers the change, if there is one.
-    pub fn change(&self, changes: &mut Changes, index: PartitionIndex, partition: &Partition, plan: &Plan) {
-        if let Some(state) = self.settle(index, partition, plan) {
+    /// Computes the partition's new state and adds it to `changes` if it differs from the current state.
+    pub fn update(&self, changes: &mut Changes, index: PartitionIndex, partition: &Partition, plan: &ChangePlan) {
+        if let Some(state) = self.resolve(index, partition, plan) {
             changes.add(self.topic, PartitionChange { partition: index, state });
         }
     }
 
-    /// Like `settle`, but there is a new partition epoch even if nothing else changes: what a leader has asked for
-    /// before is settled with that.
-    pub fn settle_anew(&self, index: PartitionIndex, partition: &Partition, plan: &Plan) -> PartitionState {
-        let now = &partition.state;
-        let unchanged = || PartitionState { partition_epoch: now.partition_epoch.next(), ..*now };
-        self.settle(index, partition, plan).unwrap_or_else(unchanged)
+    /// Computes the new state like [`Self::resolve`], but always bumps the partition epoch. This invalidates any ISR
+    /// change that the leader still has in flight.
+    pub fn resolve_and_bump(&self, index: PartitionIndex, partition: &Partition, plan: &ChangePlan) -> PartitionState {
+        let state = &partition.state;
+        let unchanged = || PartitionState { partition_epoch: state.partition_epoch.next(), ..*state };
+        self.resolve(index, partition, plan).unwrap_or_else(unchanged)
     }
 
-    /// The state that follows from a plan; none if nothing changes.
-    pub fn settle(&self, index: PartitionIndex, partition: &Partition, plan: &Plan) -> Option<PartitionState> {
+    /// Computes the partition state that results from `plan`. Returns `None` if nothing changes.
+    pub fn resolve(&self, index: PartitionIndex, partition: &Partition, plan: &ChangePlan) -> Option<PartitionState> {
         let old = &partition.state;
         let mut new = PartitionState { isr: plan.isr, offline: plan.offline, recovery: plan.recovery, ..*old };
         new.elr = old.elr.without(plan.lost).without(plan.isr);
         let clean = self.elect(index, partition, &mut new, plan.election);
-        // After a recovery, the log ends show which replicas are missing.
+        // After a metadata recovery, keep the last known leader: the reported log ends show which logs are missing.
         if plan.wiped
             && !partition.awaits_recovery()
             && new.last_known_leader.is_some_and(|node| partition.only(node) == plan.lost)
@@ -140,10 +140,10 @@ impl<'a> Judge<'a> {
         } else {
             old.elr.with(old.isr).without(new.isr).without(plan.lost)
         };
-        // Without `fsync`, what the ISR commits next may be in memory only; but the ELR does not take part in that.
-        new.flushed = plan.flushed.and(if self.flushes { new.isr.with(new.elr) } else { new.elr });
+        // Without `fsync`, the ISR may commit records that are only in memory. The ELR takes no part in commits.
+        new.flushed = plan.flushed.and(if self.uses_fsync { new.isr.with(new.elr) } else { new.elr });
         if !clean {
-            new.flushed = ReplicaSet::EMPTY; // what its leader takes for committed may be in memory only, too
+            new.flushed = ReplicaSet::EMPTY; // the new leader's log may not be on disk either
         }
         if new == *old {
             return None;
@@ -158,7 +158,7 @@ impl<'a> Judge<'a> {
         Some(new)
     }
 
-    /// Finds a leader for `new`, whose ISR and ELR are as planned. False if it may lack committed records.
+    /// Elects a leader from the planned state in `new`. Returns `false` if that leader may lack committed records.
     fn elect(
         &self,
         index: PartitionIndex,
@@ -166,52 +166,51 @@ impl<'a> Judge<'a> {
         new: &mut PartitionState,
         election: Election,
     ) -> bool {
-        let able = self.able(partition, new.offline);
-        if let Some(place) = self.leader_from_isr(partition, new, election, &able) {
-            lead(partition, new, place);
+        let usable = self.classify(partition, new.offline);
+        if let Some(slot) = self.pick_from_isr(partition, new, election, &usable) {
+            set_leader(partition, new, slot);
             return true;
         }
         if !new.isr.is_empty() {
-            // The ISR's members have every committed record, so no other replica may lead: they will come back or be
-            // fenced.
-            nobody_leads(new);
+            // ISR members have every committed record, so wait until one of them is active again or all are fenced.
+            clear_leader(new);
             return true;
         }
-        if let Some(place) = self.first(partition, new.elr, &able).filter(|_| !partition.awaits_recovery()) {
-            lead(partition, new, place);
-            new.isr = ReplicaSet::at(place);
+        if let Some(slot) = self.pick(partition, new.elr, &usable).filter(|_| !partition.awaits_recovery()) {
+            set_leader(partition, new, slot);
+            new.isr = ReplicaSet::at(slot);
             return true;
         }
-        let Some(place) = self.last_resort(index, partition, new, election, &able) else {
-            nobody_leads(new);
+        let Some(slot) = self.pick_unclean(index, partition, new, election, &usable) else {
+            clear_leader(new);
             return true;
         };
-        lead(partition, new, place);
-        new.isr = ReplicaSet::at(place);
-        new.recovery = Recovery::Recovering;
+        set_leader(partition, new, slot);
+        new.isr = ReplicaSet::at(slot);
+        new.recovery = LeaderRecovery::Recovering;
         false
     }
 
-    /// Finds a leader that may lack committed records.
-    fn last_resort(
+    /// Picks a leader when ISR and ELR offer no candidate. That leader may lack committed records.
+    fn pick_unclean(
         &self,
         index: PartitionIndex,
         partition: &Partition,
         new: &PartitionState,
         election: Election,
-        able: &Able,
+        usable: &Suitability,
     ) -> Option<usize> {
         let is_unclean_allowed = self.unclean || election == Election::Unclean;
         if partition.awaits_recovery() && election != Election::Unclean {
-            return self.after_recovery(index, partition, new, able);
+            return self.pick_after_recovery(index, partition, new, usable);
         }
-        let compares_logs =
-            self.image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION && !Mutant::LastLeaderElected.lives();
+        let compares_logs = self.image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION
+            && !Mutant::LastLeaderElected.is_enabled();
         if compares_logs && partition.replicas.len() > 1 {
-            // The last leader is forgotten when it returns with an empty disk. Its log then counts as missing.
-            let has_every_log = able.active == partition.all() && new.last_known_leader.is_some();
+            // The last known leader is cleared if it returns with an empty disk, so `None` means that a log is missing.
+            let has_every_log = usable.active == partition.all() && new.last_known_leader.is_some();
             let may_elect = is_unclean_allowed || new.elr.is_empty() && has_every_log;
-            return self.most_complete(index, partition, election, able).filter(|_| may_elect);
+            return self.pick_most_complete(index, partition, election, usable).filter(|_| may_elect);
         }
         if new.elr.is_empty() {
             let known = match new.last_known_leader {
@@ -219,242 +218,243 @@ impl<'a> Judge<'a> {
                 Some(node) => partition.only(node),
                 None => ReplicaSet::EMPTY,
             };
-            if let Some(place) = known.and(able.active).first_place() {
-                return Some(place);
+            if let Some(slot) = known.and(usable.active).first_position() {
+                return Some(slot);
             }
         }
         if !is_unclean_allowed {
             return None;
         }
-        // What is being added may have copied nothing yet.
-        let of_settled = self.first(partition, able.active.without(new.adding), able);
-        of_settled.or_else(|| self.first(partition, able.active, able))
+        // Prefer existing replicas, because one that is being added may not have copied anything yet.
+        let existing = self.pick(partition, usable.active.without(new.adding), usable);
+        existing.or_else(|| self.pick(partition, usable.active, usable))
     }
 
-    /// Finds the first leader after a recovery of the metadata. One replica that was complete according to that
-    /// metadata must still exist. Otherwise the records are on a lost disk, or on a broker that has yet to register.
-    fn after_recovery(
+    /// Picks the first leader after a metadata recovery. A replica that the recovered metadata lists as complete must
+    /// still exist. Otherwise, the records are on a lost disk or on a broker that has not registered yet.
+    fn pick_after_recovery(
         &self,
         index: PartitionIndex,
         partition: &Partition,
         new: &PartitionState,
-        able: &Able,
+        usable: &Suitability,
     ) -> Option<usize> {
         let last_leader = new.last_known_leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
         let has_log = |node| self.reported_end(node, index, partition).is_some_and(|end| end != LogEnd::MISSING);
         let is_ready = recovery::awaited_brokers(self.image).next().is_none()
             && partition
-                .members(partition.all().without(able.active))
+                .members(partition.all().without(usable.active))
                 .all(|node| self.image.nodes().get(node).is_none());
-        // A last leader that has crashed is trusted only if it can be compared with all other replicas.
-        let trusted = if able.active == partition.all() { new.elr.with(last_leader) } else { new.elr };
+        // Trust a crashed last leader only if its log can be compared with those of all other replicas.
+        let trusted = if usable.active == partition.all() { new.elr.with(last_leader) } else { new.elr };
         let may_elect =
-            partition.members(if self.unclean { able.active } else { trusted.and(able.active) }).any(has_log);
-        self.most_complete(index, partition, Election::Keep, able).filter(|_| is_ready && may_elect)
+            partition.members(if self.unclean { usable.active } else { trusted.and(usable.active) }).any(has_log);
+        self.pick_most_complete(index, partition, Election::Keep, usable).filter(|_| is_ready && may_elect)
     }
 
-    /// Returns the log end that a node has reported for a partition without a leader.
+    /// Returns the log end that a node has reported for a leaderless partition.
     fn reported_end(&self, node: NodeId, index: PartitionIndex, partition: &Partition) -> Option<LogEnd> {
-        // Logs can still change while the partition has a leader, and losing the leader starts a new epoch.
+        // Only reports from the current, leaderless epoch count, because logs can change while there is a leader.
         let (leader_epoch, end) = self.image.nodes().get(node)?.log_ends.get(&(self.topic, index))?;
         (partition.state.leader.is_none() && *leader_epoch == partition.state.leader_epoch).then_some(*end)
     }
 
     /// Finds the active replica with the most complete log. Returns `None` until every active replica has reported.
-    fn most_complete(
+    fn pick_most_complete(
         &self,
         index: PartitionIndex,
         partition: &Partition,
         election: Election,
-        able: &Able,
+        usable: &Suitability,
     ) -> Option<usize> {
         let reported_end = |node: NodeId| Some((node, self.reported_end(node, index, partition)?));
-        // A broker with a full disk may be unable to open its log. That must not block an operator's request.
+        // A broker with a full disk may be unable to open its log. Do not let it block a manual unclean election.
         let is_full = |node| election == Election::Unclean && self.image.nodes().get(node).is_some_and(Node::is_full);
-        let awaited = partition.members(able.active).filter(|node| !is_full(*node) || reported_end(*node).is_some());
+        let awaited = partition.members(usable.active).filter(|node| !is_full(*node) || reported_end(*node).is_some());
         let ends: Vec<(NodeId, LogEnd)> = awaited.map(reported_end).collect::<Option<_>>()?;
         let best = ends.iter().map(|(_, end)| *end).max()?;
-        let most_complete = ends.iter().filter(|(_, end)| *end == best).map(|(node, _)| *node);
-        self.first(partition, partition.set_of(most_complete).ok()?, able)
+        let best_nodes = ends.iter().filter(|(_, end)| *end == best).map(|(node, _)| *node);
+        self.pick(partition, partition.set_of(best_nodes).ok()?, usable)
     }
 
-    /// Finds the member of the ISR that leads.
-    fn leader_from_isr(
+    /// Picks a leader from the ISR, according to the `election` policy.
+    fn pick_from_isr(
         &self,
         partition: &Partition,
         new: &PartitionState,
         election: Election,
-        able: &Able,
+        usable: &Suitability,
     ) -> Option<usize> {
         let leader = new.leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
-        let present = leader.and(new.isr).and(able.serving).first_place();
-        let preferred = ReplicaSet::at(0).and(new.isr).and(able.willing).first_place();
+        let current = leader.and(new.isr).and(usable.serving).first_position();
+        let preferred = ReplicaSet::at(0).and(new.isr).and(usable.favored).first_position();
         match election {
-            Election::Preferred => preferred.or(present),
-            Election::Move => self.best_known(partition, new.isr.and(able.willing)).or(present),
-            Election::Keep | Election::Unclean => present,
+            Election::Preferred => preferred.or(current),
+            Election::Move => self.pick_stable(partition, new.isr.and(usable.favored)).or(current),
+            Election::Keep | Election::Unclean => current,
         }
-        .or_else(|| self.first(partition, new.isr, able))
+        .or_else(|| self.pick(partition, new.isr, usable))
     }
 
-    /// The first of these that should lead, or else the first that can.
-    fn first(&self, partition: &Partition, of: ReplicaSet, able: &Able) -> Option<usize> {
-        let of_these = |able| self.best_known(partition, of.and(able));
-        of_these(able.willing).or_else(|| of_these(able.active))
+    /// Picks a leader from `set`: a favored replica if there is one, otherwise an active one.
+    fn pick(&self, partition: &Partition, set: ReplicaSet, usable: &Suitability) -> Option<usize> {
+        let pick_among = |usable| self.pick_stable(partition, set.and(usable));
+        pick_among(usable.favored).or_else(|| pick_among(usable.active))
     }
 
-    /// The first of these that clients have known for long enough, or else the one that they have known for longest.
-    fn best_known(&self, partition: &Partition, of: ReplicaSet) -> Option<usize> {
-        let candidates = || partition.members(of).filter_map(|node| self.image.nodes().get(node));
-        let is_known = |node: &&Node| !has_returned_lately(node, self.now);
-        let chosen = candidates().find(is_known).or_else(|| candidates().min_by_key(|node| node.epoch));
-        partition.place(chosen?.id)
+    /// Picks the first replica in `set` whose node did not register recently, or else the earliest to register.
+    fn pick_stable(&self, partition: &Partition, set: ReplicaSet) -> Option<usize> {
+        let candidates = || partition.members(set).filter_map(|node| self.image.nodes().get(node));
+        let is_stable = |node: &&Node| !registered_recently(node, self.now);
+        let chosen = candidates().find(is_stable).or_else(|| candidates().min_by_key(|node| node.epoch));
+        partition.position(chosen?.id)
     }
 
-    fn able(&self, partition: &Partition, offline: ReplicaSet) -> Able {
-        let mut able = Able { serving: ReplicaSet::EMPTY, active: ReplicaSet::EMPTY, willing: ReplicaSet::EMPTY };
-        for (place, node) in partition.replicas.iter().enumerate().filter(|(place, _)| !offline.has(*place)) {
+    fn classify(&self, partition: &Partition, offline: ReplicaSet) -> Suitability {
+        let mut usable =
+            Suitability { serving: ReplicaSet::EMPTY, active: ReplicaSet::EMPTY, favored: ReplicaSet::EMPTY };
+        for (slot, node) in partition.replicas.iter().enumerate().filter(|(slot, _)| !offline.contains(*slot)) {
             let Some(node) = self.image.nodes().get(*node) else { continue };
-            let it = ReplicaSet::at(place);
+            let replica = ReplicaSet::at(slot);
             if node.state != NodeState::Fenced {
-                able.serving = able.serving.with(it);
+                usable.serving = usable.serving.with(replica);
             }
             if node.state == NodeState::Active {
-                able.active = able.active.with(it);
+                usable.active = usable.active.with(replica);
             }
-            if node.is_willing() {
-                able.willing = able.willing.with(it);
+            if node.accepts_load() {
+                usable.favored = usable.favored.with(replica);
             }
         }
-        able
+        usable
     }
 }
 
-/// Whether a node has registered so lately that clients may still leave it alone.
-pub(super) fn has_returned_lately(node: &Node, now: WallMillis) -> bool {
-    now.apart(node.registered_at) < Duration::from_millis(RETURNED_LATELY_MS)
+/// Returns whether the node registered so recently that clients may still be backing off from it.
+pub(super) fn registered_recently(node: &Node, now: WallMillis) -> bool {
+    now.abs_diff(node.registered_at) < Duration::from_millis(RESTART_COOLDOWN_MS)
 }
 
-fn lead(partition: &Partition, new: &mut PartitionState, place: usize) {
-    new.leader = Some(partition.replicas[place]);
+fn set_leader(partition: &Partition, new: &mut PartitionState, slot: usize) {
+    new.leader = Some(partition.replicas[slot]);
     new.last_known_leader = None;
 }
 
-fn nobody_leads(new: &mut PartitionState) {
+fn clear_leader(new: &mut PartitionState) {
     new.last_known_leader = new.leader.or(new.last_known_leader);
     new.leader = None;
 }
 
-/// Settles every partition that has a replica on this node, each by a plan of its own.
-pub(super) fn settle_hosted(
+/// Updates each partition that has a replica on `node`. Skips the partitions for which `plan` returns `None`.
+pub(super) fn update_hosted(
     draft: &mut Draft<'_>,
     node: NodeId,
-    plan: impl Fn(TopicId, PartitionIndex, &Partition) -> Option<Plan>,
+    plan: impl Fn(TopicId, PartitionIndex, &Partition) -> Option<ChangePlan>,
 ) {
     let mut changes = Changes::default();
-    let mut judge: Option<Judge<'_>> = None;
+    let mut elector: Option<Elector<'_>> = None;
     for (topic, index, partition) in draft.image().topics().hosted_by(node) {
         let Some(plan) = plan(topic.id, index, partition) else { continue };
-        let judge = match &mut judge {
-            Some(judge) if judge.topic == topic.id => judge,
-            other => other.insert(Judge::of(draft, topic.id)),
+        let elector = match &mut elector {
+            Some(elector) if elector.topic == topic.id => elector,
+            other => other.insert(Elector::new(draft, topic.id)),
         };
-        judge.change(&mut changes, index, partition, &plan);
+        elector.update(&mut changes, index, partition, &plan);
     }
     draft.record_changes(changes);
 }
 
-/// Settles every partition of a topic as it is: its rules have changed.
+/// Re-evaluates every partition of a topic after a configuration change.
 ///
-/// If it `begins_to_flush`, each gets a new partition epoch. A leader may have said that all is flushed when that was
-/// promised before; it must not be heard now, when it was not promised in between.
-pub(super) fn settle_topic(draft: &Draft<'_>, topic: TopicId, begins_to_flush: bool, changes: &mut Changes) {
-    let judge = Judge::of(draft, topic);
+/// If the change `enables_fsync`, all partition epochs are bumped. This invalidates a leader's delayed report that its
+/// ISR has flushed, which may date from an earlier period in which `fsync` was enabled.
+pub(super) fn update_topic(draft: &Draft<'_>, topic: TopicId, enables_fsync: bool, changes: &mut Changes) {
+    let elector = Elector::new(draft, topic);
     let partitions = draft.image().topics().get(topic).into_iter().flat_map(|topic| topic.partitions());
     for (index, partition) in partitions {
-        let plan = Plan::same(partition, Election::Keep);
-        if begins_to_flush {
-            let state = judge.settle_anew(index, partition, &plan);
+        let plan = ChangePlan::new(partition, Election::Keep);
+        if enables_fsync {
+            let state = elector.resolve_and_bump(index, partition, &plan);
             changes.add(topic, PartitionChange { partition: index, state });
         } else {
-            judge.change(changes, index, partition, &plan);
+            elector.update(changes, index, partition, &plan);
         }
     }
 }
 
-/// Records a node's log ends, and holds the elections that were waiting for them.
+/// Records a node's log ends and runs the elections that were waiting for them.
 pub(super) fn report_log_ends(
     draft: &mut Draft<'_>,
     node: NodeId,
     epoch: BrokerEpoch,
     log_ends: &Arc<LogEnds>,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     upgrades::require(draft, FeatureLevel::DATA_PROTECTION)?;
     if draft.node(node, epoch)?.log_ends != *log_ends {
-        draft.record(Fact::NodeLogEnds { node, log_ends: Arc::clone(log_ends) });
-        settle_hosted(draft, node, |_, _, partition| {
-            partition.state.leader.is_none().then(|| Plan::same(partition, Election::Keep))
+        draft.record(MetadataRecord::NodeLogEnds { node, log_ends: Arc::clone(log_ends) });
+        update_hosted(draft, node, |_, _, partition| {
+            partition.state.leader.is_none().then(|| ChangePlan::new(partition, Election::Keep))
         });
     }
     Ok(())
 }
 
-/// Asks for elections, because an operator wants them or leaders are to go back where they belong.
+/// A request for leader elections, from an operator or from automatic leader rebalancing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ElectLeaders {
     pub kind: ElectionKind,
-    /// None: every partition that needs one, a bounded number at a time.
+    /// The partitions to elect leaders for. `None` selects all that need an election, up to a limit.
     pub partitions: Option<Vec<(String, PartitionIndex)>>,
 }
 
-/// Kafka's two kinds of election.
+/// The election type of Kafka's ElectLeaders API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ElectionKind {
-    /// The first replica of the list leads again, if it is in the ISR.
+    /// Elect the first replica in the assignment, if it is in the ISR.
     Preferred,
-    /// Any active replica leads, even if committed records are lost.
+    /// Elect any active replica, even if committed records are lost.
     Unclean,
 }
 
 pub(super) fn elect(draft: &mut Draft<'_>, request: &ElectLeaders) -> Vec<PartitionOutcome> {
-    let wanted = match &request.partitions {
+    let requested = match &request.partitions {
         Some(partitions) => partitions.clone(),
-        None => needing(draft, request.kind),
+        None => find_electable(draft, request.kind),
     };
-    let mut results = Vec::with_capacity(wanted.len());
-    for (topic, partition) in wanted {
+    let mut results = Vec::with_capacity(requested.len());
+    for (topic, partition) in requested {
         let outcome = elect_one(draft, &topic, partition, request.kind);
         results.push(PartitionOutcome { topic, partition, outcome });
     }
     results
 }
 
-/// The partitions that such an election would help.
-fn needing(draft: &Draft<'_>, kind: ElectionKind) -> Vec<(String, PartitionIndex)> {
+/// Returns a limited number of partitions for which an election of this kind is needed and would succeed.
+fn find_electable(draft: &Draft<'_>, kind: ElectionKind) -> Vec<(String, PartitionIndex)> {
     let all = draft.image().topics().iter_by_name().flat_map(|topic| {
-        let judge = Judge::of(draft, topic.id);
-        let needing = topic.partitions().filter(move |(index, partition)| {
-            is_needed(partition, kind) && elected(&judge, *index, partition, kind).is_some()
+        let elector = Elector::new(draft, topic.id);
+        let electable = topic.partitions().filter(move |(index, partition)| {
+            is_needed(partition, kind) && try_elect(&elector, *index, partition, kind).is_some()
         });
-        needing.map(|(index, _)| (topic.name.to_string(), index))
+        electable.map(|(index, _)| (topic.name.to_string(), index))
     });
-    all.take(ELECTIONS_PER_DECISION_MAX).collect()
+    all.take(MAX_ELECTIONS_PER_DECISION).collect()
 }
 
-/// The state after the election, if it brings what was asked for.
-fn elected(
-    judge: &Judge<'_>,
+/// Returns the partition state after the election, or `None` if the requested leader cannot be elected.
+fn try_elect(
+    elector: &Elector<'_>,
     index: PartitionIndex,
     partition: &Partition,
     kind: ElectionKind,
 ) -> Option<PartitionState> {
-    let (election, wanted) = match kind {
+    let (election, requested) = match kind {
         ElectionKind::Preferred => (Election::Preferred, Some(partition.preferred_leader())),
         ElectionKind::Unclean => (Election::Unclean, None),
     };
-    let state = judge.settle(index, partition, &Plan::same(partition, election))?;
+    let state = elector.resolve(index, partition, &ChangePlan::new(partition, election))?;
     let leader = state.leader?;
-    wanted.is_none_or(|wanted| wanted == leader).then_some(state)
+    requested.is_none_or(|requested| requested == leader).then_some(state)
 }
 
 fn is_needed(partition: &Partition, kind: ElectionKind) -> bool {
@@ -464,20 +464,20 @@ fn is_needed(partition: &Partition, kind: ElectionKind) -> bool {
     }
 }
 
-fn elect_one(draft: &mut Draft<'_>, name: &str, index: PartitionIndex, kind: ElectionKind) -> Result<(), Refused> {
-    let (topic, partition) = draft.partition_named(name, index)?;
+fn elect_one(draft: &mut Draft<'_>, name: &str, index: PartitionIndex, kind: ElectionKind) -> Result<(), Rejection> {
+    let (topic, partition) = draft.find_partition(name, index)?;
     if !is_needed(partition, kind) {
-        return Err(
-            Refusal::ElectionNotNeeded.explained(format!("partition {name}-{index} has the leader it should have"))
-        );
+        return Err(RejectionCode::ElectionNotNeeded
+            .with_detail(format!("partition {name}-{index} already has a suitable leader")));
     }
-    let Some(state) = elected(&Judge::of(draft, topic), index, partition, kind) else {
+    let Some(state) = try_elect(&Elector::new(draft, topic), index, partition, kind) else {
         let preferred = partition.preferred_leader();
         return Err(match kind {
-            ElectionKind::Preferred => Refusal::PreferredLeaderNotAvailable
-                .explained(format!("node {preferred} cannot lead {name}-{index}: it is not active and in sync")),
-            ElectionKind::Unclean => Refusal::EligibleLeadersNotAvailable
-                .explained(format!("no replica of {name}-{index} is active, or one has not reported its log end yet")),
+            ElectionKind::Preferred => RejectionCode::PreferredLeaderNotAvailable
+                .with_detail(format!("node {preferred} cannot lead {name}-{index}: it is inactive or out of sync")),
+            ElectionKind::Unclean => RejectionCode::EligibleLeadersNotAvailable.with_detail(format!(
+                "partition {name}-{index} has no active replica, or is waiting for a log end report"
+            )),
         });
     };
     let mut changes = Changes::default();

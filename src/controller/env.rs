@@ -1,4 +1,4 @@
-//! What a decision needs besides the metadata it is made on.
+//! Defines the inputs that the controller needs besides the metadata image, such as the time and a random seed.
 
 use crate::base::clock::WallMillis;
 use crate::metadata::record::FeatureLevel;
@@ -8,37 +8,37 @@ use crate::base::ids::{MetadataIndex, NodeId, RecoveryId};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
 
-/// What a decision needs besides the image.
+/// The inputs to a controller decision other than the command and the metadata image.
 pub struct Env<'a> {
-    /// The entry of the log that the facts are expected to become. Epochs are taken from it, and would still be unique
-    /// and rising if the entry came later.
+    /// The log index at which the records are expected to be appended. Epochs are derived from it, and stay unique and
+    /// increasing even if the actual index is higher.
     pub index: MetadataIndex,
-    /// When this is decided. Only preferences depend on it.
+    /// The current wall-clock time. It only affects preferences, such as the choice among equally safe leaders.
     pub now: WallMillis,
-    /// A random seed for this decision only: topic ids are drawn from it.
+    /// A random seed for generating topic ids, unique to this decision.
     pub seed: u128,
     pub defaults: Defaults,
-    /// The last recovery of the metadata.
+    /// The id of the most recent metadata recovery.
     pub recovery: RecoveryId,
-    /// The members of the quorum. Those that are no brokers are not registered, and known from here only.
+    /// The quorum members. Controller-only nodes do not register, so they are only listed here.
     pub controllers: &'a [ControllerLevel],
-    /// Whether this controller hears from the registered run of a node, also while it is fenced.
-    pub hears: &'a dyn Fn(&Node) -> bool,
-    /// Says what is wrong with a value of a key.
+    /// Returns whether this controller is in contact with the node's registered incarnation, even if it is fenced.
+    pub is_connected: &'a dyn Fn(&Node) -> bool,
+    /// Validates the value of one configuration key.
     pub check_config: &'a dyn Fn(&ConfigScope, &str, &str) -> Result<(), String>,
-    /// Says what is wrong with all values of a scope together.
-    pub check_together: &'a dyn Fn(&ConfigScope, &ConfigValues<'_>) -> Result<(), String>,
-    /// The default of a key whose value is a list; `None` for other keys.
+    /// Validates the combination of all configuration values in a scope.
+    pub check_combined: &'a dyn Fn(&ConfigScope, &ConfigValues<'_>) -> Result<(), String>,
+    /// Returns the default value of a list-typed configuration key, or `None` for other keys.
     pub list_default: &'a dyn Fn(&ConfigScope, &str) -> Option<String>,
 }
 
-/// A controller, and the highest feature level that it understands, if it has been heard.
+/// A controller and the highest feature level that it supports, if it has reported one.
 pub type ControllerLevel = (NodeId, Option<FeatureLevel>);
 
-/// Everything that is set for a scope, by key.
+/// All configuration values that are set in one scope, by key.
 pub type ConfigValues<'a> = BTreeMap<&'a str, &'a str>;
 
-/// What a topic gets that does not ask for anything else.
+/// The defaults for new topics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Defaults {
     /// `num.partitions`

@@ -1,34 +1,34 @@
-//! Features for clients: which levels are in force. All changes of a request are made, or none.
+//! Handles UpdateFeatures, which changes feature levels. A request is applied completely or not at all.
 
 use super::draft::Draft;
-use super::{Refusal, Refused, upgrades};
-use crate::metadata::Fact;
+use super::{Rejection, RejectionCode, upgrades};
+use crate::metadata::MetadataRecord;
 use crate::metadata::features::{DOHLE_VERSION, Feature};
 use crate::metadata::record::FeatureLevel;
 
-/// Changes of features.
+/// A request to change feature levels.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UpdateFeatures {
     pub updates: Vec<FeatureUpdate>,
-    /// Answer as if it were done, but change nothing.
+    /// Whether to only validate the request, without changing anything.
     pub validate_only: bool,
 }
 
-/// The level that a feature is to have.
+/// The requested level of one feature.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FeatureUpdate {
     pub feature: String,
     pub level: i16,
-    /// Whether the level may become lower, instead of higher.
+    /// Whether the update lowers the level instead of raising it.
     pub is_downgrade: bool,
 }
 
-pub(super) fn update(draft: &mut Draft<'_>, request: &UpdateFeatures) -> Result<(), Refused> {
+pub(super) fn update(draft: &mut Draft<'_>, request: &UpdateFeatures) -> Result<(), Rejection> {
     for update in &request.updates {
-        update_one(draft, update).map_err(|why| {
-            Refusal::InvalidUpdateVersion.because(format!(
+        update_one(draft, update).map_err(|reason| {
+            RejectionCode::InvalidUpdateVersion.because(format!(
                 "The update failed for all features since the following feature had an error: Invalid update version \
-                 {} for feature {}. {why}",
+                 {} for feature {}. {reason}",
                 update.level, update.feature
             ))
         })?;
@@ -48,21 +48,21 @@ fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), Strin
     let controller = cluster.controller.map_or(-1, |active| active.node.0);
     let feature =
         Feature::named(name).ok_or_else(|| format!("Local controller {controller} does not support this feature."))?;
-    if !feature.has(*level) {
+    if !feature.supports(*level) {
         let Feature { lowest, highest, .. } = feature;
         return Err(format!("Local controller {controller} only supports versions {lowest}-{highest}"));
     }
-    let now = cluster.features.level(feature);
-    if *level < now && !is_downgrade {
+    let current = cluster.features.level(feature);
+    if *level < current && !is_downgrade {
         return Err("Can't downgrade the version of this feature without setting the upgrade type to either safe or \
                     unsafe downgrade."
             .to_owned());
     }
-    if *level > now && *is_downgrade {
+    if *level > current && *is_downgrade {
         return Err("Can't downgrade to a newer version.".to_owned());
     }
-    if *level != now {
-        draft.record(Fact::FeatureSet { feature: feature.name, level: *level });
+    if *level != current {
+        draft.record(MetadataRecord::FeatureSet { feature: feature.name, level: *level });
     }
     Ok(())
 }

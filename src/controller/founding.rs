@@ -1,51 +1,52 @@
-//! The first facts of a cluster, and of each new active controller.
+//! Writes the first metadata records of a new cluster, and the first record of each new active controller.
 
 use super::draft::Draft;
-use super::{Refusal, Refused, upgrades};
+use super::{Rejection, RejectionCode, upgrades};
 use crate::base::ids::{BootstrapId, BrokerEpoch, ClusterIdentity, ControllerEpoch, DirectoryId, NodeId, ProducerId};
-use crate::metadata::Fact;
+use crate::metadata::MetadataRecord;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::record::{Activation, FeatureLevel};
 
-/// Creates the cluster.
+/// A request to bootstrap the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateCluster {
     pub cluster: ClusterIdentity,
-    /// The node ids of the founding controllers: a later node must not be given one of them.
-    pub founders: Vec<(NodeId, DirectoryId)>,
-    /// What every node must agree on from now on, whatever its own file says: `min.insync.replicas` above all, because
-    /// leaders and controller must read the same (R7).
+    /// The initial voters. Their node ids are reserved so that no other node is assigned one of them.
+    pub initial_voters: Vec<(NodeId, DirectoryId)>,
+    /// Cluster-wide settings that override each node's configuration file. The most important is `min.insync.replicas`,
+    /// because partition leaders and the controller must use the same value (R7).
     pub configs: Vec<(String, String)>,
 }
 
-pub(super) fn found(draft: &mut Draft<'_>, request: &CreateCluster) -> Result<(), Refused> {
+pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> Result<(), Rejection> {
     if let Some(cluster) = draft.image().cluster().id {
-        return Err(Refusal::DuplicateResource.because(format!("this is cluster {cluster} already")));
+        return Err(RejectionCode::DuplicateResource.because(format!("cluster {cluster} already exists")));
     }
     let ClusterIdentity { id, bootstrap, .. } = request.cluster;
-    draft.record(Fact::ClusterFounded { cluster: id });
-    let mut level = upgrades::at_founding(draft);
+    draft.record(MetadataRecord::ClusterCreated { cluster: id });
+    let mut level = upgrades::initial_level(draft);
     if !bootstrap.0.is_zero() {
         // Every initial voter supports this level, or the cluster would have no bootstrap id.
         level = level.max(FeatureLevel::DATA_PROTECTION);
         let next = first_producer_id(bootstrap);
-        draft.record(Fact::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next });
+        draft.record(MetadataRecord::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next });
     }
-    draft.record(Fact::FeatureLevelSet { level });
-    for (node, directory) in &request.founders {
-        draft.record(Fact::NodeIdAllocated { node: *node, directory: *directory });
+    draft.record(MetadataRecord::FeatureLevelSet { level });
+    for (node, directory) in &request.initial_voters {
+        draft.record(MetadataRecord::NodeIdAllocated { node: *node, directory: *directory });
     }
     for (key, value) in &request.configs {
         let (scope, key, value) = (ConfigScope::Cluster, key.clone(), value.clone());
-        (draft.env.check_config)(&scope, &key, &value).map_err(|why| Refusal::InvalidConfig.because(why))?;
-        draft.record(Fact::ConfigSet { scope, key, value });
+        (draft.env.check_config)(&scope, &key, &value)
+            .map_err(|reason| RejectionCode::InvalidConfig.because(reason))?;
+        draft.record(MetadataRecord::ConfigSet { scope, key, value });
     }
     Ok(())
 }
 
-/// Returns a random start for producer ids, small enough to be exact in JSON.
+/// Returns a random first producer id, small enough to be represented exactly in JSON.
 ///
-/// Logs that are adopted from another bootstrap remember its producers. If this cluster reused their ids, a new batch
+/// Logs adopted from an earlier bootstrap still contain its producer ids. If this cluster reused them, a new batch
 /// could be mistaken for a duplicate and dropped.
 fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
     let random = (u128::from_be_bytes(bootstrap.0.0) & 0xf_ffff) as i64;
@@ -53,7 +54,7 @@ fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
 }
 
 pub(super) fn activate(draft: &mut Draft<'_>, node: NodeId) {
-    let activation = draft.image().cluster().controller.map_or(Activation(1), |before| before.activation.next());
+    let activation = draft.image().cluster().controller.map_or(Activation(1), |previous| previous.activation.next());
     let epoch = ControllerEpoch(draft.env.index.0 as i64);
-    draft.record(Fact::ControllerActivated { node, epoch, activation });
+    draft.record(MetadataRecord::ControllerActivated { node, epoch, activation });
 }

@@ -1,24 +1,25 @@
-//! A leader changes its ISR (AlterPartition): compare-and-set on both epochs (R8, R10).
+//! Handles AlterPartition, with which a leader changes its ISR. The change is a compare-and-set on the leader epoch and
+//! the partition epoch (R8, R10).
 //!
-//! Refusals of one partition, in the order they are looked for:
-//! - UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION: it is gone;
-//! - NOT_CONTROLLER: the leader has seen a later epoch than this controller;
-//! - FENCED_LEADER_EPOCH: there is another leader. Definitive: the old one stops asking;
-//! - INVALID_REQUEST: it does not lead, or its ISR makes no sense;
-//! - INVALID_UPDATE_VERSION: the partition has changed since; the leader reads the news and asks again from there;
-//! - INELIGIBLE_REPLICA: a member is fenced, shutting down, offline or of another run (KIP-903): what was known of its
-//!   log may no longer be so;
-//! - NEW_LEADER_ELECTED: done, and since the leader was to give up the partition (it is stopping, drained or full),
-//!   another member of the new ISR leads now.
+//! Per-partition errors, in the order in which they are checked:
+//! - UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION: the topic or partition does not exist.
+//! - NOT_CONTROLLER: the leader has seen a later epoch than this controller.
+//! - FENCED_LEADER_EPOCH: the leader has been replaced, and must not retry.
+//! - INVALID_REQUEST: the sender is not the leader, or the proposed ISR is invalid.
+//! - INVALID_UPDATE_VERSION: the partition epoch is stale. The leader retries once it has the new metadata.
+//! - INELIGIBLE_REPLICA: a member is fenced, shutting down, offline or has a stale broker epoch (KIP-903), so the
+//!   leader's view of its log may be outdated.
+//! - NEW_LEADER_ELECTED: the change was applied, and leadership moved to another ISR member because the leader is
+//!   shutting down, draining or out of disk space.
 
 use super::draft::{Changes, Draft};
-use super::elections::{Election, Judge, Plan};
+use super::elections::{ChangePlan, Election, Elector};
 use super::reassignments;
-use super::{Refusal, Refused};
+use super::{Rejection, RejectionCode};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::NodeState;
-use crate::metadata::partitions::{Partition, Recovery, ReplicaSet};
+use crate::metadata::partitions::{LeaderRecovery, Partition, ReplicaSet};
 
 /// The ISR changes that a leader proposes for some of its partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,7 +29,7 @@ pub struct AlterPartitions {
     pub partitions: Vec<AlterPartition>,
 }
 
-/// The ISR that a leader proposes for one partition, and the epochs it was proposed in.
+/// The ISR that a leader proposes for one partition, with the epochs that the proposal is based on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlterPartition {
     pub topic: TopicId,
@@ -36,126 +37,130 @@ pub struct AlterPartition {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     pub isr: Vec<IsrMember>,
-    pub recovery: Recovery,
-    /// Everything that is committed is on the disks of these members, and so will be what is committed next.
+    pub recovery: LeaderRecovery,
+    /// Whether the proposed members have flushed all committed records, and will flush new ones before they commit.
     pub flushed: bool,
 }
 
-/// Who is in sync, as which run: the broker epoch of its replication stream.
+/// A proposed ISR member, with the broker epoch from its replication stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IsrMember {
     pub node: NodeId,
     pub epoch: BrokerEpoch,
 }
 
-/// What became of one partition.
+/// The result of one partition's ISR change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlteredPartition {
     pub topic: TopicId,
     pub partition: PartitionIndex,
-    pub outcome: Result<Partition, Refused>,
+    pub outcome: Result<Partition, Rejection>,
 }
 
-pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterPartitions) -> Result<Vec<AlteredPartition>, Refused> {
+pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterPartitions) -> Result<Vec<AlteredPartition>, Rejection> {
     draft.node(request.leader, request.epoch)?;
     let mut results = Vec::with_capacity(request.partitions.len());
-    for wish in &request.partitions {
-        let outcome = alter_one(draft, request.leader, wish);
-        results.push(AlteredPartition { topic: wish.topic, partition: wish.partition, outcome });
+    for change in &request.partitions {
+        let outcome = alter_one(draft, request.leader, change);
+        results.push(AlteredPartition { topic: change.topic, partition: change.partition, outcome });
     }
     Ok(results)
 }
 
-fn alter_one(draft: &mut Draft<'_>, leader: NodeId, wish: &AlterPartition) -> Result<Partition, Refused> {
-    let partition = find(draft, wish)?;
-    let isr = check(draft, leader, partition, wish)?;
-    let plan = plan(draft, partition, wish, isr);
-    // The ISR may be as proposed already. A new partition epoch then settles earlier attempts that got no answer.
-    let settled = reassignments::settle(&Judge::of(draft, wish.topic), wish.partition, partition, partition, plan);
+fn alter_one(draft: &mut Draft<'_>, leader: NodeId, change: &AlterPartition) -> Result<Partition, Rejection> {
+    let partition = find_partition(draft, change)?;
+    let isr = validate(draft, leader, partition, change)?;
+    let plan = plan_change(draft, partition, change, isr);
+    // Bump the partition epoch even if the ISR is unchanged, to invalidate earlier attempts that got no response.
+    let updated =
+        reassignments::resolve(&Elector::new(draft, change.topic), change.partition, partition, partition, plan);
     let mut changes = Changes::default();
-    changes.replace(wish.topic, wish.partition, partition, settled.clone());
+    changes.replace(change.topic, change.partition, partition, updated.clone());
     draft.record_changes(changes);
-    match settled.state.leader {
-        Some(now) if now != leader => Err(Refusal::NewLeaderElected.because(format!("node {now} leads now"))),
-        _ => Ok(settled),
+    match updated.state.leader {
+        Some(elected) if elected != leader => {
+            Err(RejectionCode::NewLeaderElected.because(format!("node {elected} is the new leader")))
+        }
+        _ => Ok(updated),
     }
 }
 
-fn find<'d>(draft: &'d Draft<'_>, wish: &AlterPartition) -> Result<&'d Partition, Refused> {
-    let Some(topic) = draft.image().topics().get(wish.topic) else {
-        return Err(Refusal::UnknownTopicId.because(format!("there is no topic with id {}", wish.topic)));
+fn find_partition<'d>(draft: &'d Draft<'_>, change: &AlterPartition) -> Result<&'d Partition, Rejection> {
+    let Some(topic) = draft.image().topics().get(change.topic) else {
+        return Err(RejectionCode::UnknownTopicId.because(format!("there is no topic with id {}", change.topic)));
     };
-    let unknown = || format!("topic {} has no partition {}", topic.name, wish.partition);
-    topic.partition(wish.partition).ok_or_else(|| Refusal::UnknownTopicOrPartition.because(unknown()))
+    let unknown = || format!("topic {} has no partition {}", topic.name, change.partition);
+    topic.partition(change.partition).ok_or_else(|| RejectionCode::UnknownTopicOrPartition.because(unknown()))
 }
 
-/// The proposed ISR, if it is allowed.
-fn check(
+/// Validates an ISR change and returns the proposed ISR.
+fn validate(
     draft: &Draft<'_>,
     leader: NodeId,
     partition: &Partition,
-    wish: &AlterPartition,
-) -> Result<ReplicaSet, Refused> {
-    let now = &partition.state;
-    if wish.leader_epoch > now.leader_epoch || wish.partition_epoch > now.partition_epoch {
-        return Err(Refusal::NotController.because("the leader has seen a later epoch than this controller"));
+    change: &AlterPartition,
+) -> Result<ReplicaSet, Rejection> {
+    let state = &partition.state;
+    if change.leader_epoch > state.leader_epoch || change.partition_epoch > state.partition_epoch {
+        return Err(RejectionCode::NotController.because("the leader has seen a later epoch than this controller"));
     }
-    if wish.leader_epoch < now.leader_epoch {
-        let why = format!("the leader epoch is {}, not {}", now.leader_epoch, wish.leader_epoch);
-        return Err(Refusal::FencedLeaderEpoch.because(why));
+    if change.leader_epoch < state.leader_epoch {
+        let reason = format!("the leader epoch is {}, not {}", state.leader_epoch, change.leader_epoch);
+        return Err(RejectionCode::FencedLeaderEpoch.because(reason));
     }
-    if now.leader != Some(leader) {
-        return Err(Refusal::InvalidRequest.because(format!("node {leader} does not lead the partition")));
+    if state.leader != Some(leader) {
+        return Err(RejectionCode::InvalidRequest.because(format!("node {leader} does not lead the partition")));
     }
-    if wish.partition_epoch < now.partition_epoch {
-        let why = format!("the partition epoch is {}, not {}", now.partition_epoch, wish.partition_epoch);
-        return Err(Refusal::InvalidUpdateVersion.because(why));
+    if change.partition_epoch < state.partition_epoch {
+        let reason = format!("the partition epoch is {}, not {}", state.partition_epoch, change.partition_epoch);
+        return Err(RejectionCode::InvalidUpdateVersion.because(reason));
     }
-    let stranger = |node| Refusal::InvalidRequest.because(format!("node {node} is not a replica of the partition"));
-    let isr = partition.set_of(wish.isr.iter().map(|member| member.node)).map_err(stranger)?;
+    let not_replica =
+        |node| RejectionCode::InvalidRequest.because(format!("node {node} is not a replica of the partition"));
+    let isr = partition.set_of(change.isr.iter().map(|member| member.node)).map_err(not_replica)?;
     if !partition.only(leader).is_subset_of(isr) {
-        return Err(Refusal::InvalidRequest.because("the ISR is without its leader"));
+        return Err(RejectionCode::InvalidRequest.because("the proposed ISR does not contain the leader"));
     }
-    if wish.recovery == Recovery::Recovering && (now.recovery == Recovery::Recovered || isr.len() > 1) {
-        return Err(Refusal::InvalidRequest.because("only a leader that is alone in the ISR can be recovering"));
+    if change.recovery == LeaderRecovery::Recovering && (state.recovery == LeaderRecovery::Recovered || isr.len() > 1) {
+        return Err(RejectionCode::InvalidRequest.because("a recovering leader must be the only ISR member"));
     }
-    for member in &wish.isr {
+    for member in &change.isr {
         check_member(draft, partition, *member)?;
     }
     Ok(isr)
 }
 
-/// A member must be the run that is registered, and active; one that was in the ISR before may be on its way out.
-fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> Result<(), Refused> {
+/// Checks that a member has the current broker epoch and is active. Existing members may also be shutting down.
+fn check_member(draft: &Draft<'_>, partition: &Partition, member: IsrMember) -> Result<(), Rejection> {
     let IsrMember { node, epoch } = member;
-    let joins = !partition.only(node).is_subset_of(partition.state.isr);
-    let why = match draft.image().nodes().get(node) {
+    let is_new = !partition.only(node).is_subset_of(partition.state.isr);
+    let reason = match draft.image().nodes().get(node) {
         None => format!("node {node} is not registered"),
-        Some(known) if known.epoch != epoch && !Mutant::StaleBrokerEpoch.lives() => {
+        Some(known) if known.epoch != epoch && !Mutant::StaleBrokerEpoch.is_enabled() => {
             format!("node {node} is registered with epoch {}, not {epoch}", known.epoch)
         }
         Some(known) if known.is_fenced() => format!("node {node} is fenced"),
         Some(_) if partition.only(node).and(partition.state.offline) != ReplicaSet::EMPTY => {
-            format!("node {node} has said that its replica is offline")
+            format!("the replica on node {node} is offline")
         }
-        Some(known) if joins && known.state == NodeState::ShuttingDown => format!("node {node} is shutting down"),
+        Some(known) if is_new && known.state == NodeState::ShuttingDown => format!("node {node} is shutting down"),
         Some(_) => return Ok(()),
     };
-    Err(Refusal::IneligibleReplica.because(why))
+    Err(RejectionCode::IneligibleReplica.because(reason))
 }
 
-/// A leader that is stopping, drained or full hands over as soon as another replica is in sync.
-fn plan(draft: &Draft<'_>, partition: &Partition, wish: &AlterPartition, isr: ReplicaSet) -> Plan {
+/// Plans the ISR change. A leader that is shutting down, draining or full hands over once another replica is in sync.
+fn plan_change(draft: &Draft<'_>, partition: &Partition, change: &AlterPartition, isr: ReplicaSet) -> ChangePlan {
     let known = partition.state.flushed;
-    let flushed = if wish.flushed { known.with(isr) } else { known.without(isr.without(partition.state.isr)) };
-    let plan = Plan { isr, recovery: wish.recovery, flushed, ..Plan::same(partition, Election::Keep) };
+    let flushed = if change.flushed { known.with(isr) } else { known.without(isr.without(partition.state.isr)) };
+    let plan = ChangePlan { isr, recovery: change.recovery, flushed, ..ChangePlan::new(partition, Election::Keep) };
     let Some(leader) = partition.state.leader.and_then(|leader| draft.image().nodes().get(leader)) else {
         return plan;
     };
-    let others = partition.members(isr).any(|node| draft.image().nodes().is_active(node));
+    let has_active = partition.members(isr).any(|node| draft.image().nodes().is_active(node));
     match leader.state {
-        NodeState::ShuttingDown if others => Plan { isr: isr.without(partition.only(leader.id)), ..plan },
-        _ if leader.draining || leader.is_full() => Plan { election: Election::Move, ..plan },
+        NodeState::ShuttingDown if has_active => ChangePlan { isr: isr.without(partition.only(leader.id)), ..plan },
+        _ if leader.draining || leader.is_full() => ChangePlan { election: Election::Move, ..plan },
         _ => plan,
     }
 }

@@ -1,31 +1,30 @@
-//! Liveness: whose session is alive, and when the evidence is enough to fence a node.
+//! Detects failed nodes and decides when to fence them.
 //!
-//! Evidence first, time last. Fencing too early costs one move of leaderships and never a record, so little proof is
-//! enough:
+//! Direct evidence of a failure fences a node quickly, and the session timeout is only the fallback. Fencing too early
+//! moves leaders but never loses records, so little evidence is required:
 //!
-//! | seen by the active controller                                             | fenced after          |
-//! |---------------------------------------------------------------------------|-----------------------|
-//! | stream broke off and its peer port refuses connections, twice              | at once               |
-//! | stream said goodbye                                                        | at once               |
-//! | stream broke off, another node lost it too, no new stream                  | `broken_stream`       |
-//! | silence, no answer to inquiries of ours and of two other nodes             | `corroborated_silence`|
-//! | silence                                                                    | `session_timeout`     |
+//! | Observed by the active controller                                       | Fenced after           |
+//! |-------------------------------------------------------------------------|------------------------|
+//! | the session stream broke, and the peer port refused two connections     | immediately            |
+//! | the node closed its stream gracefully                                   | immediately            |
+//! | the stream broke and was not reopened, and another node lost its stream | `broken_stream`        |
+//! | no heartbeat, and probes by the controller and two other nodes failed   | `corroborated_silence` |
+//! | no heartbeat                                                            | `session_timeout`      |
 //!
-//! (A new run of the same node fences the old one when it registers: `nodes.rs`.)
+//! A restarted node also fences its previous incarnation when it registers (`nodes.rs`).
 //!
-//! A node that is silent for `suspicion` is inquired after, by this controller and by every node it hears: a process
-//! that is stopped or cut off answers none of them, one that is merely slow answers somebody. An answer to anyone is a
-//! sign of life, though only heartbeats keep a session. That a port takes connections is none: the kernel does that.
+//! A node that has been silent for `suspect_after` is probed by this controller and by every connected node. A paused
+//! or isolated process responds to none of the probes, while a slow one responds to some. Any response is a sign of
+//! life, although only heartbeats renew the session. An accepted connection is not, because the kernel accepts it.
 //!
-//! Three guards against a controller that is itself the problem:
-//! - *self-distrust*: after a tick that came too late, silence and inquiries count only from now: it was not listening;
-//! - *storm*: when more than half of the nodes (and more than one) fall silent at the same time, the network near the
-//!   controller is the likelier cause. Verdicts by time wait until a quorum has confirmed this controller as leader,
-//!   twice since then;
-//! - *one at a time*: a verdict is only a wish to fence; each is decided on the draft that holds the one before.
+//! Three safeguards cover the case that the controller itself is at fault:
+//! - After a late tick, silence is measured from that tick, because the controller was not processing heartbeats.
+//! - If more than half of the nodes (and at least two) go silent together, the likely cause is the controller's own
+//!   network. During such an outage, no node is fenced for silence until a quorum has confirmed this controller twice.
+//! - A verdict only requests fencing. Each request is decided on a draft that includes the previous ones.
 //!
-//! Invariants: time is what the caller says; nothing here is replicated. Every controller keeps such a table, so that
-//! a new active one knows who is alive.
+//! The caller supplies the time, and this state is not replicated. Every controller tracks liveness, so that a new
+//! active controller already knows which nodes are alive.
 
 use crate::base::ids::NodeId;
 use crate::base::time::Millis;
@@ -33,61 +32,62 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// How many refused probes prove that the process no longer listens.
-const REFUSALS_ENOUGH: u32 = 2;
-/// How many other nodes must have lost a silent one.
-const WITNESSES_ENOUGH: usize = 2;
-/// How many confirmed ticks end a storm. Not in a row: ticks come more often than Raft's heartbeats.
-const CONFIRMATIONS_ENOUGH: u32 = 2;
+/// The number of refused connections after which a process is considered dead.
+const MIN_REFUSED_CONNECTS: u32 = 2;
+/// The number of other nodes that must report a silent node as unreachable.
+const MIN_PEER_REPORTS: usize = 2;
+/// The number of quorum confirmations required during an outage before silent nodes are fenced. They need not be
+/// consecutive, because ticks are more frequent than Raft heartbeats.
+const MIN_CONFIRMATIONS: u32 = 2;
 
-/// How long evidence must last.
+/// The timeouts of the failure detector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FailureDetectorConfig {
-    /// For silence that makes a node be inquired after.
-    pub suspicion: Duration,
-    /// For a broken stream that another node confirms.
+    /// How long a node may be silent before it is probed.
+    pub suspect_after: Duration,
+    /// How long a stream may stay broken if another node has also lost its connection to that node.
     pub broken_stream: Duration,
-    /// For silence that two other nodes confirm.
+    /// How long a node may be silent if two other nodes cannot reach it either.
     pub corroborated_silence: Duration,
-    /// For silence alone: `broker.session.timeout.ms`.
+    /// How long a node may be silent without other evidence of failure (`broker.session.timeout.ms`).
     pub session_timeout: Duration,
-    /// How often `tick` is called.
+    /// The interval between calls to [`Liveness::tick`].
     pub tick: Duration,
-    /// How much later than that it may come before the table distrusts itself.
-    pub lateness_max: Duration,
-    /// How long what other nodes report is believed.
-    pub report: Duration,
-    /// Nodes that fall silent within this time of each other make a storm.
-    pub storm: Duration,
+    /// How late a tick may be before the detector assumes that the controller stalled, and restarts its timeouts.
+    pub max_tick_delay: Duration,
+    /// How long another node's failure report stays valid.
+    pub report_ttl: Duration,
+    /// The window within which nodes must go silent to count towards the same outage.
+    pub outage_window: Duration,
 }
 
 impl Default for FailureDetectorConfig {
     fn default() -> Self {
         Self {
-            suspicion: Duration::from_millis(400),
+            suspect_after: Duration::from_millis(400),
             broken_stream: Duration::from_millis(250),
             corroborated_silence: Duration::from_millis(600),
             session_timeout: Duration::from_millis(3000),
             tick: Duration::from_millis(50),
-            lateness_max: Duration::from_millis(200),
-            report: Duration::from_millis(2000),
-            storm: Duration::from_millis(2000),
+            max_tick_delay: Duration::from_millis(200),
+            report_ttl: Duration::from_millis(2000),
+            outage_window: Duration::from_millis(2000),
         }
     }
 }
 
-/// A node that is to be fenced.
+/// A decision to fence a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Verdict {
+pub struct FenceVerdict {
     pub node: NodeId,
-    pub why: Why,
-    /// How long ago it was heard last.
-    pub silent: Duration,
+    pub reason: FenceReason,
+    /// The time since the node's last heartbeat.
+    pub silence: Duration,
 }
 
-/// The evidence that was enough.
+/// The evidence that caused a node to be fenced.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Why {
+pub enum FenceReason {
     Goodbye,
     ConnectionRefused,
     StreamBroken,
@@ -95,11 +95,11 @@ pub enum Why {
     SessionTimeout,
 }
 
-impl Why {
+impl FenceReason {
     pub const ALL: [Self; 5] =
         [Self::Goodbye, Self::ConnectionRefused, Self::StreamBroken, Self::SilenceCorroborated, Self::SessionTimeout];
 
-    /// For programs.
+    /// Returns a stable, machine-readable name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Goodbye => "goodbye",
@@ -111,206 +111,205 @@ impl Why {
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for FenceReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Goodbye => "it said goodbye",
-            Self::ConnectionRefused => "its stream broke off and its port refuses connections",
-            Self::StreamBroken => "its stream broke off and another node lost it too",
-            Self::SilenceCorroborated => "it is silent and answers neither us nor two other nodes",
-            Self::SessionTimeout => "it has been silent for the whole session timeout",
+            Self::Goodbye => "the node closed its session",
+            Self::ConnectionRefused => "the node's stream broke and its port refuses connections",
+            Self::StreamBroken => "the node's stream broke and another node also lost its connection",
+            Self::SilenceCorroborated => "the node did not respond to the controller or to two other nodes",
+            Self::SessionTimeout => "the node's session timed out",
         })
     }
 }
 
-/// The sessions of all nodes, as one controller sees them.
+/// The failure detector of one controller, which tracks a session for each node.
 #[derive(Clone, Debug)]
 pub struct Liveness {
-    patience: FailureDetectorConfig,
-    sessions: BTreeMap<NodeId, Session>,
+    config: FailureDetectorConfig,
+    sessions: BTreeMap<NodeId, NodeSession>,
     last_tick: Option<Millis>,
-    /// Silence before this does not count.
+    /// The time of the last late tick. Silence before this time is ignored.
     trusted_since: Millis,
-    /// In a storm: the ticks at which a quorum has confirmed this controller as leader.
-    storm: Option<u32>,
+    /// The number of quorum confirmations since most nodes went silent, or `None` if there is no such outage.
+    outage: Option<u32>,
 }
 
 #[derive(Clone, Debug)]
-struct Session {
+struct NodeSession {
     last_heartbeat: Millis,
-    stream: Stream,
-    /// When it last answered an inquiry, ours or another node's.
-    last_answer: Millis,
-    /// When it last left an inquiry of ours unanswered.
-    unanswered: Option<Millis>,
-    /// Who else lost it, or has no answer from it, and when they said so.
-    witnesses: BTreeMap<NodeId, Millis>,
+    stream: StreamState,
+    /// When the node last responded to a probe from this controller or from another node.
+    last_response: Millis,
+    /// When a probe from this controller last failed.
+    failed_probe: Option<Millis>,
+    /// The other nodes that reported this node as unreachable, with the time of each report.
+    reports: BTreeMap<NodeId, Millis>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stream {
+enum StreamState {
     Open,
-    Goodbye,
-    Broken { since: Millis, refusals: u32 },
+    Closed,
+    Broken { since: Millis, refused: u32 },
 }
 
 impl Liveness {
-    pub fn new(patience: FailureDetectorConfig) -> Self {
-        Self { patience, sessions: BTreeMap::new(), last_tick: None, trusted_since: Millis(0), storm: None }
+    pub fn new(config: FailureDetectorConfig) -> Self {
+        Self { config, sessions: BTreeMap::new(), last_tick: None, trusted_since: Millis(0), outage: None }
     }
 
-    /// The node is not fenced, so it is expected to be heard. Without this, one that dies before this controller has
-    /// ever heard it would never be missed.
-    pub fn expect(&mut self, node: NodeId, now: Millis) {
-        self.sessions.entry(node).or_insert_with(|| Session::new(now));
+    /// Starts tracking an unfenced node, so that its failure is detected even if it never contacts this controller.
+    pub fn track(&mut self, node: NodeId, now: Millis) {
+        self.sessions.entry(node).or_insert_with(|| NodeSession::new(now));
     }
 
-    /// The node is fenced or removed: nothing is expected of it until it is heard again.
+    /// Stops tracking a fenced or removed node until its next heartbeat.
     pub fn forget(&mut self, node: NodeId) {
         self.sessions.remove(&node);
     }
 
-    /// The node was heard: a heartbeat, or a new stream. Takes back all evidence against it.
+    /// Records a heartbeat or a new stream, which clears all evidence of the node's failure.
     pub fn on_heartbeat(&mut self, node: NodeId, now: Millis) {
-        self.sessions.insert(node, Session::new(now));
+        self.sessions.insert(node, NodeSession::new(now));
     }
 
-    /// Its stream ended: with a goodbye, or broken off. That counts also if it was unfenced only a moment ago.
+    /// Records that the node's stream closed gracefully or broke. This also applies to a node that is not tracked yet.
     pub fn on_stream_closed(&mut self, node: NodeId, graceful: bool, now: Millis) {
-        let session = self.sessions.entry(node).or_insert_with(|| Session::new(now));
-        session.stream = if graceful { Stream::Goodbye } else { Stream::Broken { since: now, refusals: 0 } };
+        let session = self.sessions.entry(node).or_insert_with(|| NodeSession::new(now));
+        session.stream = if graceful { StreamState::Closed } else { StreamState::Broken { since: now, refused: 0 } };
     }
 
-    /// Its peer port refused a connection.
+    /// Records that the node's peer port refused a connection.
     pub fn on_probe_refused(&mut self, node: NodeId) {
-        if let Some(Session { stream: Stream::Broken { refusals, .. }, .. }) = self.sessions.get_mut(&node) {
-            *refusals += 1;
+        if let Some(NodeSession { stream: StreamState::Broken { refused, .. }, .. }) = self.sessions.get_mut(&node) {
+            *refused += 1;
         }
     }
 
-    /// Its peer port took a connection: not everything of it is gone.
-    pub fn on_probe_taken(&mut self, node: NodeId) {
-        if let Some(Session { stream: Stream::Broken { refusals, .. }, .. }) = self.sessions.get_mut(&node) {
-            *refusals = 0;
+    /// Records that the node's peer port accepted a connection, which resets the count of refused connections.
+    pub fn on_probe_accepted(&mut self, node: NodeId) {
+        if let Some(NodeSession { stream: StreamState::Broken { refused, .. }, .. }) = self.sessions.get_mut(&node) {
+            *refused = 0;
         }
     }
 
-    /// It answered an inquiry, ours or another node's.
-    pub fn on_answered(&mut self, node: NodeId, now: Millis) {
+    /// Records that the node responded to a probe from this controller or from another node.
+    pub fn on_probe_response(&mut self, node: NodeId, now: Millis) {
         if let Some(session) = self.sessions.get_mut(&node) {
-            session.last_answer = now;
+            session.last_response = now;
         }
     }
 
-    /// It left an inquiry of ours unanswered.
-    pub fn on_unanswered(&mut self, node: NodeId, now: Millis) {
+    /// Records that the node did not respond to a probe from this controller.
+    pub fn on_probe_failed(&mut self, node: NodeId, now: Millis) {
         if let Some(session) = self.sessions.get_mut(&node) {
-            session.unanswered = Some(now);
+            session.failed_probe = Some(now);
         }
     }
 
-    /// Another node, broker or controller, has lost its own stream to this one, or has no answer from it.
-    pub fn on_peer_report(&mut self, witness: NodeId, lost: NodeId, now: Millis) {
-        if witness != lost
+    /// Records that `reporter` has lost its stream to node `lost`, or got no response when probing it.
+    pub fn on_peer_report(&mut self, reporter: NodeId, lost: NodeId, now: Millis) {
+        if reporter != lost
             && let Some(session) = self.sessions.get_mut(&lost)
         {
-            session.witnesses.insert(witness, now);
+            session.reports.insert(reporter, now);
         }
     }
 
-    /// Who is to be inquired after: those who show no sign of life.
+    /// Returns the nodes that have been silent for long enough to be probed.
     pub fn suspects(&self, now: Millis) -> Vec<NodeId> {
-        let is_silent = |session: &Session| now.since(self.alive_at(session)) >= self.patience.suspicion;
+        let is_silent = |session: &NodeSession| now.since(self.alive_at(session)) >= self.config.suspect_after;
         self.sessions.iter().filter(|(_, session)| is_silent(session)).map(|(node, _)| *node).collect()
     }
 
-    /// The nodes to fence now; each is repeated at every tick until it is forgotten or heard. `confirmed`: since the
-    /// last tick a quorum has confirmed this controller as leader.
-    pub fn tick(&mut self, now: Millis, confirmed: bool) -> Vec<Verdict> {
-        let late = self.last_tick.is_some_and(|last| now.since(last) > self.patience.tick + self.patience.lateness_max);
+    /// Returns the nodes to fence. A node is returned on every tick until it is forgotten or sends a heartbeat.
+    ///
+    /// `confirmed` is true if a quorum has confirmed this controller as leader since the last tick.
+    pub fn tick(&mut self, now: Millis, confirmed: bool) -> Vec<FenceVerdict> {
+        let late = self.last_tick.is_some_and(|last| now.since(last) > self.config.tick + self.config.max_tick_delay);
         if late {
             self.trusted_since = now;
         }
         self.last_tick = Some(now);
-        self.watch_for_storm(now, confirmed);
-        let verdict = |(node, session): (&NodeId, &Session)| {
-            let silent = now.since(session.last_heartbeat);
-            Some(Verdict { node: *node, why: self.judge(session, now)?, silent })
+        self.detect_outage(now, confirmed);
+        let verdict = |(node, session): (&NodeId, &NodeSession)| {
+            let silence = now.since(session.last_heartbeat);
+            Some(FenceVerdict { node: *node, reason: self.evaluate(session, now)?, silence })
         };
         self.sessions.iter().filter_map(verdict).collect()
     }
 
-    fn judge(&self, session: &Session, now: Millis) -> Option<Why> {
-        let patience = &self.patience;
+    fn evaluate(&self, session: &NodeSession, now: Millis) -> Option<FenceReason> {
+        let config = &self.config;
         match session.stream {
-            Stream::Goodbye => return Some(Why::Goodbye),
-            Stream::Broken { refusals: REFUSALS_ENOUGH.., .. } => return Some(Why::ConnectionRefused),
-            Stream::Broken { since, .. } => {
-                let long = now.since(since.max(self.trusted_since)) >= patience.broken_stream;
-                if long && session.witnesses(now, patience.report) >= 1 {
-                    return Some(Why::StreamBroken);
+            StreamState::Closed => return Some(FenceReason::Goodbye),
+            StreamState::Broken { refused: MIN_REFUSED_CONNECTS.., .. } => return Some(FenceReason::ConnectionRefused),
+            StreamState::Broken { since, .. } => {
+                let expired = now.since(since.max(self.trusted_since)) >= config.broken_stream;
+                if expired && session.count_reports(now, config.report_ttl) >= 1 {
+                    return Some(FenceReason::StreamBroken);
                 }
             }
-            Stream::Open => {}
+            StreamState::Open => {}
         }
-        if self.storm.is_some_and(|confirmations| confirmations < CONFIRMATIONS_ENOUGH) {
+        if self.outage.is_some_and(|confirmations| confirmations < MIN_CONFIRMATIONS) {
             return None;
         }
         if self.is_corroborated(session, now) {
-            return Some(Why::SilenceCorroborated);
+            return Some(FenceReason::SilenceCorroborated);
         }
-        (self.silence(session, now) >= patience.session_timeout).then_some(Why::SessionTimeout)
+        (self.silence(session, now) >= config.session_timeout).then_some(FenceReason::SessionTimeout)
     }
 
-    /// Whether neither this controller nor enough other nodes get an answer from the node.
-    fn is_corroborated(&self, session: &Session, now: Millis) -> bool {
+    /// Returns whether probes by this controller and by enough other nodes confirm that the node is unreachable.
+    fn is_corroborated(&self, session: &NodeSession, now: Millis) -> bool {
         let alive_at = self.alive_at(session);
-        let lifeless = now.since(alive_at);
-        lifeless >= self.patience.corroborated_silence
-            && session.unanswered.is_some_and(|unanswered| unanswered > alive_at)
-            && session.witnesses(now, self.patience.report.min(lifeless)) >= WITNESSES_ENOUGH
+        let elapsed = now.since(alive_at);
+        elapsed >= self.config.corroborated_silence
+            && session.failed_probe.is_some_and(|failed_probe| failed_probe > alive_at)
+            && session.count_reports(now, self.config.report_ttl.min(elapsed)) >= MIN_PEER_REPORTS
     }
 
-    /// The last sign of life that this or another node has had, as far as this table was listening.
-    fn alive_at(&self, session: &Session) -> Millis {
-        session.last_heartbeat.max(session.last_answer).max(self.trusted_since)
+    /// Returns the time of the node's last heartbeat or probe response, or of the last late tick if that is later.
+    fn alive_at(&self, session: &NodeSession) -> Millis {
+        session.last_heartbeat.max(session.last_response).max(self.trusted_since)
     }
 
-    /// How long nothing was heard, as far as this table was listening.
-    fn silence(&self, session: &Session, now: Millis) -> Duration {
+    /// Returns the time since the node's last heartbeat, or since the last late tick if that is shorter.
+    fn silence(&self, session: &NodeSession, now: Millis) -> Duration {
         now.since(session.last_heartbeat.max(self.trusted_since))
     }
 
-    /// A storm begins when too many fall silent together; verdicts by time wait until a quorum has confirmed this
-    /// controller during it.
-    fn watch_for_storm(&mut self, now: Millis, confirmed: bool) {
-        let silent = self.silent_together(now);
+    /// Detects whether most nodes went silent together, and counts the quorum confirmations since then.
+    fn detect_outage(&mut self, now: Millis, confirmed: bool) {
+        let silent = self.count_silent(now);
         let too_many = silent > 1 && silent * 2 > self.sessions.len();
-        self.storm = match (too_many, self.storm) {
+        self.outage = match (too_many, self.outage) {
             (false, _) => None,
             (true, None) => Some(0),
             (true, Some(confirmations)) => Some(confirmations + u32::from(confirmed)),
         };
     }
 
-    /// How many nodes have nothing but silence against them, of those that were heard last at about the same time.
-    fn silent_together(&self, now: Millis) -> usize {
-        let by_time_only = |session: &&Session| {
-            session.stream == Stream::Open && self.silence(session, now) >= self.patience.corroborated_silence
+    /// Counts the nodes that went silent at about the same time while their streams are still open.
+    fn count_silent(&self, now: Millis) -> usize {
+        let is_silent = |session: &&NodeSession| {
+            session.stream == StreamState::Open && self.silence(session, now) >= self.config.corroborated_silence
         };
-        let heard: Vec<Millis> = self.sessions.values().filter(by_time_only).map(|it| it.last_heartbeat).collect();
-        let latest = heard.iter().max().copied().unwrap_or_default();
-        heard.into_iter().filter(|heard| latest.since(*heard) <= self.patience.storm).count()
+        let heartbeats: Vec<Millis> = self.sessions.values().filter(is_silent).map(|it| it.last_heartbeat).collect();
+        let latest = heartbeats.iter().max().copied().unwrap_or_default();
+        heartbeats.into_iter().filter(|heartbeats| latest.since(*heartbeats) <= self.config.outage_window).count()
     }
 }
 
-impl Session {
+impl NodeSession {
     fn new(now: Millis) -> Self {
-        let witnesses = BTreeMap::new();
-        Self { last_heartbeat: now, stream: Stream::Open, last_answer: now, unanswered: None, witnesses }
+        let reports = BTreeMap::new();
+        Self { last_heartbeat: now, stream: StreamState::Open, last_response: now, failed_probe: None, reports }
     }
 
-    fn witnesses(&self, now: Millis, believed_for: Duration) -> usize {
-        self.witnesses.values().filter(|said| now.since(**said) <= believed_for).count()
+    fn count_reports(&self, now: Millis, ttl: Duration) -> usize {
+        self.reports.values().filter(|at| now.since(**at) <= ttl).count()
     }
 }

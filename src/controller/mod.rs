@@ -1,27 +1,26 @@
-//! The controller's core: who may join, who leads, what topics there are. It judges one command against the metadata
-//! image and answers with facts.
+//! The controller state machine, which manages node membership, topics and partition leaders. It validates each command
+//! against the metadata image and produces metadata records.
 //!
 //! ```text
-//!   command ─► decide(&image, env) ─► facts ──Raft──► every image
-//!                                └──► reply, once the facts are committed
+//!   command ─► decide(&image, env) ─► records ──Raft──► every node's image
+//!                                └──► reply, once the records are committed
 //! ```
 //!
-//! The service that runs it (`quorum`) decides on a draft: the committed image with the facts of this batch applied, so
-//! that every decision sees the one before. Nothing here reads a clock, draws random numbers or does IO: the time and a
-//! seed come with [`Env`].
+//! The `quorum` module runs the state machine on the committed image plus the earlier records of the current batch, so
+//! each decision sees the previous ones. This module does no I/O, and takes the time and a random seed from [`Env`].
 //!
-//! Rules named R7 to R12, as everywhere in this program:
-//! - R7: nothing is committed while the ISR is below the effective min ISR, min(`min.insync.replicas`, replicas);
-//! - R8, R10: a leader changes its ISR by compare-and-set on both epochs, and a member joins by its broker epoch;
-//! - R11: a smaller or larger ISR leaves the leader epoch alone; another leader does not;
-//! - R12: a fenced node leaves every ISR, into the ELR where the ISR falls below min ISR; the next leader is the first
-//!   able replica of the ISR, else of the ELR, else there is none until the replicas' logs have been compared.
-//!   A replica that is offline leaves both, since it is not known what is left of it.
+//! The controller upholds these replication rules:
+//! - R7: no record is committed while the ISR is below the effective min ISR, min(`min.insync.replicas`, replicas).
+//! - R8, R10: a leader changes its ISR by compare-and-set on the leader and partition epochs. A member must join with
+//!   its current broker epoch.
+//! - R11: a change of leader bumps the leader epoch, but shrinking or expanding the ISR does not.
+//! - R12: a fenced node leaves every ISR, and joins the ELR if the ISR falls below min ISR. The next leader is the
+//!   first active replica in the ISR, or else in the ELR. Otherwise there is no leader until the replicas' logs have
+//!   been compared. An offline replica leaves both ISR and ELR, because the state of its log is unknown.
 //!
-//! Reading order: refusals and drafts, elections (the heart), then one noun after the other; `liveness` decides by
-//! evidence and time when a node is to be fenced; `codec` is how brokers ask.
-//!
-//! Absent on purpose: authorization (`server`), and what configuration keys exist (`config`, through [`Env`]).
+//! Start reading with `draft.rs` and `elections.rs`. `liveness.rs` decides when to fence a node, and `codec.rs` encodes
+//! the commands that brokers send. Authorization is handled in `server`, and configuration keys are defined in
+//! `config`.
 
 mod draft;
 mod env;
@@ -60,42 +59,42 @@ pub use env::{ConfigValues, ControllerLevel, Defaults, Env};
 pub use features::{FeatureUpdate, UpdateFeatures};
 pub use founding::CreateCluster;
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember};
-pub use moves::{plan, plan_with_sizes, replicate};
+pub use moves::{plan, plan_replication, plan_with_sizes};
 pub use nodes::{Fence, Register, ReportFull, Unfence};
 pub use offline::TakeOffline;
-pub use partitions::{CreatePartitions, GrownTopic, MorePartitions};
+pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
 pub use producer_ids::ProducerIdBlock;
 pub use reassignments::{AlterReassignments, Reassignment};
-pub use rebalance::imbalanced;
+pub use rebalance::find_imbalanced;
 pub use recovery::awaited_brokers;
-pub use refusal::{PartitionOutcome, Refusal, Refused};
+pub use refusal::{PartitionOutcome, Rejection, RejectionCode};
 pub use strays::AdoptStrays;
-pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicName, TopicShape};
-pub use upgrades::understood;
+pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicRef, TopicSummary};
+pub use upgrades::supported_levels;
 
 use std::sync::Arc;
 
 use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, TopicId};
 use crate::base::machine::{Decision, Machine};
 use crate::metadata::reports::{LogEnds, Strays};
-use crate::metadata::{Fact, Image};
+use crate::metadata::{Image, MetadataRecord};
 use draft::Draft;
 
-/// What can be asked of the controller.
+/// A request to the controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// The first command of all: creates the cluster.
+    /// Bootstraps the cluster. This must be the first command.
     CreateCluster(CreateCluster),
-    /// The first command of each new active controller.
+    /// Records a new active controller. Each controller submits this first after it is elected.
     Activate {
         node: NodeId,
     },
 
-    /// A data directory without a node id asks for one; if it asks again, it gets the same one.
+    /// Assigns a node id to a data directory. Repeating the request returns the same id.
     AllocateNodeId {
         directory: DirectoryId,
     },
-    /// A controller has brought an id of its own. If it is no broker it never registers, and nobody else must get that.
+    /// Reserves a controller's preconfigured node id. This is needed because controller-only nodes never register.
     ReserveNodeId {
         node: NodeId,
         directory: DirectoryId,
@@ -103,7 +102,7 @@ pub enum Command {
     Register(Register),
     Unfence(Unfence),
     Fence(Fence),
-    /// A node wants to stop (controlled shutdown): others take over what they can lead, then it may go.
+    /// Starts a controlled shutdown, which moves the node's leaderships to other replicas where possible.
     ShutDown {
         node: NodeId,
         epoch: BrokerEpoch,
@@ -117,7 +116,7 @@ pub enum Command {
     },
     TakeOffline(TakeOffline),
     ReportFull(ReportFull),
-    /// How large the disks of a node's log dirs are together.
+    /// Reports the total size of the disks that hold a node's log directories.
     ReportDiskSize {
         node: NodeId,
         epoch: BrokerEpoch,
@@ -155,26 +154,26 @@ pub enum Command {
     },
 }
 
-/// The answer to a command that was not refused as a whole; one variant for each kind of command.
+/// The response to a [`Command`] that was not rejected as a whole.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// Done; there is nothing to return.
+    /// The command succeeded and has no result.
     Done,
     NodeId(NodeId),
     Registered {
         epoch: BrokerEpoch,
     },
-    /// Whether the node may lead now; not before it has caught up with its own registration.
+    /// Whether the node is now active. It stays fenced until it has applied its own registration record.
     Unfenced(bool),
-    /// How many partitions the node still leads because no other replica can: they are offline while it is away.
+    /// The number of partitions that the node still leads. No other replica can lead them, so they will go offline.
     ShuttingDown {
         still_leads: usize,
     },
     CreatedTopics(Vec<CreatedTopic>),
     DeletedTopics(Vec<DeletedTopic>),
-    GrownTopics(Vec<GrownTopic>),
+    ExpandedTopics(Vec<ExpandedTopic>),
     AlteredPartitions(Vec<AlteredPartition>),
-    /// To `ElectLeaders` and `AlterReassignments`.
+    /// The response to `ElectLeaders` and `AlterReassignments`.
     PartitionOutcomes(Vec<PartitionOutcome>),
     AlteredConfigs(Vec<AlteredConfig>),
     ProducerIds(ProducerIdBlock),
@@ -183,37 +182,37 @@ pub enum Reply {
 impl Machine for Image {
     type Request = Command;
     type Env<'a> = Env<'a>;
-    type Fact = Fact;
-    type Reply = Result<Reply, Refused>;
+    type Record = MetadataRecord;
+    type Reply = Result<Reply, Rejection>;
     type Position = MetadataIndex;
 
-    fn decide(&self, request: &Command, env: &Env<'_>) -> Decision<Fact, Result<Reply, Refused>> {
+    fn decide(&self, request: &Command, env: &Env<'_>) -> Decision<MetadataRecord, Result<Reply, Rejection>> {
         decide(self, request, env)
     }
 
-    fn apply(&mut self, at: MetadataIndex, fact: &Fact) {
-        Self::apply(self, at, fact);
+    fn apply(&mut self, at: MetadataIndex, record: &MetadataRecord) {
+        Self::apply(self, at, record);
     }
 }
 
-/// Judges one command. A command that is refused as a whole changes nothing.
-pub fn decide(image: &Image, command: &Command, env: &Env<'_>) -> Decision<Fact, Result<Reply, Refused>> {
+/// Validates a command and returns its metadata records and its reply. A rejected command produces no records.
+pub fn decide(image: &Image, command: &Command, env: &Env<'_>) -> Decision<MetadataRecord, Result<Reply, Rejection>> {
     let mut draft = Draft::new(image, env);
-    match judge(&mut draft, command) {
-        Ok(reply) => Decision { facts: draft.into_facts(), reply: Ok(reply) },
-        Err(refused) => Decision { facts: Vec::new(), reply: Err(refused) },
+    match dispatch(&mut draft, command) {
+        Ok(reply) => Decision { records: draft.into_records(), reply: Ok(reply) },
+        Err(error) => Decision { records: Vec::new(), reply: Err(error) },
     }
 }
 
-fn judge(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Refused> {
+fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection> {
     if let Command::CreateCluster(request) = command {
-        return founding::found(draft, request).map(|()| Reply::Done);
+        return founding::create_cluster(draft, request).map(|()| Reply::Done);
     }
     if draft.image().cluster().id.is_none() {
-        return Err(Refusal::NotController.because("no cluster has been founded here"));
+        return Err(RejectionCode::NotController.because("the cluster has not been bootstrapped"));
     }
     match command {
-        Command::CreateCluster(_) => unreachable!("answered above"),
+        Command::CreateCluster(_) => unreachable!("CreateCluster is handled above"),
         Command::Activate { node } => {
             founding::activate(draft, *node);
             Ok(Reply::Done)
@@ -246,7 +245,7 @@ fn judge(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Refused> {
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
-        Command::CreatePartitions(request) => partitions::create(draft, request).map(Reply::GrownTopics),
+        Command::CreatePartitions(request) => partitions::create(draft, request).map(Reply::ExpandedTopics),
         Command::AlterPartitions(request) => isr::alter(draft, request).map(Reply::AlteredPartitions),
         Command::ElectLeaders(request) => Ok(Reply::PartitionOutcomes(elections::elect(draft, request))),
         Command::AlterReassignments(request) => Ok(Reply::PartitionOutcomes(reassignments::alter(draft, request))),

@@ -1,26 +1,26 @@
-//! Plans: which replicas should move, so that every broker carries its share, or that some carry none.
+//! Plans partition reassignments that balance replicas across brokers, or move all replicas off some brokers.
 //!
-//! A plan is made from what is, and kept nowhere. Whoever carries it out asks for a few of its moves, waits until they
-//! are done, and asks for a new plan: so it can be stopped and taken up again at any time, and holds when brokers die
-//! or come in between.
+//! Plans are computed from the current metadata and never stored. The caller starts a few moves, waits for them to
+//! finish and plans again. A rebalance can therefore be paused at any time, and adapts when brokers fail or join.
 //!
 //! ```text
-//!   emptied   each replica on them goes to the broker with the fewest, on a rack that the partition is not on yet
-//!   spread    within each topic, until every broker has its share of that topic, rounded up or down
-//!   level     from the broker with the most to the one with the fewest, as long as no topic becomes less even
-//!   exchange  large replicas for small ones, until no broker holds 10 % more than its share of the bytes
-//!   lead      without moving any data: who is preferred as leader most often gives way to who is least often
+//!   evacuate          move each replica to the broker with the fewest, preferring a rack new to the partition
+//!   spread_topics     give every broker its share of each topic, rounded up or down
+//!   balance_replicas  move from the broker with the most to the one with the fewest, keeping topics as even
+//!   balance_bytes     swap large replicas for small ones, until no broker is 10 % above its share of the bytes
+//!   balance_leaders   even out the preferred leaders, without moving any data
 //! ```
 //!
-//! "Most" and "fewest" are for the size of a broker's disks, once all have told it: twice the room, twice the replicas.
+//! Once all brokers have reported their disk size, replica counts are weighted by it: a broker with twice the capacity
+//! gets twice the replicas.
 //!
-//! Invariants: the first moves of a plan, however few, bring the cluster nearer to its end.
-//! Exchanges are the exception: half of one makes the replica counts uneven, so the caller must complete them.
+//! Any prefix of a plan brings the cluster closer to the goal. Swaps are the exception: half a swap makes the replica
+//! counts uneven, so the caller must complete both moves.
 
 use super::Reassignment;
 use super::reassignments::can_cancel;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
-use crate::base::limits::{REBALANCE_EXCHANGES_MAX, REBALANCE_GAIN_BYTES_MIN};
+use crate::base::limits::{MAX_REBALANCE_EXCHANGES, MIN_REBALANCE_GAIN_BYTES};
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::{Partition, PartitionState};
@@ -28,140 +28,152 @@ use crate::metadata::topics::Topic;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The reassignments that would empty these brokers; or, if there are none, give each broker its share. Partitions that
-/// are being reassigned already are left alone, unless they wait for a broker that is not there.
-pub fn plan(image: &Image, emptied: &BTreeSet<NodeId>) -> Vec<Reassignment> {
-    plan_with_sizes(image, emptied, &BTreeMap::new())
+/// Plans moving all replicas off the `evacuated` brokers, or a rebalance if that set is empty. Skips partitions that
+/// are already being reassigned, unless they are waiting for an unavailable broker.
+pub fn plan(image: &Image, evacuated: &BTreeSet<NodeId>) -> Vec<Reassignment> {
+    plan_with_sizes(image, evacuated, &BTreeMap::new())
 }
 
-/// Like [`plan`], and also balances bytes, given the `sizes` of the largest partitions.
-pub fn plan_with_sizes(image: &Image, emptied: &BTreeSet<NodeId>, sizes: &BTreeMap<Key, u64>) -> Vec<Reassignment> {
-    let mut board = Board::of(image, emptied);
-    emptied.iter().for_each(|node| board.empty(*node));
-    if emptied.is_empty() {
-        board.spread_topics();
-        board.level();
-        board.balance_bytes(sizes);
+/// Plans reassignments like [`plan`], and also balances bytes using the `sizes` of the largest partitions.
+pub fn plan_with_sizes(
+    image: &Image,
+    evacuated: &BTreeSet<NodeId>,
+    sizes: &BTreeMap<PartitionKey, u64>,
+) -> Vec<Reassignment> {
+    let mut planner = Planner::new(image, evacuated);
+    evacuated.iter().for_each(|node| planner.evacuate(*node));
+    if evacuated.is_empty() {
+        planner.spread_topics();
+        planner.balance_replicas();
+        planner.balance_bytes(sizes);
     }
-    board.lead(emptied.is_empty());
-    board.into_reassignments()
+    planner.balance_leaders(evacuated.is_empty());
+    planner.into_reassignments()
 }
 
-/// The reassignments that give the partitions of a topic more replicas, as far as there are brokers for them.
-pub fn replicate(image: &Image, topic: TopicId, replicas: usize) -> Vec<Reassignment> {
-    let replicas = replicas.min(takers(image).count());
+/// Plans raising a topic's replication factor to `replicas`, limited by the number of available brokers.
+pub fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -> Vec<Reassignment> {
+    let replicas = replicas.min(eligible_brokers(image).count());
     let mut partitions = image.topics().get(topic).into_iter().flat_map(Topic::partitions);
-    if partitions.all(|(_, partition)| partition.settled().count() >= replicas) {
-        return Vec::new(); // as nearly always: then the whole cluster need not be looked at
+    if partitions.all(|(_, partition)| partition.original_replicas().count() >= replicas) {
+        return Vec::new(); // the common case, which avoids scanning the whole cluster
     }
-    let mut board = Board::of(image, &BTreeSet::new());
-    let short = |(key, target): (&Key, &Vec<NodeId>)| (key.0 == topic && target.len() < replicas).then_some(*key);
-    let short: Vec<Key> = board.targets.iter().filter_map(short).collect();
-    for key in short {
-        while board.targets[&key].len() < replicas
-            && let Some(node) = board.taker(key, |_| true)
+    let mut planner = Planner::new(image, &BTreeSet::new());
+    let lacking =
+        |(key, target): (&PartitionKey, &Vec<NodeId>)| (key.0 == topic && target.len() < replicas).then_some(*key);
+    let lacking: Vec<PartitionKey> = planner.targets.iter().filter_map(lacking).collect();
+    for key in lacking {
+        while planner.targets[&key].len() < replicas
+            && let Some(node) = planner.pick_dest(key, |_| true)
         {
-            board.targets.get_mut(&key).expect("it is there").push(node);
-            *board.loads.entry(node).or_default() += 1;
+            planner.targets.get_mut(&key).expect("the key was taken from targets").push(node);
+            *planner.loads.entry(node).or_default() += 1;
         }
     }
-    board.into_reassignments()
+    planner.into_reassignments()
 }
 
-/// The brokers that may be given replicas.
-fn takers(image: &Image) -> impl Iterator<Item = &Node> {
-    image.nodes().iter().filter(|node| node.is_broker() && node.is_willing())
+/// Returns the brokers that may receive new replicas.
+fn eligible_brokers(image: &Image) -> impl Iterator<Item = &Node> {
+    image.nodes().iter().filter(|node| node.is_broker() && node.accepts_load())
 }
 
-/// The replicas that a plan starts from; none if the partition is to be left alone. One that moves is, unless it waits
-/// for a replica that is not there, which may be for ever.
-fn movable(image: &Image, topic: TopicId, partition: &Partition, emptied: &BTreeSet<NodeId>) -> Option<Vec<NodeId>> {
+/// Returns the replica list to plan from, or `None` if the partition must not be moved. A reassignment in progress is
+/// only replaced if it is waiting for an unavailable replica, because it might never finish.
+fn initial_replicas(
+    image: &Image,
+    topic: TopicId,
+    partition: &Partition,
+    evacuated: &BTreeSet<NodeId>,
+) -> Option<Vec<NodeId>> {
     if partition.awaits_recovery() {
         return None;
     }
     let PartitionState { adding, offline, .. } = partition.state;
-    let is_away = |node| !image.nodes().is_active(node) || partition.only(node).is_subset_of(offline);
-    if partition.members(adding).any(is_away) {
+    let is_unavailable = |node| !image.nodes().is_active(node) || partition.only(node).is_subset_of(offline);
+    if partition.members(adding).any(is_unavailable) {
         return can_cancel(partition, image.configs().min_insync_replicas(topic))
-            .then(|| partition.settled().collect());
+            .then(|| partition.original_replicas().collect());
     }
-    // One that is to stay is given up only when somebody says so: the same move would be planned again.
-    let target = partition.reassigned().replicas;
-    let is_given_up = |node: &NodeId| emptied.contains(node) && is_away(*node);
-    (!partition.is_reassigned() || target.iter().any(is_given_up)).then(|| target.to_vec())
+    // Only replace an unavailable existing replica if its broker is being evacuated, or the same move would recur.
+    let target = partition.after_reassignment().replicas;
+    let is_abandoned = |node: &NodeId| evacuated.contains(node) && is_unavailable(*node);
+    (!partition.is_reassigning() || target.iter().any(is_abandoned)).then(|| target.to_vec())
 }
 
-type Key = (TopicId, PartitionIndex);
+type PartitionKey = (TopicId, PartitionIndex);
 
-/// Who has what, while the plan is made.
-struct Board<'a> {
+/// The simulated replica assignment from which a plan is built.
+struct Planner<'a> {
     image: &'a Image,
-    /// How many replicas each broker has that may be given more.
+    /// The replica count of each broker that may receive replicas.
     loads: BTreeMap<NodeId, usize>,
-    /// How many replicas of each topic those brokers have.
+    /// The replica count of each of those brokers, per topic.
     topic_loads: BTreeMap<TopicId, BTreeMap<NodeId, usize>>,
-    /// How large their disks are; empty unless that is known of all.
+    /// The disk size of each broker in `loads`. Empty unless all of them have reported it.
     sizes: BTreeMap<NodeId, u64>,
-    /// How often each of them is preferred as leader.
-    leads: BTreeMap<NodeId, usize>,
-    /// The replicas of the partitions that may be moved.
-    targets: BTreeMap<Key, Vec<NodeId>>,
+    /// The number of partitions for which each broker is the preferred leader.
+    leaders: BTreeMap<NodeId, usize>,
+    /// The planned replica list of each partition that may be moved.
+    targets: BTreeMap<PartitionKey, Vec<NodeId>>,
 }
 
-impl<'a> Board<'a> {
-    fn of(image: &'a Image, emptied: &BTreeSet<NodeId>) -> Self {
-        let takers = || takers(image).filter(|node| !emptied.contains(&node.id)).map(|node| (node.id, 0));
-        let (mut loads, mut leads): (BTreeMap<_, _>, BTreeMap<_, _>) = (takers().collect(), takers().collect());
+impl<'a> Planner<'a> {
+    fn new(image: &'a Image, evacuated: &BTreeSet<NodeId>) -> Self {
+        let brokers = || eligible_brokers(image).filter(|node| !evacuated.contains(&node.id)).map(|node| (node.id, 0));
+        let (mut loads, mut leaders): (BTreeMap<_, _>, BTreeMap<_, _>) = (brokers().collect(), brokers().collect());
         let (mut targets, mut topic_loads) = (BTreeMap::new(), BTreeMap::new());
         for topic in image.topics().iter() {
-            let topic_load = topic_loads.entry(topic.id).or_insert_with(|| takers().collect());
+            let topic_load = topic_loads.entry(topic.id).or_insert_with(|| brokers().collect());
             for (index, partition) in topic.partitions() {
-                let replicas = partition.reassigned().replicas;
-                replicas.iter().for_each(|node| add(&mut loads, *node, 1));
-                replicas.iter().for_each(|node| add(topic_load, *node, 1));
-                add(&mut leads, replicas[0], 1);
-                targets.extend(movable(image, topic.id, partition, emptied).map(|target| ((topic.id, index), target)));
+                let replicas = partition.after_reassignment().replicas;
+                replicas.iter().for_each(|node| adjust(&mut loads, *node, 1));
+                replicas.iter().for_each(|node| adjust(topic_load, *node, 1));
+                adjust(&mut leaders, replicas[0], 1);
+                targets.extend(
+                    initial_replicas(image, topic.id, partition, evacuated).map(|target| ((topic.id, index), target)),
+                );
             }
         }
         let size = |node: &NodeId| Some((*node, image.nodes().get(*node)?.disk_bytes.filter(|bytes| *bytes > 0)?));
         let sizes = loads.keys().map(size).collect::<Option<_>>().unwrap_or_default();
-        Self { image, loads, topic_loads, sizes, leads, targets }
+        Self { image, loads, topic_loads, sizes, leaders, targets }
     }
 
-    /// How full a broker would be with so many more replicas: a number to compare with those of others.
-    fn fullness(&self, node: NodeId, more: usize) -> u128 {
-        let replicas = (self.loads[&node] + more) as u128;
+    /// Returns a broker's replica count relative to its disk size, if it had `extra` more replicas.
+    fn load(&self, node: NodeId, extra: usize) -> u128 {
+        let replicas = (self.loads[&node] + extra) as u128;
         (replicas << 96) / u128::from(self.sizes.get(&node).copied().unwrap_or(1))
     }
 
-    /// Gives each replica of a broker to another one, as far as there is any.
-    fn empty(&mut self, node: NodeId) {
+    /// Moves each replica on `node` to another broker, if a suitable one exists.
+    fn evacuate(&mut self, node: NodeId) {
         let image = self.image;
         for (topic, index, _) in image.topics().hosted_by(node) {
             let key = (topic.id, index);
-            let is_there = self.targets.get(&key).is_some_and(|target| target.contains(&node));
-            if is_there && let Some(taker) = self.taker(key, |_| true) {
-                self.give(key, node, taker);
+            let is_movable = self.targets.get(&key).is_some_and(|target| target.contains(&node));
+            if is_movable && let Some(dest) = self.pick_dest(key, |_| true) {
+                self.move_replica(key, node, dest);
             }
         }
     }
 
     /// Moves replicas within each topic as long as that brings the topic closer to an even spread.
     fn spread_topics(&mut self) {
-        for (key, mut givers) in self.targets.clone() {
-            givers.retain(|giver| self.loads.contains_key(giver));
-            givers.sort_by_key(|giver| Reverse((self.topic_loads[&key.0][giver], self.fullness(*giver, 0))));
-            for giver in givers {
-                let is_better = |taker| self.imbalance_change(key.0, giver, taker) < 0;
-                if let Some(taker) = self.taker(key, |taker| is_better(taker) && self.keeps_racks(key, giver, taker)) {
-                    self.give(key, giver, taker);
+        for (key, mut sources) in self.targets.clone() {
+            sources.retain(|source| self.loads.contains_key(source));
+            sources.sort_by_key(|source| Reverse((self.topic_loads[&key.0][source], self.load(*source, 0))));
+            for source in sources {
+                let is_better = |dest| self.imbalance_change(key.0, source, dest) < 0;
+                if let Some(dest) = self.pick_dest(key, |dest| is_better(dest) && self.keeps_racks(key, source, dest)) {
+                    self.move_replica(key, source, dest);
                 }
             }
         }
     }
 
-    /// Returns how a move changes the number of replicas by which brokers miss their rounded share of a topic.
-    fn imbalance_change(&self, topic: TopicId, giver: NodeId, taker: NodeId) -> i128 {
+    /// Returns how a move changes the brokers' total deviation from their share of a topic. Negative is better.
+    fn imbalance_change(&self, topic: TopicId, source: NodeId, dest: NodeId) -> i128 {
         let loads = &self.topic_loads[&topic];
         let size = |node: &NodeId| i128::from(self.sizes.get(node).copied().unwrap_or(1));
         let (replicas, total_size) = (loads.values().sum::<usize>() as i128, loads.keys().map(size).sum::<i128>());
@@ -171,66 +183,66 @@ impl<'a> Board<'a> {
             let distance = |count: i128| (count - count.clamp(least, most)).abs();
             distance(loads[&node] as i128 + added) - distance(loads[&node] as i128)
         };
-        change(giver, -1) + change(taker, 1)
+        change(source, -1) + change(dest, 1)
     }
 
     /// Returns whether a move leaves the partition on at least as many racks.
-    fn keeps_racks(&self, key: Key, giver: NodeId, taker: NodeId) -> bool {
+    fn keeps_racks(&self, key: PartitionKey, source: NodeId, dest: NodeId) -> bool {
         let target = &self.targets[&key];
-        self.racks(target, Some((giver, taker))) >= self.racks(target, None)
+        self.count_racks(target, Some((source, dest))) >= self.count_racks(target, None)
     }
 
-    /// Moves one replica after another, each from the broker that has the most by then. One that gave away more at a
-    /// time would have to be given some back, and plans would undo each other.
-    fn level(&mut self) {
+    /// Evens out the replica counts, moving one replica at a time from the currently fullest broker. Moving several at
+    /// once could overshoot, and the next plan would move them back.
+    fn balance_replicas(&mut self) {
         let topics = self.image.topics();
-        let mut unseen: BTreeMap<_, _> = self.loads.keys().map(|node| (*node, topics.hosted_by(*node))).collect();
-        while let Some((&giver, hosted)) = unseen.iter_mut().max_by_key(|(node, _)| self.fullness(**node, 0)) {
+        let mut pending: BTreeMap<_, _> = self.loads.keys().map(|node| (*node, topics.hosted_by(*node))).collect();
+        while let Some((&source, hosted)) = pending.iter_mut().max_by_key(|(node, _)| self.load(**node, 0)) {
             let mut keys = hosted.map(|(topic, index, _)| (topic.id, index));
-            match keys.find_map(|key| Some((key, self.emptier_taker(key, giver)?))) {
-                Some((key, taker)) => self.give(key, giver, taker),
-                None => drop(unseen.remove(&giver)),
+            match keys.find_map(|key| Some((key, self.pick_less_loaded(key, source)?))) {
+                Some((key, dest)) => self.move_replica(key, source, dest),
+                None => drop(pending.remove(&source)),
             }
         }
     }
 
-    /// Who should have a replica instead of this broker: one that stays emptier, and costs the partition no rack.
-    fn emptier_taker(&self, key: Key, giver: NodeId) -> Option<NodeId> {
-        self.targets.get(&key).filter(|target| target.contains(&giver))?;
-        self.taker(key, |taker| {
-            self.fullness(taker, 1) < self.fullness(giver, 0)
-                && self.imbalance_change(key.0, giver, taker) <= 0
-                && self.keeps_racks(key, giver, taker)
+    /// Picks a less loaded broker for a replica, without making the topic less even or the partition span fewer racks.
+    fn pick_less_loaded(&self, key: PartitionKey, source: NodeId) -> Option<NodeId> {
+        self.targets.get(&key).filter(|target| target.contains(&source))?;
+        self.pick_dest(key, |dest| {
+            self.load(dest, 1) < self.load(source, 0)
+                && self.imbalance_change(key.0, source, dest) <= 0
+                && self.keeps_racks(key, source, dest)
         })
     }
 
-    /// Exchanges large replicas on the fullest brokers for small ones elsewhere. The replica counts do not change.
-    fn balance_bytes(&mut self, sizes: &BTreeMap<Key, u64>) {
-        let mut by_size: Vec<(u64, Key)> = sizes.iter().map(|(key, bytes)| (*bytes, *key)).collect();
+    /// Swaps large replicas on the fullest brokers for small ones elsewhere. The replica counts do not change.
+    fn balance_bytes(&mut self, sizes: &BTreeMap<PartitionKey, u64>) {
+        let mut by_size: Vec<(u64, PartitionKey)> = sizes.iter().map(|(key, bytes)| (*bytes, *key)).collect();
         by_size.retain(|(_, key)| self.targets.contains_key(key));
         by_size.sort_unstable();
         let mut excess = self.excess_bytes(&by_size);
-        for _ in 0..REBALANCE_EXCHANGES_MAX {
+        for _ in 0..MAX_REBALANCE_EXCHANGES {
             let mut nodes: Vec<NodeId> = excess.keys().copied().collect();
             nodes.sort_by_key(|node| excess[node].0);
-            let Some(giver) = nodes.iter().copied().rfind(|node| excess[node].0 > excess[node].1) else { return };
-            let exchange = nodes.iter().take_while(|taker| excess[taker].0 < 0).find_map(|taker| {
-                let gap = u64::try_from(excess[&giver].0 - excess[taker].0).unwrap_or(u64::MAX);
-                Some((*taker, self.best_exchange(&by_size, giver, *taker, gap)?))
+            let Some(source) = nodes.iter().copied().rfind(|node| excess[node].0 > excess[node].1) else { return };
+            let swap = nodes.iter().take_while(|dest| excess[dest].0 < 0).find_map(|dest| {
+                let gap = u64::try_from(excess[&source].0 - excess[dest].0).unwrap_or(u64::MAX);
+                Some((*dest, self.best_swap(&by_size, source, *dest, gap)?))
             });
-            let Some((taker, (difference, large, small))) = exchange else {
-                excess.remove(&giver);
+            let Some((dest, (difference, large, small))) = swap else {
+                excess.remove(&source);
                 continue;
             };
-            self.give(large, giver, taker);
-            self.give(small, taker, giver);
-            excess.entry(giver).and_modify(|(bytes, _)| *bytes -= i128::from(difference));
-            excess.entry(taker).and_modify(|(bytes, _)| *bytes += i128::from(difference));
+            self.move_replica(large, source, dest);
+            self.move_replica(small, dest, source);
+            excess.entry(source).and_modify(|(bytes, _)| *bytes -= i128::from(difference));
+            excess.entry(dest).and_modify(|(bytes, _)| *bytes += i128::from(difference));
         }
     }
 
-    /// Returns how many bytes each broker holds above its share, and how many are tolerated.
-    fn excess_bytes(&self, by_size: &[(u64, Key)]) -> BTreeMap<NodeId, (i128, i128)> {
+    /// Returns each broker's bytes above its fair share, and the excess that is tolerated.
+    fn excess_bytes(&self, by_size: &[(u64, PartitionKey)]) -> BTreeMap<NodeId, (i128, i128)> {
         let mut held: BTreeMap<NodeId, i128> = self.loads.keys().map(|node| (*node, 0)).collect();
         for (bytes, key) in by_size {
             for node in &self.targets[key] {
@@ -246,67 +258,75 @@ impl<'a> Board<'a> {
         held.iter().map(excess).collect()
     }
 
-    /// Finds the replicas whose exchange best closes the `gap` between two brokers. Returns the difference of their
-    /// sizes, the large one and the small one.
-    fn best_exchange(&self, by_size: &[(u64, Key)], giver: NodeId, taker: NodeId, gap: u64) -> Option<(u64, Key, Key)> {
+    /// Finds the swap that best closes the `gap` in bytes between two brokers. Returns the size difference, the large
+    /// replica and the small replica.
+    fn best_swap(
+        &self,
+        by_size: &[(u64, PartitionKey)],
+        source: NodeId,
+        dest: NodeId,
+        gap: u64,
+    ) -> Option<(u64, PartitionKey, PartitionKey)> {
         let movable = |from: NodeId, to: NodeId| {
-            let has = move |key: &Key| self.targets[key].contains(&from);
-            let may_move = move |key: Key| self.taker(key, |it| it == to && self.keeps_racks(key, from, to)).is_some();
+            let has = move |key: &PartitionKey| self.targets[key].contains(&from);
+            let may_move = move |key: PartitionKey| {
+                self.pick_dest(key, |it| it == to && self.keeps_racks(key, from, to)).is_some()
+            };
             by_size.iter().filter(move |(_, key)| has(key) && may_move(*key))
         };
-        // Two replicas of different topics are exchanged only if neither topic becomes less even.
+        // Replicas of different topics are swapped only if neither topic becomes less even.
         let (mut smallest_of_topic, mut smallest_of_any) = (BTreeMap::new(), None);
-        for small in movable(taker, giver) {
+        for small in movable(dest, source) {
             smallest_of_topic.entry(small.1.0).or_insert(small);
-            if smallest_of_any.is_none() && self.imbalance_change(small.1.0, taker, giver) <= 0 {
+            if smallest_of_any.is_none() && self.imbalance_change(small.1.0, dest, source) <= 0 {
                 smallest_of_any = Some(small);
             }
         }
-        let candidates = movable(giver, taker).flat_map(|(bytes, large)| {
-            let of_any = smallest_of_any.filter(|_| self.imbalance_change(large.0, giver, taker) <= 0);
+        let candidates = movable(source, dest).flat_map(|(bytes, large)| {
+            let of_any = smallest_of_any.filter(|_| self.imbalance_change(large.0, source, dest) <= 0);
             let smalls = smallest_of_topic.get(&large.0).copied().into_iter().chain(of_any);
             smalls.map(|(small_bytes, small)| (bytes.saturating_sub(*small_bytes), *large, *small))
         });
-        let gain = |(difference, ..): &(u64, Key, Key)| gap.saturating_sub(*difference).min(*difference);
-        candidates.max_by_key(gain).filter(|best| gain(best) >= REBALANCE_GAIN_BYTES_MIN)
+        let gain =
+            |(difference, ..): &(u64, PartitionKey, PartitionKey)| gap.saturating_sub(*difference).min(*difference);
+        candidates.max_by_key(gain).filter(|best| gain(best) >= MIN_REBALANCE_GAIN_BYTES)
     }
 
-    /// Puts another replica first where the present first is preferred too often: of all partitions, or of those that
-    /// move anyway.
-    fn lead(&mut self, all: bool) {
+    /// Reorders replica lists to even out the preferred leaders. Unless `all` is set, this only affects partitions that
+    /// get a new replica anyway.
+    fn balance_leaders(&mut self, all: bool) {
         let image = self.image;
-        for (_, target) in self.targets.iter_mut().filter(|(key, target)| all || copies(image, **key, target)) {
-            let (leads, often) = (&self.leads, self.leads.get(&target[0]).copied().unwrap_or(0));
-            let least = (1..target.len()).filter_map(|place| Some((*leads.get(&target[place])?, place))).min();
-            let Some((_, place)) = least.filter(|(count, _)| count + 1 < often) else { continue };
-            add(&mut self.leads, target[0], -1);
-            add(&mut self.leads, target[place], 1);
-            target.swap(0, place);
+        for (_, target) in self.targets.iter_mut().filter(|(key, target)| all || adds_replica(image, **key, target)) {
+            let (leaders, current) = (&self.leaders, self.leaders.get(&target[0]).copied().unwrap_or(0));
+            let least = (1..target.len()).filter_map(|slot| Some((*leaders.get(&target[slot])?, slot))).min();
+            let Some((_, slot)) = least.filter(|(count, _)| count + 1 < current) else { continue };
+            adjust(&mut self.leaders, target[0], -1);
+            adjust(&mut self.leaders, target[slot], 1);
+            target.swap(0, slot);
         }
     }
 
-    /// The broker that should get another replica of this partition: on a new rack, if there is one, and with the
-    /// fewest replicas.
-    fn taker(&self, key: Key, may: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    /// Picks the least loaded broker for a new replica of the partition, preferring racks that it does not use yet.
+    fn pick_dest(&self, key: PartitionKey, allows: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let (target, partition) = (self.targets.get(&key)?, self.image.topics().get(key.0)?.partition(key.1)?);
-        let may = |node| may(node) && partition.only(node).and(partition.state.offline).is_empty();
-        let candidates = self.loads.keys().copied().filter(|node| !target.contains(node) && may(*node));
-        let is_near = |node: NodeId| target.iter().any(|other| self.rack(*other) == self.rack(node));
-        candidates.min_by_key(|node| (is_near(*node), self.fullness(*node, 1), *node))
+        let allows = |node| allows(node) && partition.only(node).and(partition.state.offline).is_empty();
+        let candidates = self.loads.keys().copied().filter(|node| !target.contains(node) && allows(*node));
+        let shares_rack = |node: NodeId| target.iter().any(|other| self.rack(*other) == self.rack(node));
+        candidates.min_by_key(|node| (shares_rack(*node), self.load(*node, 1), *node))
     }
 
-    fn give(&mut self, key: Key, from: NodeId, to: NodeId) {
-        let target = self.targets.get_mut(&key).expect("the caller has looked it up");
-        let place = target.iter().position(|node| *node == from).expect("the caller has found it there");
-        target[place] = to;
-        add(&mut self.loads, from, -1);
-        add(&mut self.loads, to, 1);
+    fn move_replica(&mut self, key: PartitionKey, from: NodeId, to: NodeId) {
+        let target = self.targets.get_mut(&key).expect("the partition should be movable");
+        let slot = target.iter().position(|node| *node == from).expect("the source should hold a replica");
+        target[slot] = to;
+        adjust(&mut self.loads, from, -1);
+        adjust(&mut self.loads, to, 1);
         let topic_load = self.topic_loads.entry(key.0).or_default();
-        add(topic_load, from, -1);
-        add(topic_load, to, 1);
-        if place == 0 {
-            add(&mut self.leads, from, -1);
-            add(&mut self.leads, to, 1);
+        adjust(topic_load, from, -1);
+        adjust(topic_load, to, 1);
+        if slot == 0 {
+            adjust(&mut self.leaders, from, -1);
+            adjust(&mut self.leaders, to, 1);
         }
     }
 
@@ -314,39 +334,39 @@ impl<'a> Board<'a> {
         self.image.nodes().get(node)?.registration.rack.as_deref()
     }
 
-    /// On how many racks a partition is, or would be if one replica moved.
-    fn racks(&self, target: &[NodeId], moved: Option<(NodeId, NodeId)>) -> usize {
-        let now = |node: NodeId| moved.filter(|(from, _)| *from == node).map_or(node, |(_, to)| to);
-        target.iter().map(|node| self.rack(now(*node))).collect::<BTreeSet<_>>().len()
+    /// Counts the racks that a partition spans, optionally after moving one replica.
+    fn count_racks(&self, target: &[NodeId], moved: Option<(NodeId, NodeId)>) -> usize {
+        let after = |node: NodeId| moved.filter(|(from, _)| *from == node).map_or(node, |(_, to)| to);
+        target.iter().map(|node| self.rack(after(*node))).collect::<BTreeSet<_>>().len()
     }
 
     fn into_reassignments(self) -> Vec<Reassignment> {
-        let reassignment = |((id, partition), target): (Key, Vec<NodeId>)| {
+        let reassignment = |((id, partition), target): (PartitionKey, Vec<NodeId>)| {
             let topic = self.image.topics().get(id)?;
-            let is_other = topic.partition(partition)?.reassigned().replicas[..] != target[..];
-            // The replica of a node that was removed stays assigned to it, and no reassignment may name that node.
-            let is_possible = target.iter().all(|node| self.image.nodes().get(*node).is_some());
-            (is_other && is_possible).then(|| Reassignment {
+            let is_changed = topic.partition(partition)?.after_reassignment().replicas[..] != target[..];
+            // A removed node keeps its replicas, but a reassignment that lists such a node would be rejected.
+            let is_valid = target.iter().all(|node| self.image.nodes().get(*node).is_some());
+            (is_changed && is_valid).then(|| Reassignment {
                 topic: topic.name.to_string(),
                 partition,
                 replicas: Some(target),
             })
         };
-        // Who should lead the others depends on where these will be.
+        // Put data moves first, because the preferred leaders of the other partitions depend on their outcome.
         let (copied, others): (Vec<_>, Vec<_>) =
-            self.targets.into_iter().partition(|(key, target)| copies(self.image, *key, target));
+            self.targets.into_iter().partition(|(key, target)| adds_replica(self.image, *key, target));
         copied.into_iter().chain(others).filter_map(reassignment).collect()
     }
 }
 
-/// Whether a partition would get a new replica.
-fn copies(image: &Image, (topic, index): Key, target: &[NodeId]) -> bool {
+/// Returns whether `target` adds a replica to the partition.
+fn adds_replica(image: &Image, (topic, index): PartitionKey, target: &[NodeId]) -> bool {
     let partition = image.topics().get(topic).and_then(|topic| topic.partition(index));
-    partition.is_some_and(|partition| target.iter().any(|node| partition.place(*node).is_none()))
+    partition.is_some_and(|partition| target.iter().any(|node| partition.position(*node).is_none()))
 }
 
-/// Counts for a node, if it is one of those that are counted.
-fn add(counts: &mut BTreeMap<NodeId, usize>, node: NodeId, change: isize) {
+/// Adds `change` to the node's count, if the node is in `counts`.
+fn adjust(counts: &mut BTreeMap<NodeId, usize>, node: NodeId, change: isize) {
     if let Some(count) = counts.get_mut(&node) {
         *count = count.saturating_add_signed(change);
     }

@@ -1,16 +1,16 @@
-//! Replicas go offline: their node cannot read or write them, because a disk failed or a log is damaged.
+//! Marks replicas as offline after a disk failure or log corruption.
 //!
-//! Invariants: an offline replica leads nothing and is in no ISR and no ELR. Only the next registration of its node
-//! brings it back (`nodes.rs`), as one that has to catch up.
+//! An offline replica is never the leader, and is in neither the ISR nor the ELR. It comes back online only when its
+//! node registers again (`nodes.rs`), and must then catch up.
 
 use std::collections::BTreeSet;
 
-use super::Refused;
+use super::Rejection;
 use super::draft::Draft;
-use super::elections::{Election, Plan, settle_hosted};
+use super::elections::{ChangePlan, Election, update_hosted};
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 
-/// A node cannot serve these replicas of its.
+/// A node's report that it can no longer serve some of its replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakeOffline {
     pub node: NodeId,
@@ -18,16 +18,16 @@ pub struct TakeOffline {
     pub replicas: Vec<(TopicId, PartitionIndex)>,
 }
 
-/// What is not there any more, or offline already, stays as it is.
-pub(super) fn take_offline(draft: &mut Draft<'_>, request: &TakeOffline) -> Result<(), Refused> {
+/// Marks the reported replicas as offline. Ignores replicas that no longer exist or are already offline.
+pub(super) fn take_offline(draft: &mut Draft<'_>, request: &TakeOffline) -> Result<(), Rejection> {
     let node = draft.node(request.node, request.epoch)?.id;
-    let meant: BTreeSet<_> = request.replicas.iter().collect();
-    settle_hosted(draft, node, |topic, index, partition| {
-        let own = partition.only(node);
-        let offline = partition.state.offline.with(own);
-        let isr = partition.state.isr.without(own);
-        let plan = || Plan { isr, lost: own, offline, ..Plan::same(partition, Election::Keep) };
-        meant.contains(&(topic, index)).then(plan)
+    let reported: BTreeSet<_> = request.replicas.iter().collect();
+    update_hosted(draft, node, |topic, index, partition| {
+        let replica = partition.only(node);
+        let offline = partition.state.offline.with(replica);
+        let isr = partition.state.isr.without(replica);
+        let plan = || ChangePlan { isr, lost: replica, offline, ..ChangePlan::new(partition, Election::Keep) };
+        reported.contains(&(topic, index)).then(plan)
     });
     Ok(())
 }

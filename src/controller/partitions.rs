@@ -1,52 +1,52 @@
-//! Partitions: a topic grows by some. It never shrinks, because keys would move.
+//! Handles CreatePartitions, which adds partitions to topics. Topics never shrink, because keys would move.
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};
-use super::{Refusal, Refused, recovery};
+use super::{Rejection, RejectionCode, recovery};
 use crate::base::ids::{NodeId, PartitionIndex};
-use crate::base::limits::PARTITIONS_PER_REQUEST_MAX;
-use crate::metadata::Fact;
+use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
+use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::Node;
 
-/// More partitions for some topics.
+/// A request to add partitions to some topics.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreatePartitions {
-    pub topics: Vec<MorePartitions>,
-    /// Answer as if it were done, but change nothing.
+    pub topics: Vec<NewPartitions>,
+    /// Whether to only validate the request, without changing anything.
     pub validate_only: bool,
 }
 
-/// How far one topic is to grow.
+/// The partitions to add to one topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MorePartitions {
+pub struct NewPartitions {
     pub name: String,
-    /// How many partitions it has then.
+    /// The new total number of partitions.
     pub count: i32,
-    /// Which nodes get the new ones; none: the controller chooses.
+    /// The replicas of each new partition, or `None` for automatic placement.
     pub assignments: Option<Vec<Vec<NodeId>>>,
 }
 
-/// What became of one topic.
+/// The result of adding partitions to one topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GrownTopic {
+pub struct ExpandedTopic {
     pub name: String,
-    pub outcome: Result<(), Refused>,
+    pub outcome: Result<(), Rejection>,
 }
 
-pub(super) fn create(draft: &mut Draft<'_>, request: &CreatePartitions) -> Result<Vec<GrownTopic>, Refused> {
-    placement::check_somebody_leads(draft.image())?;
-    let added = |wanted: &MorePartitions| {
-        let present = draft.image().topics().named(&wanted.name)?.partition_count();
-        // A topic that exceeds the limit by itself fails alone, and costs nothing.
-        usize::try_from(wanted.count).ok()?.checked_sub(present).filter(|added| *added <= PARTITIONS_PER_REQUEST_MAX)
+pub(super) fn create(draft: &mut Draft<'_>, request: &CreatePartitions) -> Result<Vec<ExpandedTopic>, Rejection> {
+    placement::check_active_broker(draft.image())?;
+    let added = |topic: &NewPartitions| {
+        let current = draft.image().topics().named(&topic.name)?.partition_count();
+        // A topic that exceeds the limit by itself is rejected separately, so it does not count towards the total.
+        usize::try_from(topic.count).ok()?.checked_sub(current).filter(|added| *added <= MAX_PARTITIONS_PER_REQUEST)
     };
     let total: usize = request.topics.iter().filter_map(added).sum();
-    if total > PARTITIONS_PER_REQUEST_MAX {
-        return Err(Refusal::too_many_partitions(total));
+    if total > MAX_PARTITIONS_PER_REQUEST {
+        return Err(RejectionCode::too_many_partitions(total));
     }
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
-        results.push(GrownTopic { name: topic.name.clone(), outcome: grow(draft, topic) });
+        results.push(ExpandedTopic { name: topic.name.clone(), outcome: expand(draft, topic) });
     }
     if request.validate_only {
         draft.discard();
@@ -54,55 +54,56 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreatePartitions) -> Resul
     Ok(results)
 }
 
-fn grow(draft: &mut Draft<'_>, wanted: &MorePartitions) -> Result<(), Refused> {
-    let MorePartitions { name, count, assignments } = wanted;
+fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(), Rejection> {
+    let NewPartitions { name, count, assignments } = request;
     let Some(topic) = draft.image().topics().named(name) else {
-        return Err(Refusal::UnknownTopicOrPartition.explained(format!("there is no topic {name}")));
+        return Err(RejectionCode::UnknownTopicOrPartition.with_detail(format!("there is no topic {name}")));
     };
     if topic.is_internal() {
-        let why = format!("{name} is internal: with more partitions, its keys would be looked for in the wrong ones");
-        return Err(Refusal::InvalidTopic.because(why));
+        let reason = format!("cannot add partitions to internal topic {name}: its keys would map to other partitions");
+        return Err(RejectionCode::InvalidTopic.because(reason));
     }
-    let (id, present) = (topic.id, topic.partition_count());
+    let (id, current) = (topic.id, topic.partition_count());
     let count = usize::try_from(*count).unwrap_or(0);
-    if count <= present {
-        let why = if count == present {
-            format!("Topic already has {present} partition(s).")
+    if count <= current {
+        let reason = if count == current {
+            format!("Topic already has {current} partition(s).")
         } else {
-            format!("The topic {name} currently has {present} partition(s); {count} would not be an increase.")
+            format!("The topic {name} currently has {current} partition(s); {count} would not be an increase.")
         };
-        return Err(Refusal::InvalidPartitions.because(why));
+        return Err(RejectionCode::InvalidPartitions.because(reason));
     }
-    let new = count - present;
-    if new > PARTITIONS_PER_REQUEST_MAX {
-        return Err(Refusal::too_many_partitions(new));
+    let new = count - current;
+    if new > MAX_PARTITIONS_PER_REQUEST {
+        return Err(RejectionCode::too_many_partitions(new));
     }
     let has_strays = |node: &&Node| {
-        node.strays.get(&id).is_some_and(|stray| stray.partitions.keys().any(|index| index.0 as usize >= present))
+        node.strays.get(&id).is_some_and(|stray| stray.partitions.keys().any(|index| index.0 as usize >= current))
     };
     if let Some(holder) = draft.image().nodes().iter().find(has_strays) {
-        return Err(Refusal::InvalidPartitions.because(format!(
-            "node {} holds records of further partitions of {name}: run `dohle stray adopt {id}` to restore them",
+        return Err(RejectionCode::InvalidPartitions.because(format!(
+            "node {} has stray replicas of additional partitions of {name}: run `dohle stray adopt {id}` to \
+             restore them",
             holder.id
         )));
     }
-    let width = topic.partition(PartitionIndex(0)).map_or(1, |partition| partition.settled().count());
+    let factor = topic.partition(PartitionIndex(0)).map_or(1, |partition| partition.original_replicas().count());
     let assignment = match assignments {
-        None => Assignment::place(draft.image(), id, present..count, width)?,
+        None => Assignment::automatic(draft.image(), id, current..count, factor)?,
         Some(replicas) if replicas.len() != new => {
             let assigned = replicas.len();
-            let why = format!(
+            let reason = format!(
                 "Attempted to add {new} additional partition(s), but only {assigned} assignment(s) were specified."
             );
-            return Err(Refusal::InvalidReplicaAssignment.because(why));
+            return Err(RejectionCode::InvalidReplicaAssignment.because(reason));
         }
         Some(replicas) => {
             let replicas: Vec<&[NodeId]> = replicas.iter().map(Vec::as_slice).collect();
-            Assignment::manual(draft.image(), &replicas, Some(width))?
+            Assignment::manual(draft.image(), &replicas, Some(factor))?
         }
     };
-    let mut partitions = assignment.partitions(draft.image(), id);
+    let mut partitions = assignment.into_partitions(draft.image(), id);
     recovery::skip_lost_epochs(draft, &mut partitions);
-    draft.record(Fact::PartitionsCreated { topic: id, first: PartitionIndex(present as i32), partitions });
+    draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(current as i32), partitions });
     Ok(())
 }

@@ -1,156 +1,172 @@
-//! Reassignments: partitions get other replicas while they are used (AlterPartitionReassignments).
+//! Handles AlterPartitionReassignments, which moves a partition to other brokers while it stays online.
 //!
 //! ```text
-//!   1,2,3            2,3,4 is asked for
-//!   2,3,4,1  +4 -1   4 copies what there is, and joins the ISR; 1 serves as before
-//!   2,3,4            the change of the ISR that brings the last one in lets 1 go
+//!   1,2,3            the client requests replicas 2,3,4
+//!   2,3,4,1  +4 -1   4 copies the log and joins the ISR, while 1 keeps serving
+//!   2,3,4            the ISR change that adds the last new replica also removes 1
 //! ```
 //!
-//! So there are never fewer replicas than before, and a partition is moved by nothing but its own ISR: there is no
-//! plan that could be lost. Asking for something else replaces what was asked for; asking for nothing calls it off.
+//! New replicas are added before old ones are removed. ISR changes alone drive the reassignment, so there is no
+//! separate plan that could be lost. A new request replaces the one in progress, and a request without replicas cancels
+//! it.
 //!
-//! Who leaves deletes its log, and may be asked to come back before it has read that it was to leave. So the leader
-//! epoch is another one without it: what it says of its old log belongs to an earlier one, and counts for nothing.
+//! Removing a replica bumps the leader epoch. A removed replica deletes its log, but may be added back before it learns
+//! of the removal. The new epoch ensures that its reports about the old log are ignored.
 //!
-//! It is complete when every replica that was to come is in the ISR, and that does not fall below min ISR without those
-//! that leave. If there are to be fewer than before, all that are to stay must be in it: those that leave may be the
-//! only ones to have everything.
+//! A reassignment completes when all added replicas are in the ISR, and removing the old ones does not take the ISR
+//! below min ISR. If the replication factor shrinks, all remaining replicas must be in the ISR, because the removed
+//! ones may otherwise hold the only complete copies.
 
 use super::draft::{Changes, Draft};
-use super::elections::{Election, Judge, Plan};
+use super::elections::{ChangePlan, Election, Elector};
 use super::placement;
-use super::{PartitionOutcome, Refusal, Refused};
+use super::{PartitionOutcome, Rejection, RejectionCode};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::mutants::Mutant;
 use crate::metadata::partitions::{Partition, PartitionState};
 
-/// Other replicas for some partitions.
+/// A request to start, replace or cancel partition reassignments.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlterReassignments {
     pub partitions: Vec<Reassignment>,
-    /// Refuse what would change how many replicas a partition has.
+    /// Whether to reject reassignments that would change the replication factor.
     pub keeps_replication_factor: bool,
 }
 
-/// What becomes of one partition.
+/// The requested replicas for one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reassignment {
     pub topic: String,
     pub partition: PartitionIndex,
-    /// The replicas that it is to have, the preferred leader first; none: the reassignment under way is called off.
+    /// The target replicas, with the preferred leader first. `None` cancels the reassignment in progress.
     pub replicas: Option<Vec<NodeId>>,
 }
 
 pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterReassignments) -> Vec<PartitionOutcome> {
     let mut results = Vec::with_capacity(request.partitions.len());
-    for wish in &request.partitions {
-        let outcome = reassign(draft, wish, request.keeps_replication_factor);
-        results.push(PartitionOutcome { topic: wish.topic.clone(), partition: wish.partition, outcome });
+    for change in &request.partitions {
+        let outcome = reassign(draft, change, request.keeps_replication_factor);
+        results.push(PartitionOutcome { topic: change.topic.clone(), partition: change.partition, outcome });
     }
     results
 }
 
-fn reassign(draft: &mut Draft<'_>, wish: &Reassignment, keeps_replication_factor: bool) -> Result<(), Refused> {
-    let (topic, partition) = draft.partition_named(&wish.topic, wish.partition)?;
+fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_factor: bool) -> Result<(), Rejection> {
+    let (topic, partition) = draft.find_partition(&change.topic, change.partition)?;
     // The only copy of the records may be on any of the replicas, including one that is being added.
     if partition.awaits_recovery() {
-        let why =
-            "the partition is waiting for its first leader after a recovery of the metadata: see docs/recovery.md";
-        return Err(Refusal::InvalidReplicaAssignment.because(why));
+        let reason = "the partition is waiting for its first leader after a metadata recovery: see docs/recovery.md";
+        return Err(RejectionCode::InvalidReplicaAssignment.because(reason));
     }
-    let settled: Vec<NodeId> = partition.settled().collect();
-    let target = match &wish.replicas {
+    let original: Vec<NodeId> = partition.original_replicas().collect();
+    let target = match &change.replicas {
         Some(replicas) => {
             placement::check_replicas(draft.image(), replicas, replicas.len())?;
             replicas.clone()
         }
-        None if partition.is_reassigned() => settled.clone(),
-        None => return Err(Refusal::NoReassignmentInProgress.because("No partition reassignment is in progress.")),
+        None if partition.is_reassigning() => original.clone(),
+        None => {
+            return Err(RejectionCode::NoReassignmentInProgress.because("No partition reassignment is in progress."));
+        }
     };
-    if keeps_replication_factor && target.len() != settled.len() {
-        let (from, to) = (settled.len(), target.len());
-        let why = format!("The replication factor is changed from {from} to {to}");
-        return Err(Refusal::InvalidReplicationFactor.because(why));
+    if keeps_replication_factor && target.len() != original.len() {
+        let (from, to) = (original.len(), target.len());
+        let reason = format!("The replication factor is changed from {from} to {to}");
+        return Err(RejectionCode::InvalidReplicationFactor.because(reason));
     }
     let before = partition.clone();
-    let begun = begin(&before, &settled, &target)?;
-    check_safety(&before, &begun, draft.image().configs().min_insync_replicas(topic))?;
-    let now = settle(&Judge::of(draft, topic), wish.partition, &before, &begun, Plan::same(&begun, Election::Keep));
+    let merged = merge_replicas(&before, &original, &target)?;
+    check_safety(&before, &merged, draft.image().configs().min_insync_replicas(topic))?;
+    let after = resolve(
+        &Elector::new(draft, topic),
+        change.partition,
+        &before,
+        &merged,
+        ChangePlan::new(&merged, Election::Keep),
+    );
     let mut changes = Changes::default();
-    changes.replace(topic, wish.partition, &before, now);
+    changes.replace(topic, change.partition, &before, after);
     draft.record_changes(changes);
     Ok(())
 }
 
-/// The partition with the replicas that are to come and those that are to go.
-fn begin(partition: &Partition, settled: &[NodeId], target: &[NodeId]) -> Result<Partition, Refused> {
-    let leaving = || settled.iter().copied().filter(|node| !target.contains(node));
+/// Returns the partition with both old and target replicas, marking those to be added and removed.
+fn merge_replicas(partition: &Partition, original: &[NodeId], target: &[NodeId]) -> Result<Partition, Rejection> {
+    let leaving = || original.iter().copied().filter(|node| !target.contains(node));
     let replicas: Vec<NodeId> = target.iter().copied().chain(leaving()).collect();
-    placement::check_width(replicas.len())?;
-    let mut begun = partition.rearranged(&replicas);
-    let set = |nodes: &mut dyn Iterator<Item = NodeId>| begun.set_of(nodes).expect("they are in the list");
-    let adding = set(&mut target.iter().copied().filter(|node| !settled.contains(node)));
+    placement::check_factor(replicas.len())?;
+    let mut merged = partition.with_replicas(&replicas);
+    let set = |nodes: &mut dyn Iterator<Item = NodeId>| {
+        merged.set_of(nodes).expect("the replica list includes both old and target replicas")
+    };
+    let adding = set(&mut target.iter().copied().filter(|node| !original.contains(node)));
     let removing = set(&mut leaving());
-    (begun.state.adding, begun.state.removing) = (adding, removing);
-    if Mutant::NewReplicaInSync.lives() && begun.state.leader.is_some() {
-        begun.state.isr = begun.state.isr.with(adding.without(begun.state.elr).without(begun.state.offline));
+    (merged.state.adding, merged.state.removing) = (adding, removing);
+    if Mutant::NewReplicaInSync.is_enabled() && merged.state.leader.is_some() {
+        merged.state.isr = merged.state.isr.with(adding.without(merged.state.elr).without(merged.state.offline));
     }
-    Ok(begun)
+    Ok(merged)
 }
 
-/// Replicas that were being added and are not wanted leave at once: not if too few others have what is committed.
-fn check_safety(before: &Partition, begun: &Partition, min_insync_replicas: usize) -> Result<(), Refused> {
-    let needed = before.state.isr.len().min(begun.effective_min_isr(min_insync_replicas));
-    let in_sync = begun.state.isr.len();
-    // Without a leader, those that are waited for may be the only ones to have everything.
+/// Checks that enough replicas with all committed records remain. Replacing or cancelling a reassignment immediately
+/// removes the replicas that it was adding, unless the new target includes them.
+fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: usize) -> Result<(), Rejection> {
+    let needed = before.state.isr.len().min(merged.effective_min_isr(min_insync_replicas));
+    let in_sync = merged.state.isr.len();
+    // In a leaderless partition, an ELR member or the last known leader may have the only complete log.
     let mut awaited = before.elr().filter(|_| before.state.isr.is_empty()).chain(before.state.last_known_leader);
-    if let Some(node) = awaited.find(|node| before.place(*node).is_some() && begun.place(*node).is_none()) {
-        return Err(Refusal::InvalidReplicaAssignment.because(format!(
-            "The replica on node {node} would leave, and may be the only one with every record: wait until it is back"
+    if let Some(node) = awaited.find(|node| before.position(*node).is_some() && merged.position(*node).is_none()) {
+        return Err(RejectionCode::InvalidReplicaAssignment.because(format!(
+            "Cannot remove the replica on node {node}, which may have the only complete log: wait until the node \
+             is back"
         )));
     }
     if in_sync >= needed {
         return Ok(());
     }
-    Err(Refusal::InvalidReplicaAssignment.because(format!(
-        "Replicas that were being added would leave, and of the others {in_sync} have every record, where {needed} are \
-         needed: wait until more are in sync"
+    Err(RejectionCode::InvalidReplicaAssignment.because(format!(
+        "Removing the replicas that were being added would leave {in_sync} in sync, but {needed} are required: wait \
+         until more replicas are in sync"
     )))
 }
 
-/// Settles a partition; if that brings the last replica that was to come into the ISR, those that were to go are gone.
-/// There is always a new partition epoch, see [`Judge::settle_anew`].
-pub(super) fn settle(
-    judge: &Judge<'_>,
+/// Applies `plan`, and completes the reassignment if the new ISR allows it. Always bumps the partition epoch (see
+/// [`Elector::resolve_and_bump`]).
+pub(super) fn resolve(
+    elector: &Elector<'_>,
     index: PartitionIndex,
     before: &Partition,
-    begun: &Partition,
-    plan: Plan,
+    merged: &Partition,
+    plan: ChangePlan,
 ) -> Partition {
-    let settled = |plan: &Plan| Partition { state: judge.settle_anew(index, begun, plan), ..begun.clone() };
-    let mut now = if is_complete(begun, &plan, judge.min_insync_replicas) {
-        let removing = begun.state.removing;
-        settled(&Plan { isr: plan.isr.without(removing), lost: plan.lost.with(removing), ..plan }).reassigned()
+    let apply =
+        |plan: &ChangePlan| Partition { state: elector.resolve_and_bump(index, merged, plan), ..merged.clone() };
+    let mut after = if is_complete(merged, &plan, elector.min_insync_replicas) {
+        let removing = merged.state.removing;
+        apply(&ChangePlan { isr: plan.isr.without(removing), lost: plan.lost.with(removing), ..plan })
+            .after_reassignment()
     } else {
-        settled(&plan)
+        apply(&plan)
     };
-    if now.lacks_replica_of(before) && now.state.leader_epoch == before.state.leader_epoch {
-        now.state.leader_epoch = before.state.leader_epoch.next();
+    if after.lacks_replica_of(before) && after.state.leader_epoch == before.state.leader_epoch {
+        after.state.leader_epoch = before.state.leader_epoch.next();
     }
-    now
+    after
 }
 
-fn is_complete(partition: &Partition, plan: &Plan, min_insync_replicas: usize) -> bool {
+fn is_complete(partition: &Partition, plan: &ChangePlan, min_insync_replicas: usize) -> bool {
     let PartitionState { adding, removing, .. } = partition.state;
     let staying = partition.all().without(removing);
     let needed = if removing.len() > adding.len() { staying } else { adding };
-    let enough = min_insync_replicas.min(staying.len()).min(plan.isr.len()).max(1);
-    let in_sync = if Mutant::LeavingReplicaCounted.lives() { plan.isr } else { plan.isr.and(staying) };
-    partition.is_reassigned() && needed.is_subset_of(plan.isr) && in_sync.len() >= enough
+    let min_isr = min_insync_replicas.min(staying.len()).min(plan.isr.len()).max(1);
+    let in_sync = if Mutant::LeavingReplicaCounted.is_enabled() { plan.isr } else { plan.isr.and(staying) };
+    partition.is_reassigning() && needed.is_subset_of(plan.isr) && in_sync.len() >= min_isr
 }
 
-/// Whether the reassignment under way could be called off now.
+/// Returns whether the reassignment in progress can be cancelled safely.
 pub(super) fn can_cancel(partition: &Partition, min_insync_replicas: usize) -> bool {
-    let settled: Vec<NodeId> = partition.settled().collect();
-    begin(partition, &settled, &settled).and_then(|it| check_safety(partition, &it, min_insync_replicas)).is_ok()
+    let original: Vec<NodeId> = partition.original_replicas().collect();
+    merge_replicas(partition, &original, &original)
+        .and_then(|it| check_safety(partition, &it, min_insync_replicas))
+        .is_ok()
 }

@@ -1,44 +1,44 @@
-//! Why the controller says no: Kafka's word and number for it, and a sentence for people.
+//! Defines the errors with which the controller rejects commands: a Kafka error code and a message.
 
 use std::fmt;
 
 use crate::base::ids::PartitionIndex;
-use crate::base::limits::PARTITIONS_PER_REQUEST_MAX;
+use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::wire::ErrorCode;
 
-/// A command, or a part of one, that was refused.
+/// The error for a rejected command, or for one rejected item of a command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{refusal}: {message}")]
-pub struct Refused {
-    pub refusal: Refusal,
-    /// What clients are told. It begins with the sentence that Kafka has for it, because scripts look for that.
+#[error("{code}: {message}")]
+pub struct Rejection {
+    pub code: RejectionCode,
+    /// The message for the client. It starts with Kafka's wording, because scripts search for that text.
     pub message: String,
 }
 
-/// What became of the request for one partition.
+/// The result of a request for one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionOutcome {
     pub topic: String,
     pub partition: PartitionIndex,
-    pub outcome: Result<(), Refused>,
+    pub outcome: Result<(), Rejection>,
 }
 
-/// Declares the refusals with Kafka's number and name.
-macro_rules! refusals {
+/// Declares [`RejectionCode`] from a list of Kafka error numbers and names.
+macro_rules! rejection_codes {
     ($($variant:ident = $code:literal $name:literal,)*) => {
-        /// The kinds of refusal. Names and numbers are those of Kafka's protocol.
+        /// The Kafka error codes that the controller can return.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         #[repr(i16)]
-        pub enum Refusal { $($variant = $code,)* }
+        pub enum RejectionCode { $($variant = $code,)* }
 
-        impl Refusal {
-            /// The name in Kafka's documentation.
+        impl RejectionCode {
+            /// Returns the error's name in Kafka's documentation.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
             }
 
-            /// The kind with this number.
-            pub fn of_code(code: i32) -> Option<Self> {
+            /// Returns the error with this number, or `None` if the controller does not use it.
+            pub fn from_code(code: i32) -> Option<Self> {
                 match code {
                     $($code => Some(Self::$variant),)*
                     _ => None,
@@ -48,7 +48,7 @@ macro_rules! refusals {
     };
 }
 
-refusals! {
+rejection_codes! {
     UnknownTopicOrPartition = 3 "UNKNOWN_TOPIC_OR_PARTITION",
     BrokerNotAvailable = 8 "BROKER_NOT_AVAILABLE",
     InvalidTopic = 17 "INVALID_TOPIC_EXCEPTION",
@@ -78,36 +78,37 @@ refusals! {
     InvalidRegistration = 119 "INVALID_REGISTRATION",
 }
 
-impl Refusal {
-    /// Whether the same command will succeed a little later without any intervention.
-    pub fn passes(self) -> bool {
+impl RejectionCode {
+    /// Returns whether the same command should succeed shortly without any intervention.
+    pub fn is_transient(self) -> bool {
         self == Self::BrokerNotAvailable
     }
 
-    /// The number in Kafka's protocol.
-    pub fn code(self) -> i16 {
+    /// Returns the error's number in the Kafka protocol.
+    pub fn number(self) -> i16 {
         self as i16
     }
 
-    /// Kafka's sentence for this kind, and then what is known here. `why` begins with a common noun.
-    pub(super) fn explained(self, why: impl fmt::Display) -> Refused {
-        self.because(ErrorCode::from_number(self.code()).explained(why))
+    /// Creates a rejection with Kafka's default message followed by `detail`. The first letter of `detail` is
+    /// capitalized, so it must not start with an identifier.
+    pub(super) fn with_detail(self, detail: impl fmt::Display) -> Rejection {
+        self.because(ErrorCode::from_number(self.number()).explained(detail))
     }
 
-    /// One request wants more partitions than are made at a time.
-    pub(super) fn too_many_partitions(wanted: usize) -> Refused {
+    /// Creates the rejection for a request that would create too many partitions at once.
+    pub(super) fn too_many_partitions(requested: usize) -> Rejection {
         Self::PolicyViolation.because(format!(
-            "Excessively large number of partitions per request. {wanted} are wanted, at most \
-             {PARTITIONS_PER_REQUEST_MAX} are allowed"
+            "Excessively large number of partitions per request. Requested {requested}, but the limit is \
+             {MAX_PARTITIONS_PER_REQUEST}"
         ))
     }
 
-    pub(super) fn because(self, message: impl Into<String>) -> Refused {
-        Refused { refusal: self, message: message.into() }
+    pub(super) fn because(self, message: impl Into<String>) -> Rejection {
+        Rejection { code: self, message: message.into() }
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for RejectionCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }

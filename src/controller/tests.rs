@@ -1,5 +1,5 @@
-//! The controller is tested by scripts (`tests/scripts/controller/*.txt`), by random walks that must keep what is
-//! promised, and by what it costs.
+//! Tests the controller with scripts (`tests/scripts/controller/*.txt`), with random command sequences that check its
+//! invariants, and with checks of placement and rebalancing.
 
 mod placement;
 mod plans;

@@ -1,62 +1,63 @@
-//! Upgrades: the feature level rises when an operator says so, and every node understands the new one.
+//! Finalizes upgrades by raising the cluster's feature level at an operator's request.
 //!
-//! Until then nothing is written that the release before could not read, so each node can go back to it.
-//!
-//! Invariants: the level never falls; it is never above what a node of the cluster has last said that it understands,
-//! whether that node runs or not.
+//! Until then, nodes write nothing that the previous release cannot read, so each node can be rolled back. The level
+//! never decreases, and never exceeds the level that any node, running or not, last reported as supported.
 
 use std::collections::BTreeMap;
 
 use super::draft::Draft;
 use super::env::ControllerLevel;
-use super::{Refusal, Refused};
+use super::{Rejection, RejectionCode};
 use crate::base::ids::NodeId;
 use crate::metadata::record::FeatureLevel;
-use crate::metadata::{Fact, Image};
+use crate::metadata::{Image, MetadataRecord};
 
-/// The highest feature level that each node understands. One that has said nothing is counted on for what is in force.
-pub fn understood(image: &Image, controllers: &[ControllerLevel]) -> BTreeMap<NodeId, FeatureLevel> {
-    let in_force = image.cluster().feature_level.max(FeatureLevel::FIRST);
+/// Returns the highest feature level that each node supports. Assumes the current level for nodes that have not
+/// reported one.
+pub fn supported_levels(image: &Image, controllers: &[ControllerLevel]) -> BTreeMap<NodeId, FeatureLevel> {
+    let current = image.cluster().feature_level.max(FeatureLevel::FIRST);
     let mut levels: BTreeMap<_, _> =
-        image.nodes().iter().map(|node| (node.id, node.registration.feature_level_max)).collect();
-    for (node, said) in controllers {
-        // A node that has gone back to an earlier release is heard as a controller before it registers anew.
-        let lowest = levels.get(node).copied().into_iter().chain(*said).min();
-        levels.insert(*node, lowest.unwrap_or(in_force));
+        image.nodes().iter().map(|node| (node.id, node.registration.max_feature_level)).collect();
+    for (node, reported) in controllers {
+        // A downgraded node reports its level as a controller before it registers again, so use the lower value.
+        let lowest = levels.get(node).copied().into_iter().chain(*reported).min();
+        levels.insert(*node, lowest.unwrap_or(current));
     }
     levels
 }
 
-/// Fails unless `level` is in force.
-pub(super) fn require(draft: &Draft<'_>, level: FeatureLevel) -> Result<(), Refused> {
+/// Fails if the cluster's feature level is below `level`.
+pub(super) fn require(draft: &Draft<'_>, level: FeatureLevel) -> Result<(), Rejection> {
     if draft.image().cluster().feature_level >= level {
         return Ok(());
     }
-    Err(Refusal::UnsupportedVersion.because(format!("this requires feature level {level}: finalize the upgrade first")))
+    Err(RejectionCode::UnsupportedVersion
+        .because(format!("this requires feature level {level}: finalize the upgrade first")))
 }
 
-/// The level that a new cluster begins with: the lowest of its founders'.
-pub(super) fn at_founding(draft: &Draft<'_>) -> FeatureLevel {
-    understood(draft.image(), draft.env.controllers).into_values().fold(FeatureLevel::MAX, Ord::min)
+/// Returns the feature level of a new cluster, which is the highest that all initial voters support.
+pub(super) fn initial_level(draft: &Draft<'_>) -> FeatureLevel {
+    supported_levels(draft.image(), draft.env.controllers).into_values().fold(FeatureLevel::MAX, Ord::min)
 }
 
-/// Puts a level in force, or says why not.
+/// Raises the cluster's feature level to `level`. Fails on a downgrade, or if a node does not support `level`.
 pub(super) fn finalize(draft: &mut Draft<'_>, level: FeatureLevel) -> Result<(), String> {
-    let in_force = draft.image().cluster().feature_level;
-    if level < in_force {
-        return Err(format!("Level {in_force} is in force, and what was written in it cannot be taken back."));
+    let current = draft.image().cluster().feature_level;
+    if level < current {
+        return Err(format!("The cluster is at feature level {current} and cannot be downgraded."));
     }
     if level > FeatureLevel::MAX {
         return Err(format!("The active controller only supports versions up to {}.", FeatureLevel::MAX));
     }
-    let levels = understood(draft.image(), draft.env.controllers);
-    if let Some((node, most)) = levels.into_iter().find(|(_, most)| *most < level) {
+    let levels = supported_levels(draft.image(), draft.env.controllers);
+    if let Some((node, supported)) = levels.into_iter().find(|(_, supported)| *supported < level) {
         return Err(format!(
-            "Node {node} is only known to support versions up to {most}: start it with a newer release, or remove it."
+            "Node {node} is only known to support versions up to {supported}: start it with a newer release, or \
+             remove it."
         ));
     }
-    if level > in_force {
-        draft.record(Fact::FeatureLevelSet { level });
+    if level > current {
+        draft.record(MetadataRecord::FeatureLevelSet { level });
     }
     Ok(())
 }

@@ -1,16 +1,16 @@
-//! The log of a coordinator: a partition of an internal topic.
+//! The interface through which a coordinator appends to its partition of an internal topic.
 
 use bytes::Bytes;
 
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
-use crate::base::limits::BATCH_BYTES_MAX;
+use crate::base::limits::MAX_BATCH_BYTES;
 use crate::record::TransactionMarker;
 use crate::wire::{EncodeError, ErrorCode};
 
-/// How many things are written at a time at most: what deletes a large group need not be in memory at once.
-const PART_MAX: usize = 1_000;
+/// The maximum number of items per append, so that a large group's tombstones are not all in memory at once.
+const MAX_CHUNK_ITEMS: usize = 1_000;
 
-/// A record of an internal topic. Without a value it deletes what the key stands for.
+/// A record of an internal topic. A record without a value is a tombstone for its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogRecord {
     pub key: Bytes,
@@ -24,9 +24,9 @@ impl LogRecord {
     }
 }
 
-/// The partition that a coordinator's state lives in, while its node leads it.
+/// The partition in which a coordinator stores its state while its broker is the partition's leader.
 pub trait CoordinatorLog {
-    /// Appends all of these records or none of them, and says where the last one is.
+    /// Appends the records atomically and returns the offset of the last one.
     fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
 
     /// Appends a record even if it exceeds the topic's `max.message.bytes`.
@@ -35,8 +35,7 @@ pub trait CoordinatorLog {
     /// because every retry has the same size. The caller must bound the size by other means.
     fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError>;
 
-    /// Like `append`, as a part of a producer's transaction: they count once a marker has committed it. A log that has
-    /// no part in transactions refuses.
+    /// Appends records that take effect when the producer's transaction commits. Fails on a non-transactional log.
     fn append_in_transaction(
         &mut self,
         _producer: ProducerId,
@@ -46,29 +45,29 @@ pub trait CoordinatorLog {
         Err(AppendError::NotAvailable)
     }
 
-    /// Ends a producer's transaction here. A log that has no part in transactions refuses.
+    /// Appends a marker that ends a producer's transaction. Fails on a non-transactional log.
     fn append_marker(&mut self, _marker: &TransactionMarker) -> Result<Offset, AppendError> {
         Err(AppendError::NotAvailable)
     }
 }
 
-/// Why a coordinator could not write to its log.
+/// The reason why a coordinator could not append to its log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendError {
-    /// This node does not lead the partition any more: clients have to look for the coordinator again.
+    /// This broker no longer leads the partition, so clients must find the new coordinator.
     NotCoordinator,
-    /// It cannot be written now, for want of replicas or because too much waits to be committed.
+    /// The partition has too few replicas, or too much data is waiting to be committed.
     NotAvailable,
-    /// The records are larger than one batch of the topic may be.
+    /// The records exceed the topic's maximum batch size.
     TooLarge,
-    /// Another producer has taken the place of the one whose transaction this is.
+    /// The transaction's producer has been fenced by a newer producer.
     ProducerFenced,
-    /// Another broker coordinates the transaction by now.
+    /// Another broker has become the coordinator of the transaction.
     CoordinatorFenced,
 }
 
 impl AppendError {
-    /// What a client is told whose request was not written.
+    /// Returns the error code to send to the client whose request could not be appended.
     pub fn code(self) -> ErrorCode {
         match self {
             Self::NotCoordinator => ErrorCode::NotCoordinator,
@@ -80,16 +79,16 @@ impl AppendError {
     }
 }
 
-/// Encoded records as the log takes them. Only a text that is too long cannot be encoded. Stops where no batch could
-/// hold them: a small request can name a long key many times.
-pub fn log_records(
+/// Collects encoded records into a batch. Fails if a string was too long to encode. Also fails as soon as the records
+/// exceed the maximum batch size, because a small request can expand to many copies of a long key.
+pub fn collect_batch(
     encoded: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
 ) -> Result<Vec<LogRecord>, AppendError> {
     let (mut records, mut bytes) = (Vec::with_capacity(encoded.size_hint().0), 0);
     for record in encoded {
         let record = LogRecord::from_encoded(record)?;
         bytes += record.key.len() + record.value.as_ref().map_or(0, Bytes::len);
-        if bytes > BATCH_BYTES_MAX {
+        if bytes > MAX_BATCH_BYTES {
             return Err(AppendError::TooLarge);
         }
         records.push(record);
@@ -97,22 +96,22 @@ pub fn log_records(
     Ok(records)
 }
 
-/// Writes a list whose items need not be in one batch: as many at a time as fit.
+/// Writes items that need not be atomic in chunks, halving any chunk that is too large for one batch.
 ///
 /// # Errors
-/// When an item could not be written. Those before it were.
-pub fn write_in_parts<T>(
+/// Fails at the first chunk that cannot be written. All earlier items have been written.
+pub fn write_in_chunks<T>(
     items: &[T],
     mut write: impl FnMut(&[T]) -> Result<(), AppendError>,
 ) -> Result<(), AppendError> {
-    let mut parts: Vec<&[T]> = items.chunks(PART_MAX).rev().collect();
-    while let Some(part) = parts.pop() {
-        match write(part) {
-            Err(AppendError::TooLarge) if part.len() > 1 => {
-                let (first, second) = part.split_at(part.len() / 2);
-                parts.extend([second, first]);
+    let mut chunks: Vec<&[T]> = items.chunks(MAX_CHUNK_ITEMS).rev().collect();
+    while let Some(chunk) = chunks.pop() {
+        match write(chunk) {
+            Err(AppendError::TooLarge) if chunk.len() > 1 => {
+                let (first, second) = chunk.split_at(chunk.len() / 2);
+                chunks.extend([second, first]);
             }
-            written => written?,
+            result => result?,
         }
     }
     Ok(())
@@ -123,10 +122,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_encoded_than_a_batch_could_hold() {
-        let key = Bytes::from(vec![0; BATCH_BYTES_MAX / 8]);
+    fn encoding_stops_at_the_batch_size_limit() {
+        let key = Bytes::from(vec![0; MAX_BATCH_BYTES / 8]);
         let mut encoded = std::iter::repeat_with(|| Ok((key.clone(), None))).take(100);
-        assert!(log_records(&mut encoded) == Err(AppendError::TooLarge));
+        assert!(collect_batch(&mut encoded) == Err(AppendError::TooLarge));
         assert_eq!(encoded.count(), 91);
     }
 }

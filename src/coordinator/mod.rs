@@ -1,17 +1,17 @@
-//! The cores of coordinators: state machines whose log is a partition of an internal topic.
+//! The group and transaction coordinators, as state machines whose log is a partition of an internal topic.
 //!
 //! ```text
-//! request ─► judge by the state ─► append to the log ─► change the state ─► answer, once the log is committed so far
+//! request ─► validate ─► append to the log ─► update the state ─► respond once the append is committed
 //! ```
 //!
 //! Rules:
-//! - An append happens or does not, within one call. So the state is changed after it, and never has to be undone.
-//! - What is in the log is all that the next leader knows. State that is only in memory (who is joining, whose session
-//!   ends when) must be something that clients bring back by themselves.
-//! - Who replays the log, at any cut, before or after compaction, gets the same state.
+//! - An append succeeds or fails within one call. The state is updated afterwards, so it never needs a rollback.
+//! - The next leader has only the log. State that is only in memory, such as pending joins and session deadlines, must
+//!   be something that clients restore by themselves.
+//! - Replaying the log up to any offset gives the same state, with or without compaction.
 //!
-//! The service that runs these (`broker/coordinators`) keeps one of them beside each partition that its node leads. It
-//! passes in the time, the metadata, the log and random ids: nothing here reads a clock, draws a number or waits.
+//! The service in `broker/coordinators` runs one state machine for each partition that its broker leads. It passes in
+//! the time, the metadata, the log and random IDs, so this module never reads a clock, draws a random number or blocks.
 
 pub mod group;
 pub mod transaction;
@@ -26,32 +26,32 @@ mod tests;
 use crate::base::ids::Offset;
 
 pub use log::{AppendError, CoordinatorLog, LogRecord};
-pub use placement::partition_of;
+pub use placement::partition_for;
 
-/// An answer that may be sent once the log is committed up to and with `after`.
+/// A response that may be sent once the log is committed up to and including `after`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Reply<T> {
     pub response: T,
-    /// Nothing if the answer tells only what is committed already.
+    /// The log offset to wait for, or `None` if the response depends only on committed state.
     pub after: Option<Offset>,
 }
 
 impl<T> Reply<T> {
-    /// An answer that need not wait.
+    /// Creates a reply that can be sent immediately.
     pub fn now(response: T) -> Self {
         Self { response, after: None }
     }
 }
 
-/// A request that is answered later, as long as its coordinator lives.
+/// The ID of a request whose response may be delayed. It is valid for the lifetime of the coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RequestId(pub u64);
 
-/// The answer to a request that has waited.
+/// The response to a request that may have been delayed.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Answer<T> {
-    pub to: RequestId,
+pub struct DelayedReply<T> {
+    pub request_id: RequestId,
     pub response: T,
-    /// It is sent once the log is committed up to here.
+    /// The log offset that must be committed before the response is sent.
     pub after: Option<Offset>,
 }

@@ -1,37 +1,37 @@
-//! Regular expressions for names of topics. Consumers write them for RE2, which Kafka uses; here `regex` matches them.
+//! Compiles regular expressions for topic names. Clients use RE2 syntax, as in Kafka, which is translated for `regex`.
 //!
-//! Names of topics are letters, digits, dots, dashes and underscores of ASCII. So the tables of Unicode are left out,
-//! and its classes stand for their share of those characters.
+//! Topic names contain only ASCII letters, digits, dots, dashes and underscores. The Unicode tables are therefore
+//! omitted, and each Unicode class is replaced by those of these characters that it contains.
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// A record has no room for a longer one.
-const PATTERN_LENGTH_MAX: usize = i16::MAX as usize;
+/// The length of the longest pattern that fits in a log record.
+const MAX_PATTERN_BYTES: usize = i16::MAX as usize;
 
-/// Bytes of a compiled pattern: so many, and some more for each character. One that needs more, as repetitions of
-/// repetitions do, would take long for every topic.
-const COMPILED_BYTES_MAX: usize = 256 * 1024;
+/// The base size limit of a compiled pattern, which grows with the pattern's length. Larger patterns, such as nested
+/// repetitions, would be slow to match against every topic.
+const BASE_COMPILED_BYTES: usize = 256 * 1024;
 const COMPILED_BYTES_PER_CHARACTER: usize = 64;
 
-/// A pattern has to match the whole name.
+/// Compiles a pattern that must match the whole name.
 ///
 /// # Errors
-/// What is wrong with it, for people.
+/// Returns a human-readable message if the pattern is invalid or too large.
 pub fn compile(pattern: &str) -> Result<Regex, String> {
-    if pattern.len() > PATTERN_LENGTH_MAX {
-        return Err(format!("it is longer than {PATTERN_LENGTH_MAX} bytes"));
+    if pattern.len() > MAX_PATTERN_BYTES {
+        return Err(format!("pattern is longer than {MAX_PATTERN_BYTES} bytes"));
     }
-    let size_limit = COMPILED_BYTES_MAX + pattern.len() * COMPILED_BYTES_PER_CHARACTER;
+    let size_limit = BASE_COMPILED_BYTES + pattern.len() * COMPILED_BYTES_PER_CHARACTER;
     let build = |pattern: &str| {
         let built = RegexBuilder::new(pattern).unicode(false).size_limit(size_limit).build();
         built.map_err(|error| error.to_string())
     };
     let pattern = translate(pattern)?;
-    build(&pattern)?; // on its own: `a)(b` is only valid between parentheses
+    build(&pattern)?; // check it unwrapped first, because wrapping would make `a)(b` valid
     build(&format!("^(?:{pattern})$"))
 }
 
-/// Says in the words of `regex` what only RE2 knows: text that is quoted between `\Q` and `\E`, and classes of Unicode.
+/// Translates RE2's `\Q...\E` quoting and Unicode classes into the syntax of the `regex` crate.
 fn translate(pattern: &str) -> Result<String, String> {
     let mut translated = String::with_capacity(pattern.len());
     let mut rest = pattern;
@@ -45,7 +45,7 @@ fn translate(pattern: &str) -> Result<String, String> {
                 after
             }
             "p" | "P" => {
-                let (class, after) = unicode_class(kind == "P", after)?;
+                let (class, after) = parse_unicode_class(kind == "P", after)?;
                 translated.push_str(&class);
                 after
             }
@@ -60,10 +60,10 @@ fn translate(pattern: &str) -> Result<String, String> {
     Ok(translated)
 }
 
-/// Reads the name of a class, as in `\pL`, `\p{Lu}` or `\p{^Lu}`, and returns it with what follows.
-fn unicode_class(is_negated: bool, text: &str) -> Result<(String, &str), String> {
+/// Parses the class name in `\pL`, `\p{Lu}` or `\p{^Lu}`. Returns the equivalent ASCII class and the remaining text.
+fn parse_unicode_class(is_negated: bool, text: &str) -> Result<(String, &str), String> {
     let (name, rest) = match text.strip_prefix('{') {
-        Some(text) => text.split_once('}').ok_or("a class has no end")?,
+        Some(text) => text.split_once('}').ok_or("unclosed Unicode class")?,
         None => split_first(text),
     };
     let (is_negated, name) = name.strip_prefix('^').map_or((is_negated, name), |name| (!is_negated, name));
@@ -78,15 +78,15 @@ fn unicode_class(is_negated: bool, text: &str) -> Result<(String, &str), String>
         "Pd" => r"\-",
         "Po" => ".",
         "Common" => r"0-9._\-",
-        // Classes without any character that a topic's name may have.
+        // These classes contain no character that is legal in a topic name.
         "C" | "Cc" | "Cf" | "Co" | "Cs" | "Lm" | "Lo" | "Lt" | "M" | "Mc" | "Me" | "Mn" | "Nl" | "No" | "Pe" | "Pf"
         | "Pi" | "Ps" | "S" | "Sc" | "Sk" | "Sm" | "So" | "Z" | "Zl" | "Zp" | "Zs" => r"\x80-\xFF",
-        _ => return Err(format!("there is no class `{name}` for names of topics")),
+        _ => return Err(format!("unsupported Unicode class `{name}`")),
     };
     Ok((format!("[{}{characters}]", if is_negated { "^" } else { "" }), rest))
 }
 
-/// The first character, if there is one, and the others.
+/// Splits `text` after its first character, if it has one.
 fn split_first(text: &str) -> (&str, &str) {
     text.split_at(text.chars().next().map_or(0, char::len_utf8))
 }

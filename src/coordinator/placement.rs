@@ -1,10 +1,10 @@
-//! Which partition of its topic a group or a transactional id belongs to.
+//! Maps a group ID or transactional ID to its partition of the coordinator's internal topic.
 
 use crate::base::ids::PartitionIndex;
 
-/// As Kafka computes it: Java's hash of the id, made positive, modulo the number of partitions. Who moves a cluster's
-/// data here finds offsets and transactions where they were.
-pub fn partition_of(id: &str, partitions: usize) -> PartitionIndex {
+/// Returns the absolute value of Java's `hashCode` of the ID, modulo the partition count. This matches Kafka, so
+/// offsets and transactions copied from a Kafka cluster are found in the same partitions.
+pub fn partition_for(id: &str, partitions: usize) -> PartitionIndex {
     let hash = id.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
     let positive = hash.checked_abs().unwrap_or(0);
     PartitionIndex(positive % i32::try_from(partitions.max(1)).unwrap_or(i32::MAX))
@@ -15,8 +15,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_placed_by_javas_hash_of_its_id() {
-        // As Java computes them: "polygenelubricants" hashes to the one number that has no positive.
+    fn partition_matches_the_java_hash_of_the_id() {
+        // The expected values come from Java. "polygenelubricants" hashes to `i32::MIN`, which has no absolute value.
         let expected = [
             ("", 0),
             ("a", 47),
@@ -26,7 +26,7 @@ mod tests {
             ("\u{1f980}", 2),
         ];
         for (group, partition) in expected {
-            assert_eq!(partition_of(group, 50), PartitionIndex(partition), "{group}");
+            assert_eq!(partition_for(group, 50), PartitionIndex(partition), "{group}");
         }
     }
 }

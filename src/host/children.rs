@@ -1,7 +1,7 @@
-//! Child processes: more nodes of this same program.
+//! Starts and controls child processes, usually further Dohle nodes.
 //!
-//! Invariants: a child does not outlive its parent. A handle that is dropped kills its child; a parent that is killed
-//! drops nothing, so a child that was told who its parent is asks the kernel to be killed with it ([`die_with`]).
+//! A child must not outlive its parent, so dropping its handle kills it. A killed parent drops nothing, so a child that
+//! is given its parent's pid also asks the kernel to kill it when the parent dies ([`die_with_parent`]).
 
 use std::fs::File;
 use std::io;
@@ -11,22 +11,22 @@ use std::process::{ExitStatus, Stdio};
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 use tokio::process::Command;
 
-/// A running child.
+/// A running child process.
 pub struct Child(tokio::process::Child);
 
 impl Child {
-    /// Starts this program once more; what it says is added to the end of `log`. It gets a process group of its own, so
-    /// that Ctrl-C reaches the parent alone.
+    /// Starts another instance of this program and appends its output to `log`. The child gets its own process group,
+    /// so that Ctrl-C reaches only the parent.
     ///
-    /// The kernel takes the death of the *thread* that starts a child for the death of its parent: to be called where
-    /// the thread lives as long as the program, which on a runtime is inside `block_on` of the main thread.
+    /// The kernel sends the parent-death signal when the spawning *thread* exits. Call this only from a thread that
+    /// lives as long as the program, such as inside `block_on` on the main thread.
     pub fn start(arguments: &[String], log: &Path) -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(arguments);
         Self::spawn(command, log)
     }
 
-    /// Starts a command of the shell in the same way; it cannot ask to be killed with its parent.
+    /// Starts a shell command like [`Self::start`], except that it survives if the parent is killed.
     pub fn shell(line: &str, log: &Path) -> io::Result<Self> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", line]);
@@ -40,18 +40,18 @@ impl Child {
         Ok(Self(command.spawn()?))
     }
 
-    /// Kills it as a power cut would: it learns nothing of it. Waits until it is gone.
+    /// Sends SIGKILL and waits for the child to exit.
     pub async fn kill(&mut self) -> io::Result<()> {
         self.0.kill().await
     }
 
-    /// Asks it to stop, as a supervisor does. Waits until it has.
+    /// Sends SIGTERM and waits for the child to exit.
     pub async fn stop(&mut self) -> io::Result<()> {
         self.signal(Signal::TERM)?;
         self.0.wait().await.map(drop)
     }
 
-    /// Halts it where it is: its sockets stay open, and nothing of it moves until it is resumed.
+    /// Suspends the child with SIGSTOP until it is resumed. Its sockets stay open.
     pub fn pause(&self) -> io::Result<()> {
         self.signal(Signal::STOP)
     }
@@ -60,7 +60,7 @@ impl Child {
         self.signal(Signal::CONT)
     }
 
-    /// Nothing, if it has ended.
+    /// Sends a signal to the child, unless it has exited.
     fn signal(&self, signal: Signal) -> io::Result<()> {
         match self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             Some(id) => Ok(kill_process(id, signal)?),
@@ -68,32 +68,32 @@ impl Child {
         }
     }
 
-    /// How it ended, if it has.
-    pub fn ended(&mut self) -> io::Result<Option<Ended>> {
-        let ended = |status: ExitStatus| Ended { in_order: status.success(), how: status.to_string() };
-        Ok(self.0.try_wait()?.map(ended))
+    /// Returns the exit status, or `None` if the child is still running.
+    pub fn try_wait(&mut self) -> io::Result<Option<ChildExit>> {
+        let to_exit = |status: ExitStatus| ChildExit { success: status.success(), description: status.to_string() };
+        Ok(self.0.try_wait()?.map(to_exit))
     }
 
-    /// The number of the process, as long as it has not been seen to end.
+    /// Returns the process id, or `None` once the child has been reaped.
     pub fn id(&self) -> Option<u32> {
         self.0.id()
     }
 }
 
-/// How a child has ended.
-pub struct Ended {
-    /// It did what it was asked, and nothing was wrong.
-    pub in_order: bool,
-    pub how: String,
+/// The exit status of a child process.
+pub struct ChildExit {
+    /// Whether the child exited successfully.
+    pub success: bool,
+    pub description: String,
 }
 
-/// Ties this process to the life of its parent, of which it knows the id.
-pub fn die_with(parent: u32) -> io::Result<()> {
+/// Asks the kernel to kill this process when its parent dies. Fails if `parent` is not the parent's pid.
+pub fn die_with_parent(parent: u32) -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    // A parent that died before that line has left us to another one.
+    // If the parent died before the call above, this process has already been reparented.
     if getppid().map(Pid::as_raw_pid) == i32::try_from(parent).ok() {
         Ok(())
     } else {
-        Err(io::Error::new(io::ErrorKind::NotFound, format!("process {parent} is not the parent of this one")))
+        Err(io::Error::new(io::ErrorKind::NotFound, format!("process {parent} is not the parent of this process")))
     }
 }

@@ -8,8 +8,8 @@ pub(super) struct SystemClock;
 
 impl WallClock for SystemClock {
     fn now(&self) -> WallMillis {
-        // A clock set before 1970 reads as 0: it is wrong either way, and nothing decides by it.
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        WallMillis(i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX))
+        // A time before 1970 is reported as 0. It is wrong either way, and safety does not depend on it.
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        WallMillis(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
     }
 }

@@ -1,4 +1,4 @@
-//! Files of the operating system.
+//! Implements [`Disk`] on the real file system.
 
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -12,52 +12,52 @@ use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::{Errno, ReadWriteFlags};
 use tracing::info;
 
-use crate::base::disk::{BootId, Disk, Entry, File, Lock, Open, Space};
+use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 use crate::base::ids::Uuid;
 
-/// Where Linux says which boot this is.
+/// The file in which Linux exposes the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// File systems that are nothing but memory, as `statfs` numbers them (linux/magic.h).
+/// The `statfs` magic numbers of in-memory file systems (linux/magic.h).
 const TMPFS: u32 = 0x0102_1994;
 const RAMFS: u32 = 0x8584_58f6;
 
 #[derive(Default)]
-pub(super) struct Files {
-    /// It has been said that some file system cannot tell what is in memory.
-    is_told: Arc<AtomicBool>,
+pub(super) struct SystemDisk {
+    /// Set after the missing `RWF_NOWAIT` support has been logged once.
+    fallback_logged: Arc<AtomicBool>,
 }
 
-impl Disk for Files {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
+impl Disk for SystemDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true);
-        match how {
-            Open::Read => &mut options,
-            Open::Write => options.write(true),
-            Open::Create => options.write(true).create(true).truncate(false),
-            Open::CreateNew => options.write(true).create_new(true),
+        match mode {
+            OpenMode::Read => &mut options,
+            OpenMode::Write => options.write(true),
+            OpenMode::Create => options.write(true).create(true).truncate(false),
+            OpenMode::CreateNew => options.write(true).create_new(true),
         };
         Ok(Arc::new(OpenFile {
             file: options.open(path)?,
-            instead: OnceLock::new(),
-            is_told: Arc::clone(&self.is_told),
+            fallback: OnceLock::new(),
+            fallback_logged: Arc::clone(&self.fallback_logged),
         }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>> {
-        let mut entries = fs::read_dir(folder)?
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        let mut entries = fs::read_dir(dir)?
             .map(|entry| {
                 let entry = entry?;
-                Ok(Entry { name: entry.file_name().into(), is_folder: entry.file_type()?.is_dir() })
+                Ok(DirEntry { name: entry.file_name().into(), is_dir: entry.file_type()?.is_dir() })
             })
             .collect::<io::Result<Vec<_>>>()?;
         entries.sort();
         Ok(entries)
     }
 
-    fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        fs::create_dir_all(folder)
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        fs::create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -68,66 +68,68 @@ impl Disk for Files {
         fs::remove_file(path)
     }
 
-    fn remove_folder(&self, folder: &Path) -> io::Result<()> {
-        fs::remove_dir_all(folder)
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_dir_all(dir)
     }
 
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        match fs::File::open(folder)?.sync_all() {
-            // A file system that has nothing to sync of a folder; some that are served over a network are such.
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        match fs::File::open(dir)?.sync_all() {
+            // Some file systems, including some network file systems, do not support syncing a directory.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
             synced => synced,
         }
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Box::new(Held { _file: file }))
+        Ok(Box::new(LockedFile { _file: file }))
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
-        let found = rustix::fs::statvfs(path)?;
-        if found.f_blocks == 0 {
-            return Ok(Space { free: u64::MAX, total: u64::MAX }); // a tmpfs without a limit says so
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
+        let stats = rustix::fs::statvfs(path)?;
+        if stats.f_blocks == 0 {
+            // a tmpfs without a size limit reports zero blocks
+            return Ok(DiskSpace { free: u64::MAX, total: u64::MAX });
         }
-        Ok(Space { free: found.f_bavail * found.f_frsize, total: found.f_blocks * found.f_frsize })
+        Ok(DiskSpace { free: stats.f_bavail * stats.f_frsize, total: stats.f_blocks * stats.f_frsize })
     }
 
-    fn boot(&self) -> io::Result<BootId> {
+    fn boot_id(&self) -> io::Result<BootId> {
         let text = fs::read_to_string(BOOT_ID)?;
-        let invalid = || io::Error::new(io::ErrorKind::InvalidData, format!("{BOOT_ID} holds {text:?}, not an id"));
+        let invalid =
+            || io::Error::new(io::ErrorKind::InvalidData, format!("{BOOT_ID} contains an invalid boot id: {text:?}"));
         let bits = u128::from_str_radix(&text.trim().replace('-', ""), 16).map_err(|_| invalid())?;
         Ok(BootId(Uuid(bits.to_be_bytes())))
     }
 }
 
-/// A locked file; the operating system lets go of the lock when it is closed.
-struct Held {
+/// A locked file. The operating system releases the lock when the file is closed.
+struct LockedFile {
     _file: fs::File,
 }
 
-impl Lock for Held {}
+impl FileLock for LockedFile {}
 
 struct OpenFile {
     file: fs::File,
-    /// What its file system offers where it cannot read without waiting; known once it has refused to.
-    instead: OnceLock<Instead>,
-    is_told: Arc<AtomicBool>,
+    /// The fallback for non-blocking reads, set once the file system has rejected `RWF_NOWAIT`.
+    fallback: OnceLock<ReadFallback>,
+    fallback_logged: Arc<AtomicBool>,
 }
 
-/// How a file is read at once whose file system has no `RWF_NOWAIT`.
+/// The behaviour of `read_at_cached` on a file system without `RWF_NOWAIT`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Instead {
-    /// Like any other: all of it is memory. What was swapped out is waited for, as with memory everywhere.
+enum ReadFallback {
+    /// Read normally, because the file system is in memory. As with any memory, swapped-out pages may block.
     Read,
-    /// Not at all: overlayfs and many others do not say what they would have to wait for.
-    Never,
+    /// Always return `WouldBlock`. Overlayfs and many others cannot report whether a read would block.
+    WouldBlock,
 }
 
 impl OpenFile {
-    /// Reads what is in memory, or says why not.
-    fn read_without_waiting(&self, buffer: &mut [u8], position: u64) -> Result<usize, Errno> {
+    /// Reads from the page cache only. Fails with `EAGAIN` if the read would block.
+    fn read_nowait(&self, buffer: &mut [u8], position: u64) -> Result<usize, Errno> {
         let mut filled = 0;
         while filled < buffer.len() {
             let mut slices = [IoSliceMut::new(&mut buffer[filled..])];
@@ -141,19 +143,19 @@ impl OpenFile {
         Ok(filled)
     }
 
-    /// The file system has refused to read without waiting, and will do so always.
-    fn find_instead(&self) -> io::Result<Instead> {
+    /// Chooses the fallback for a file system that does not support `RWF_NOWAIT`.
+    fn choose_fallback(&self) -> io::Result<ReadFallback> {
         let kind = rustix::fs::fstatfs(&self.file)?.f_type as u32;
-        let instead = if matches!(kind, TMPFS | RAMFS) { Instead::Read } else { Instead::Never };
-        if instead == Instead::Never && !self.is_told.swap(true, Ordering::Relaxed) {
+        let fallback = if matches!(kind, TMPFS | RAMFS) { ReadFallback::Read } else { ReadFallback::WouldBlock };
+        if fallback == ReadFallback::WouldBlock && !self.fallback_logged.swap(true, Ordering::Relaxed) {
             info!(
-                event = "disk.reads_on_workers",
+                event = "disk.nowait_unsupported",
                 file_system = format!("{kind:#x}"),
-                "this file system cannot tell what is in memory, so workers read old records: slower than from a \
-                 volume with ext4 or XFS"
+                "detected a file system without non-blocking reads; old records will be read on worker threads, which \
+                 is slower than on ext4 or XFS"
             );
         }
-        Ok(instead)
+        Ok(fallback)
     }
 }
 
@@ -172,26 +174,26 @@ impl File for OpenFile {
     }
 
     fn read_at_cached(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        let instead = match self.instead.get() {
-            Some(instead) => *instead,
-            None => match self.read_without_waiting(buffer, position) {
+        let fallback = match self.fallback.get() {
+            Some(fallback) => *fallback,
+            None => match self.read_nowait(buffer, position) {
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    let found = self.find_instead()?;
-                    *self.instead.get_or_init(|| found)
+                    let found = self.choose_fallback()?;
+                    *self.fallback.get_or_init(|| found)
                 }
                 read => return Ok(read?), // EAGAIN is `WouldBlock`
             },
         };
-        match instead {
-            Instead::Read => self.read_at(buffer, position),
-            Instead::Never => Err(io::ErrorKind::WouldBlock.into()),
+        match fallback {
+            ReadFallback::Read => self.read_at(buffer, position),
+            ReadFallback::WouldBlock => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
 
     fn write_at(&self, slices: &[IoSlice<'_>], mut position: u64) -> io::Result<()> {
         let mut slices = slices.to_vec();
         let mut rest = slices.as_mut_slice();
-        IoSlice::advance_slices(&mut rest, 0); // drops empty slices in front: a write of nothing is not an error
+        IoSlice::advance_slices(&mut rest, 0); // skips leading empty slices, so that an empty write succeeds
         while !rest.is_empty() {
             match rustix::io::pwritev(&self.file, rest, position) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -216,7 +218,7 @@ impl File for OpenFile {
 
     fn reserve(&self, length: u64) -> io::Result<()> {
         match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, length) {
-            Err(Errno::OPNOTSUPP) => Ok(()), // a file system that cannot reserve: the room is taken when it is written
+            Err(Errno::OPNOTSUPP) => Ok(()), // without `fallocate`, space is allocated on write
             result => Ok(result?),
         }
     }
@@ -235,8 +237,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_of_which_there_is_nothing_to_sync_is_synced() {
+    fn sync_dir_succeeds_if_unsupported() {
         assert_eq!(fs::File::open("/proc").unwrap().sync_all().unwrap_err().kind(), io::ErrorKind::InvalidInput);
-        Files::default().sync_folder(Path::new("/proc")).unwrap();
+        SystemDisk::default().sync_dir(Path::new("/proc")).unwrap();
     }
 }

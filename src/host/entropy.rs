@@ -1,4 +1,4 @@
-//! The randomness of the operating system.
+//! Implements [`Entropy`] with the operating system's random number generator.
 
 use crate::base::entropy::Entropy;
 
@@ -6,6 +6,6 @@ pub(super) struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        getrandom::fill(bytes).expect("the operating system gives random bytes once it has booted");
+        getrandom::fill(bytes).expect("failed to get random bytes from the operating system");
     }
 }

@@ -1,4 +1,4 @@
-//! Tasks on tokio's runtimes, a thread per worker, and a thread with a runtime per reactor.
+//! Implements [`Executor`] with tokio tasks, a thread per worker, and a single-threaded runtime per reactor.
 
 use std::io;
 use std::sync::Arc;
@@ -8,32 +8,32 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 
-use crate::base::executor::{BoxFuture, Executor, Failure, Job, MakeLocal, Reactor, Task, Worker};
-use crate::base::limits::{REACTOR_QUEUE_TASKS_MAX, WORKER_QUEUE_JOBS_MAX};
+use crate::base::executor::{BoxFuture, Executor, FailureSignal, Job, LocalTaskFactory, Reactor, Task, Worker};
+use crate::base::limits::{MAX_QUEUED_JOBS, MAX_QUEUED_REACTOR_TASKS};
 
 #[derive(Default)]
-pub(super) struct Threads {
-    failure: Failure,
+pub(super) struct ThreadExecutor {
+    failure: FailureSignal,
 }
 
-impl Executor for Threads {
+impl Executor for ThreadExecutor {
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
-        Task::new(tokio::spawn(self.failure.watch(name, future)))
+        Task::new(tokio::spawn(self.failure.catch_panic(name, future)))
     }
 
     fn worker(&self, name: &'static str) -> Arc<dyn Worker> {
-        let (jobs, mut queue) = mpsc::channel::<Job>(WORKER_QUEUE_JOBS_MAX);
+        let (jobs, mut queue) = mpsc::channel::<Job>(MAX_QUEUED_JOBS);
         let failure = self.failure.clone();
         let run = move || {
             while let Some(job) = queue.blocking_recv() {
-                if !failure.watch_job(name, job) {
+                if !failure.run_job(name, job) {
                     return;
                 }
             }
         };
-        // A process that cannot start a thread at its start cannot run at all.
-        thread::Builder::new().name(name.to_owned()).spawn(run).expect("the operating system starts a thread");
-        Arc::new(Queue { jobs })
+        // A node that cannot spawn its threads at startup cannot run at all.
+        thread::Builder::new().name(name.to_owned()).spawn(run).expect("failed to spawn a thread");
+        Arc::new(WorkerHandle { jobs })
     }
 
     fn cores(&self) -> usize {
@@ -41,56 +41,56 @@ impl Executor for Threads {
     }
 
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
-        let (tasks, mut arriving) = mpsc::channel::<MakeLocal>(REACTOR_QUEUE_TASKS_MAX);
+        let (tasks, mut queue) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
         let failure = self.failure.clone();
         let run = move || {
-            let runtime = Builder::new_current_thread().enable_all().build().expect("the operating system has a poll");
+            let runtime = Builder::new_current_thread().enable_all().build().expect("failed to build a runtime");
             LocalSet::new().block_on(&runtime, async move {
-                while let Some(make) = arriving.recv().await {
-                    spawn_local(failure.watch(name, async move { make().await }));
+                while let Some(make) = queue.recv().await {
+                    spawn_local(failure.catch_panic(name, async move { make().await }));
                 }
             });
         };
-        thread::Builder::new().name(name.to_owned()).spawn(run).expect("the operating system starts a thread");
-        Arc::new(LocalTasks { tasks })
+        thread::Builder::new().name(name.to_owned()).spawn(run).expect("failed to spawn a thread");
+        Arc::new(ReactorHandle { tasks })
     }
 
-    fn failure(&self) -> &Failure {
+    fn failure(&self) -> &FailureSignal {
         &self.failure
     }
 }
 
-/// The way to a reactor's thread, which ends, and drops its tasks, when the last of these is gone.
-struct LocalTasks {
-    tasks: mpsc::Sender<MakeLocal>,
+/// A handle to a reactor thread. When the last handle is dropped, the thread drops its tasks and exits.
+struct ReactorHandle {
+    tasks: mpsc::Sender<LocalTaskFactory>,
 }
 
-impl Reactor for LocalTasks {
-    fn run(&self, make: MakeLocal) -> BoxFuture<'_, ()> {
+impl Reactor for ReactorHandle {
+    fn run(&self, make: LocalTaskFactory) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let sent = self.tasks.send(make).await;
-            assert!(sent.is_ok(), "a reactor's thread ended before its handles");
+            assert!(sent.is_ok(), "the reactor thread exited while still in use");
         })
     }
 }
 
-/// The way to a worker's thread, which ends when the last of these is gone and its jobs are done.
-struct Queue {
+/// A handle to a worker thread. When the last handle is dropped, the thread finishes its jobs and exits.
+struct WorkerHandle {
     jobs: mpsc::Sender<Job>,
 }
 
-impl Worker for Queue {
+impl Worker for WorkerHandle {
     fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let sent = self.jobs.send(job).await;
-            assert!(sent.is_ok(), "a worker's thread ended before its handles, because a job panicked");
+            assert!(sent.is_ok(), "the worker thread exited because a job panicked");
         })
     }
 }
 
-/// The runtime of the control plane: Raft, sessions, the feed, admin. Small, and apart from the reactors, so that
-/// neither plane starves the other. It runs on the thread that waits on it: a second one would only have the two pass
-/// each other the right to wait, and wake each other for it, some hundred times a second.
+/// Builds the runtime of the control plane: Raft, sessions, the metadata feed and the admin API. It is separate from
+/// the reactors, so that neither plane starves the other. It is single-threaded, because two threads would wake each
+/// other hundreds of times per second just to hand over the I/O driver.
 pub fn control_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
@@ -104,38 +104,38 @@ mod tests {
 
     use super::*;
 
-    /// What is told of a death that `cause` brings about.
-    async fn told(cause: impl AsyncFnOnce(Arc<dyn Executor>)) -> String {
-        let threads: Arc<dyn Executor> = Arc::new(Threads::default());
+    /// Runs `cause` and returns the reason of the failure that it triggers.
+    async fn failure_reason(cause: impl AsyncFnOnce(Arc<dyn Executor>)) -> String {
+        let threads: Arc<dyn Executor> = Arc::new(ThreadExecutor::default());
         cause(Arc::clone(&threads)).await;
-        timeout(Duration::from_secs(20), threads.failure().told()).await.expect("it is told at once")
+        timeout(Duration::from_secs(20), threads.failure().wait()).await.expect("no failure was reported")
     }
 
     #[tokio::test]
-    async fn a_panic_is_told_with_the_name_of_the_task() {
-        let of_task = told(async |threads| {
-            threads.spawn("feed", Box::pin(async { panic!("entry {} is wrong", 7) })).ended().await;
+    async fn panic_is_reported_with_task_name() {
+        let task_panic = failure_reason(async |threads| {
+            threads.spawn("feed", Box::pin(async { panic!("entry {} is wrong", 7) })).join().await;
         });
-        assert_eq!(of_task.await, "the task feed panicked: entry 7 is wrong");
-        let of_job = told(async |threads| {
+        assert_eq!(task_panic.await, "task feed panicked: entry 7 is wrong");
+        let job_panic = failure_reason(async |threads| {
             threads.worker("disk").submit(Box::new(|| panic!("full"))).await;
         });
-        assert_eq!(of_job.await, "a job of the thread disk panicked: full");
-        let of_reactor = told(async |threads| {
+        assert_eq!(job_panic.await, "a job on thread disk panicked: full");
+        let reactor_panic = failure_reason(async |threads| {
             let reactor = threads.reactor("reactor-0");
             reactor.run(Box::new(|| panic!("lost"))).await;
-            threads.failure().told().await; // its tasks are dropped with it
+            threads.failure().wait().await; // wait here, because dropping the reactor drops its tasks
         });
-        assert_eq!(of_reactor.await, "the task reactor-0 panicked: lost");
+        assert_eq!(reactor_panic.await, "task reactor-0 panicked: lost");
     }
 
     #[tokio::test]
-    async fn only_the_end_of_an_essential_task_that_nobody_asked_for_is_told() {
-        let why = told(async |threads| {
-            threads.spawn("session", Box::pin(async {})).ended().await;
+    async fn only_unexpected_exit_of_essential_task_is_reported() {
+        let reason = failure_reason(async |threads| {
+            threads.spawn("session", Box::pin(async {})).join().await;
             drop(threads.spawn_essential("effects", Box::pin(pending())));
-            threads.spawn_essential("feed", Box::pin(async {})).ended().await;
+            threads.spawn_essential("feed", Box::pin(async {})).join().await;
         });
-        assert_eq!(why.await, "the task feed has ended, and this node cannot go on without it");
+        assert_eq!(reason.await, "essential task feed exited unexpectedly");
     }
 }

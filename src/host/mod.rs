@@ -1,9 +1,8 @@
-//! The real machine: the production implementation of the traits in `base`, and the only module that touches the
-//! machine.
+//! The production implementations of the traits in `base`. Only this module calls the operating system.
 //!
-//! `cli` builds the [`World`] here and passes it down; no other module imports this one, so that nothing can bypass
-//! those traits. The simulator has its own implementation of the six, under `tests/sim/`.
-#![allow(clippy::disallowed_methods, reason = "what is banned elsewhere is done here")]
+//! `cli` builds the [`World`] here and passes it down. No other module imports this one, so nothing can bypass those
+//! traits. The simulator's implementations are in `tests/sim/`.
+#![allow(clippy::disallowed_methods, reason = "this module wraps the calls that are banned elsewhere")]
 
 mod children;
 mod clock;
@@ -20,22 +19,22 @@ use std::sync::Arc;
 
 use crate::base::World;
 
-pub use children::{Child, Ended, die_with};
+pub use children::{Child, ChildExit, die_with_parent};
 pub use executor::control_runtime;
 pub use process::{
-    absolute, arguments, asked_to_stop, cpu_time, environment, handle_sighup, hostname, id, is_running, is_terminal,
-    is_watched, processors, raise_open_files_limit, resident_bytes, temporary_folder, terminate, typed_lines,
+    absolute, arguments, cpu_count, cpu_time, environment, handle_sighup, hostname, id, is_interactive, is_running,
+    is_terminal, raise_open_files_limit, resident_bytes, stdin_lines, temp_dir, terminate, wait_for_stop_signal,
     write_back_times,
 };
-pub use supervisor::tell_supervisor;
+pub use supervisor::notify_supervisor;
 
-/// The world as it is: this machine's network, disk, threads, clock and randomness.
+/// Returns a [`World`] backed by this machine's network, disk, threads, clock and randomness.
 pub fn world() -> World {
     World {
-        network: Arc::new(network::Sockets),
-        disk: Arc::new(disk::Files::default()),
-        stores: Arc::new(store::RocksStores),
-        executor: Arc::new(executor::Threads::default()),
+        network: Arc::new(network::TcpNetwork),
+        disk: Arc::new(disk::SystemDisk::default()),
+        stores: Arc::new(store::RocksStoreFactory),
+        executor: Arc::new(executor::ThreadExecutor::default()),
         clock: Arc::new(clock::SystemClock),
         entropy: Arc::new(entropy::SystemEntropy),
     }

@@ -1,4 +1,4 @@
-//! This process: what it was started with, and how it is asked to end.
+//! Process utilities: arguments, environment, signals, terminal input and resource usage.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal};
@@ -10,138 +10,140 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, se
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// Lines that may wait to be looked at.
-const TYPED_LINES_MAX: usize = 16;
+/// Maximum number of buffered lines from standard input.
+const MAX_STDIN_LINES: usize = 16;
 
-/// The command line, the program's name first.
+/// Returns the command-line arguments, starting with the program name.
 pub fn arguments() -> impl Iterator<Item = String> {
     std::env::args_os().map(|argument| argument.to_string_lossy().into_owned())
 }
 
-/// The environment's variables. What is not text is shown with replacement characters, and no setting is that.
+/// Returns the environment variables. Invalid UTF-8 is replaced with U+FFFD, which no valid setting contains.
 pub fn environment() -> impl Iterator<Item = (String, String)> {
     let text = |part: std::ffi::OsString| part.to_string_lossy().into_owned();
     std::env::vars_os().map(move |(name, value)| (text(name), text(value)))
 }
 
-/// The absolute path, by the folder that this process works in; the path as it is, if that folder is unknown.
+/// Resolves `path` against the working directory. Returns it unchanged if that directory is unknown.
 pub fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Whether a person is likely to read standard error as it is written.
+/// Returns whether standard error is a terminal.
 pub fn is_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
-/// Whether a person reads standard output as it is written, and can answer.
-pub fn is_watched() -> bool {
+/// Returns whether both standard input and standard output are terminals.
+pub fn is_interactive() -> bool {
     io::stdout().is_terminal() && io::stdin().is_terminal()
 }
 
-/// How many processors there are.
-pub fn processors() -> usize {
+/// Returns the number of available CPUs.
+pub fn cpu_count() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// What this machine is called, if it has a name.
+/// Returns the host name, if one is set.
 pub fn hostname() -> Option<String> {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     Some(name).filter(|name| !name.is_empty() && name != "(none)")
 }
 
-/// The number of this process.
+/// Returns the id of this process.
 pub fn id() -> u32 {
     std::process::id()
 }
 
-/// Lets this process have as many files open as it can be allowed. What it may have at first is often far less, for the
-/// sake of programs that cannot count further.
+/// Raises the soft limit on open files to the hard limit. The default is often far lower, for the sake of programs that
+/// cannot handle large descriptor numbers.
 pub fn raise_open_files_limit() -> io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     Ok(setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?)
 }
 
-/// Whether a process of this machine runs.
-pub fn is_running(process: u32) -> bool {
-    Pid::from_raw(process.cast_signed()).is_some_and(|id| test_kill_process(id).is_ok())
+/// Returns whether a local process with this id exists.
+pub fn is_running(pid: u32) -> bool {
+    Pid::from_raw(pid.cast_signed()).is_some_and(|id| test_kill_process(id).is_ok())
 }
 
-/// Asks a process of this machine to stop.
-pub fn terminate(process: u32) -> io::Result<()> {
-    let id = Pid::from_raw(process.cast_signed()).ok_or(io::ErrorKind::NotFound)?;
+/// Sends SIGTERM to a local process.
+pub fn terminate(pid: u32) -> io::Result<()> {
+    let id = Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::NotFound)?;
     Ok(kill_process(id, Signal::TERM)?)
 }
 
-/// What a process of this machine has spent of its processors, in user and in kernel mode.
-pub fn cpu_time(process: u32) -> io::Result<Duration> {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
-    let stat =
-        Stat::of(&stat).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its accounts cannot be read"))?;
-    Ok(stat.spent)
+/// Returns the CPU time that a local process has used in user and kernel mode.
+pub fn cpu_time(pid: u32) -> io::Result<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let stat = ProcStat::parse(&stat)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "failed to parse process stats"))?;
+    Ok(stat.cpu_time)
 }
 
-/// What each of the kernel's own threads has spent that bring what was written from memory to the disk, or look for
-/// memory. They stand in no process's accounts, and do other work of the machine, too.
+/// Returns the CPU time of each kernel thread that does writeback or memory reclaim. This time is not charged to any
+/// process, and includes unrelated work on the machine.
 pub fn write_back_times() -> io::Result<BTreeMap<u32, Duration>> {
     const PARENT_OF_KERNEL_THREADS: u32 = 2;
     const NAMES: [&str; 3] = ["kworker", "jbd2", "kswapd"];
     let mut times = BTreeMap::new();
     for entry in std::fs::read_dir("/proc")? {
-        let Some(process) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
-        // A process that has ended meanwhile has no accounts any more.
-        let Ok(stat) = std::fs::read_to_string(format!("/proc/{process}/stat")) else { continue };
-        let Some(stat) = Stat::of(&stat).filter(|stat| stat.parent == PARENT_OF_KERNEL_THREADS) else { continue };
+        let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
+        // The process may have exited since the directory was listed.
+        let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
+        let Some(stat) = ProcStat::parse(&stat).filter(|stat| stat.parent == PARENT_OF_KERNEL_THREADS) else {
+            continue;
+        };
         if NAMES.iter().any(|name| stat.name.starts_with(name)) {
-            times.insert(process, stat.spent);
+            times.insert(pid, stat.cpu_time);
         }
     }
     Ok(times)
 }
 
-/// What Linux tells of a process, as far as it is asked for here.
-struct Stat<'a> {
+/// The required fields of `/proc/<pid>/stat`.
+struct ProcStat<'a> {
     name: &'a str,
     parent: u32,
-    spent: Duration,
+    cpu_time: Duration,
 }
 
-impl<'a> Stat<'a> {
-    /// Reads `<number> (<name>) <state> <parent> …`.
-    fn of(text: &'a str) -> Option<Self> {
-        /// What Linux promises to programs, whatever its own clock does.
+impl<'a> ProcStat<'a> {
+    /// Parses `<pid> (<name>) <state> <parent> …`.
+    fn parse(text: &'a str) -> Option<Self> {
+        /// Linux's `USER_HZ`, which is independent of the kernel's internal tick rate.
         const TICKS_PER_SECOND: u64 = 100;
-        // The name stands in parentheses, and may hold anything.
+        // The name is in parentheses and may contain any character.
         let (front, fields) = text.rsplit_once(')')?;
         let (_, name) = front.split_once('(')?;
         let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
         let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
-        let spent = Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND);
-        Some(Self { name, parent: fields.get(1)?.parse().ok()?, spent })
+        let cpu_time = Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND);
+        Some(Self { name, parent: fields.get(1)?.parse().ok()?, cpu_time })
     }
 }
 
-/// The memory a process of this machine has at present.
-pub fn resident_bytes(process: u32) -> io::Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+/// Returns the resident memory of a local process, in bytes.
+pub fn resident_bytes(pid: u32) -> io::Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kibibytes = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    let kibibytes = kibibytes.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it does not say"))?;
+    let kibibytes = kibibytes.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "VmRSS is missing"))?;
     Ok(kibibytes * 1024)
 }
 
-/// The folder for temporary files: whatever is left in it may be deleted by the system.
-pub fn temporary_folder() -> PathBuf {
+/// Returns the system's directory for temporary files.
+pub fn temp_dir() -> PathBuf {
     std::env::temp_dir()
 }
 
-/// The lines a person types. Their thread waits for the next one until the program ends.
-pub fn typed_lines() -> io::Result<mpsc::Receiver<String>> {
-    let (typed, lines) = mpsc::channel(TYPED_LINES_MAX);
+/// Returns a channel of the lines on standard input. The reader thread may block until the program exits.
+pub fn stdin_lines() -> io::Result<mpsc::Receiver<String>> {
+    let (sender, lines) = mpsc::channel(MAX_STDIN_LINES);
     let read = move || {
         for line in io::stdin().lock().lines() {
             let Ok(line) = line else { return };
-            if typed.blocking_send(line).is_err() {
+            if sender.blocking_send(line).is_err() {
                 return;
             }
         }
@@ -150,8 +152,8 @@ pub fn typed_lines() -> io::Result<mpsc::Receiver<String>> {
     Ok(lines)
 }
 
-/// Waits for SIGTERM or SIGINT; says which it was.
-pub async fn asked_to_stop() -> io::Result<&'static str> {
+/// Waits for SIGTERM or SIGINT, and returns the name of the signal.
+pub async fn wait_for_stop_signal() -> io::Result<&'static str> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
@@ -178,19 +180,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_of_open_files_is_raised_as_far_as_it_goes() {
+    fn open_files_limit_is_raised_to_hard_limit() {
         let limit = getrlimit(Resource::Nofile);
-        let lower = limit.maximum.map(|most| most - 1);
+        let lower = limit.maximum.map(|max| max - 1);
         setrlimit(Resource::Nofile, Rlimit { current: lower, ..limit }).unwrap();
         raise_open_files_limit().unwrap();
         assert_eq!(getrlimit(Resource::Nofile).current, limit.maximum);
     }
 
     #[test]
-    fn a_process_may_have_any_name_and_its_accounts_are_found_behind_it() {
+    fn parses_stat_with_parentheses_in_name() {
         let text = "17 (a) b (c) S 2 0 0 0 -1 69238880 0 0 0 0 150 25 0 0 20 0 1 0 30 0 0";
-        let stat = Stat::of(text).unwrap();
-        assert_eq!((stat.name, stat.parent, stat.spent), ("a) b (c", 2, Duration::from_millis(1750)));
-        assert!(Stat::of("17 (a) S 2").is_none());
+        let stat = ProcStat::parse(text).unwrap();
+        assert_eq!((stat.name, stat.parent, stat.cpu_time), ("a) b (c", 2, Duration::from_millis(1750)));
+        assert!(ProcStat::parse("17 (a) S 2").is_none());
     }
 }

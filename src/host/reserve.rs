@@ -1,7 +1,7 @@
 //! Disk space that is held back so that the metadata store can open on a full disk.
 //!
 //! RocksDB writes new files before it deletes the old ones, so it cannot open without free space. Without a running
-//! controller, nobody could delete the topic that has filled the disk.
+//! controller, the topic that filled the disk could not be deleted.
 //!
 //! The reserve is an empty file with preallocated blocks, so creating it writes no data and backups do not copy any. A
 //! file system without `fallocate` gets no reserve.
@@ -58,8 +58,8 @@ impl Reserve {
         self.released_bytes > 0
     }
 
-    /// Takes back what is left of the released space, before partitions can fill it. The rest of the reserve is
-    /// allocated in the background as soon as there is room.
+    /// Reserves the remainder of the released space again, before partitions can fill it. The rest of the reserve is
+    /// allocated in the background as soon as there is enough free space.
     pub fn restore(self) -> io::Result<Refill> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
         if self.is_released() {

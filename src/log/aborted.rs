@@ -1,26 +1,26 @@
-//! The transaction index, `<base>.txnindex`: which transactions were given up whose markers lie in a segment.
+//! The transaction index (`<base>.txnindex`), which lists the aborted transactions whose markers are in a segment.
 //!
 //! ```text
 //!  version: i16 = 0, producer id: i64, offset of its first batch: i64, offset of the marker: i64,
 //!  last stable offset once the marker is committed: i64
 //! ```
 //!
-//! A consumer that wants only what was committed is told of those that overlap what it is sent. They are sought from
-//! the segment on that it reads, up to the first entry whose last stable offset lies behind that: no later one begins
-//! earlier.
+//! A `read_committed` consumer receives the aborted transactions that overlap the fetched records. The search starts at
+//! the fetched segment. It stops at the first entry whose last stable offset is past the fetched records, because no
+//! later entry can start before that offset.
 //!
-//! The marker alone does not say where its transaction began. The log's owner knows, and tells it with each marker
-//! ([`Log::add_aborted`]), also when the log is opened ([`super::Visitor`]).
+//! A marker does not record where its transaction began. The log's owner tracks this and supplies it with each marker
+//! ([`Log::add_aborted`]), including during recovery ([`super::ProducerVisitor`]).
 //!
-//! Invariants: entries ascend by their marker; a segment without any has no file; compaction drops an entry with its
-//! marker, for without that a reader would leave out what the producer did next.
+//! Entries are sorted by marker offset, and a segment without entries has no index file. Compaction removes an entry
+//! together with its marker. Otherwise, consumers would also skip the producer's later records.
 
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut};
 
-use super::folder::{Folder, Kind};
-use super::index::{Entry, Index, Stored};
+use super::folder::{FileKind, SegmentDir};
+use super::index::{Index, IndexEntry, IndexFile};
 use super::segment::Segment;
 use super::{Log, LogError};
 use crate::base::ids::{Offset, ProducerId};
@@ -29,9 +29,9 @@ use crate::record::AbortedTransaction;
 
 const VERSION: i16 = 0;
 
-impl Entry for AbortedTransaction {
+impl IndexEntry for AbortedTransaction {
     const SIZE: usize = 34;
-    const KIND: Kind = Kind::Aborted;
+    const KIND: FileKind = FileKind::TxnIndex;
 
     fn encode(&self, _base: Offset, out: &mut Vec<u8>) {
         out.put_i16(VERSION);
@@ -41,7 +41,7 @@ impl Entry for AbortedTransaction {
     }
 
     fn decode(_base: Offset, mut bytes: &[u8]) -> Self {
-        bytes.advance(2); // version: later ones only add fields
+        bytes.advance(2); // skip the version; later versions only add fields
         Self {
             producer: ProducerId(bytes.get_i64()),
             first: Offset(bytes.get_i64()),
@@ -55,63 +55,63 @@ impl Entry for AbortedTransaction {
     }
 }
 
-/// A search for aborted transactions, to be run by a worker without the log's mutex.
+/// A search for aborted transactions, which a worker runs without holding the log's mutex.
 #[derive(Default)]
 pub struct AbortedSearch {
     from: Offset,
-    places: Vec<Place>,
+    indexes: Vec<TxnIndexView>,
 }
 
-/// What the index of one segment has: in its file, and behind that in memory.
-struct Place {
+/// One segment's transaction index: the entries on disk, followed by those that are only in memory.
+struct TxnIndexView {
     path: PathBuf,
-    stored: Option<Stored>,
+    stored: Option<IndexFile>,
     recent: Vec<AbortedTransaction>,
 }
 
 impl Log {
-    /// Notes a transaction that was given up, once its marker is in the log. One that is known changes nothing.
+    /// Indexes an aborted transaction after its marker was appended. Does nothing if it is already indexed.
     pub fn add_aborted(&mut self, transaction: AbortedTransaction) -> Result<(), LogError> {
-        self.check()?;
-        let at = self.segment_of(transaction.last);
-        let segment = &mut self.segments[at];
-        self.names += u64::from(!segment.has_aborted());
+        self.check_usable()?;
+        let index = self.segment_index(transaction.last);
+        let segment = &mut self.segments[index];
+        self.dir_changes += u64::from(!segment.has_aborted());
         segment.add_aborted(transaction);
-        let stored = segment.store_aborted(&self.folder);
-        // On a full disk it is kept in memory, and written before the next snapshot of producers.
-        stored.or_else(|error| if error.is_retriable() { Ok(()) } else { self.guard(|_| Err(error)) })
+        let stored = segment.store_aborted(&self.dir);
+        // If the disk is full, the entry stays in memory and is written before the next producer snapshot.
+        stored.or_else(|error| if error.is_retriable() { Ok(()) } else { self.guard_write(|_| Err(error)) })
     }
 
-    /// A search for the transactions that were given up among the records from one offset up to another at most.
+    /// Prepares a search for the aborted transactions that overlap the offsets `from..until`.
     pub fn search_aborted(&mut self, from: Offset, until: Offset) -> Result<AbortedSearch, LogError> {
-        self.check()?;
-        let first = self.segment_of(from);
-        let mut places = Vec::new();
+        self.check_usable()?;
+        let first = self.segment_index(from);
+        let mut indexes = Vec::new();
         for segment in &mut self.segments[first..] {
             let Some(last) = segment.last_aborted() else { continue };
             if last.last >= from {
-                places.push(segment.aborted_place(&self.folder)?);
+                indexes.push(segment.aborted_view(&self.dir)?);
             }
-            if last.last_stable >= until || Mutant::AbortedInOneSegment.lives() {
+            if last.last_stable >= until || Mutant::AbortedInOneSegment.is_enabled() {
                 break;
             }
         }
-        Ok(AbortedSearch { from, places })
+        Ok(AbortedSearch { from, indexes })
     }
 }
 
-/// A segment's index is made with its first entry.
+/// Access to a segment's transaction index, which is created with its first entry.
 impl Segment {
     pub(super) fn has_aborted(&self) -> bool {
         self.aborted.is_some()
     }
 
-    /// The transaction that was given up last.
+    /// Returns the most recently aborted transaction in this segment.
     pub(super) fn last_aborted(&self) -> Option<AbortedTransaction> {
         self.aborted.as_ref().and_then(|index| index.last()).copied()
     }
 
-    /// Adds an entry in memory, unless it is known.
+    /// Adds an aborted transaction to the in-memory index, unless it is already indexed.
     pub(super) fn add_aborted(&mut self, transaction: AbortedTransaction) {
         if self.last_aborted().is_none_or(|last| last.last < transaction.last) {
             self.aborted_index().push(transaction);
@@ -123,55 +123,53 @@ impl Segment {
         self.aborted.get_or_insert_with(|| Box::new(Index::empty(base)))
     }
 
-    /// Writes the entries that are only in memory.
-    pub(super) fn store_aborted(&mut self, folder: &Folder) -> Result<(), LogError> {
-        self.aborted.as_mut().map_or(Ok(()), |index| index.store(folder))
+    /// Writes the transaction index entries that are only in memory to disk.
+    pub(super) fn store_aborted(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
+        self.aborted.as_mut().map_or(Ok(()), |index| index.store(dir))
     }
 
-    /// Forgets the transactions whose markers lie from this offset on.
-    pub(super) fn truncate_aborted(&mut self, folder: &Folder, end: Offset) -> Result<(), LogError> {
-        self.aborted.as_mut().map_or(Ok(()), |index| index.truncate(folder, end))
+    /// Removes the index entries whose abort markers are at or after `end`.
+    pub(super) fn truncate_aborted(&mut self, dir: &SegmentDir, end: Offset) -> Result<(), LogError> {
+        self.aborted.as_mut().map_or(Ok(()), |index| index.truncate(dir, end))
     }
 
-    /// After a crash of the machine: keeps only what was durable, below this offset. Whoever opens the log tells of the
-    /// rest again.
-    pub(super) fn distrust_aborted(&mut self, folder: &Folder, from: Offset) -> Result<(), LogError> {
+    /// Keeps only the durable entries, below `from`, after a machine crash. The log's owner adds the rest again.
+    pub(super) fn recover_aborted(&mut self, dir: &SegmentDir, from: Offset) -> Result<(), LogError> {
         let Some(index) = &mut self.aborted else { return Ok(()) };
-        let mut before = Offset(-1);
-        index.keep(folder, |entry| {
-            let is_sound = entry.last > before && entry.last < from;
-            before = entry.last;
-            is_sound
+        let mut previous = Offset(-1);
+        index.retain_valid(dir, |entry| {
+            let is_valid = entry.last > previous && entry.last < from;
+            previous = entry.last;
+            is_valid
         })
     }
 
-    fn aborted_place(&mut self, folder: &Folder) -> Result<Place, LogError> {
-        let path = folder.file(self.base(), Kind::Aborted);
-        let (stored, recent) = self.aborted_index().all(folder)?;
-        Ok(Place { path, stored, recent })
+    fn aborted_view(&mut self, dir: &SegmentDir) -> Result<TxnIndexView, LogError> {
+        let path = dir.file_path(self.base(), FileKind::TxnIndex);
+        let (stored, recent) = self.aborted_index().entries(dir)?;
+        Ok(TxnIndexView { path, stored, recent })
     }
 }
 
 impl AbortedSearch {
-    /// Whether there is nothing to be found.
+    /// Returns whether there are no transaction indexes to search.
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.indexes.is_empty()
     }
 
-    /// The transactions of which something may lie between where the read began and this offset, in the order in which
-    /// they ended.
+    /// Returns the aborted transactions that may overlap the fetched records up to `until`, in marker order.
     pub fn run(self, until: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
         let mut found = Vec::new();
-        let mut see = |transaction: AbortedTransaction| {
+        let mut visit = |transaction: AbortedTransaction| {
             if transaction.last >= self.from && transaction.first < until {
                 found.push(transaction);
             }
             transaction.last_stable < until
         };
-        for Place { path, stored, recent } in self.places {
+        for TxnIndexView { path, stored, recent } in self.indexes {
             let is_before = |entry: &AbortedTransaction| entry.last < self.from;
-            let goes_on = stored.map_or(Ok(true), |stored| stored.walk(is_before, &mut see));
-            if !goes_on.map_err(LogError::io(path))? || !recent.into_iter().all(&mut see) {
+            let has_more = stored.map_or(Ok(true), |stored| stored.for_each(is_before, &mut visit));
+            if !has_more.map_err(LogError::io(path))? || !recent.into_iter().all(&mut visit) {
                 break;
             }
         }
@@ -184,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_has_kafkas_format() {
+    fn entry_encoding_matches_kafka() {
         let aborted = AbortedTransaction {
             producer: ProducerId(1),
             first: Offset(2),

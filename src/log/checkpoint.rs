@@ -1,4 +1,4 @@
-//! Kafka's checkpoint files: a version, a count, and so many lines.
+//! Encodes and parses Kafka's checkpoint files: a version, an entry count, and one line per entry.
 //!
 //! ```text
 //! 0
@@ -15,15 +15,15 @@ use super::LogError;
 use super::epochs::EpochStart;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 
-/// An offset for each partition of a log dir, by topic name.
+/// One offset for each partition in a log directory, keyed by topic name and partition index.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PartitionOffsets(pub BTreeMap<(String, PartitionIndex), Offset>);
 
 impl PartitionOffsets {
     pub(super) fn encode(&self) -> String {
-        let mut text = head(self.0.len());
+        let mut text = encode_header(self.0.len());
         for ((topic, partition), offset) in &self.0 {
-            writeln!(text, "{topic} {partition} {offset}").expect("a string takes everything");
+            writeln!(text, "{topic} {partition} {offset}").expect("writing to a String cannot fail");
         }
         text
     }
@@ -41,9 +41,9 @@ impl PartitionOffsets {
 }
 
 pub(super) fn encode_epochs(epochs: &[EpochStart]) -> String {
-    let mut text = head(epochs.len());
+    let mut text = encode_header(epochs.len());
     for entry in epochs {
-        writeln!(text, "{} {}", entry.epoch, entry.start).expect("a string takes everything");
+        writeln!(text, "{} {}", entry.epoch, entry.start).expect("writing to a String cannot fail");
     }
     text
 }
@@ -58,28 +58,28 @@ pub(super) fn parse_epochs(path: &Path, bytes: &[u8]) -> Result<Vec<EpochStart>,
     Ok(epochs)
 }
 
-fn head(count: usize) -> String {
+fn encode_header(count: usize) -> String {
     format!("0\n{count}\n")
 }
 
-/// Reads all lines; a file that ends early is refused, or a crash could pass for an empty log.
-fn parse(path: &Path, bytes: &[u8], mut take: impl FnMut(&[&str]) -> Option<()>) -> Result<(), LogError> {
-    let malformed = |line, what| LogError::Malformed { path: path.into(), line, what };
-    let text = std::str::from_utf8(bytes).map_err(|_| malformed(1, "this is not text"))?;
+/// Parses every entry. Rejects a truncated file, which could otherwise be mistaken for an empty log after a crash.
+fn parse(path: &Path, bytes: &[u8], mut parse_entry: impl FnMut(&[&str]) -> Option<()>) -> Result<(), LogError> {
+    let malformed = |line, reason| LogError::Malformed { path: path.into(), line, reason };
+    let text = std::str::from_utf8(bytes).map_err(|_| malformed(1, "the file is not valid UTF-8"))?;
     let mut lines = text.lines();
     if lines.next() != Some("0") {
         return Err(malformed(1, "expected version 0"));
     }
     let count: usize =
-        lines.next().and_then(|line| line.parse().ok()).ok_or_else(|| malformed(2, "expected a count"))?;
-    let mut seen = 0;
+        lines.next().and_then(|line| line.parse().ok()).ok_or_else(|| malformed(2, "expected an entry count"))?;
+    let mut parsed = 0;
     for line in lines {
-        seen += 1;
+        parsed += 1;
         let fields: Vec<&str> = line.split_whitespace().collect();
-        take(&fields).ok_or_else(|| malformed(seen + 2, "this is not an entry"))?;
+        parse_entry(&fields).ok_or_else(|| malformed(parsed + 2, "invalid checkpoint entry"))?;
     }
-    if seen != count || !text.ends_with('\n') {
-        return Err(malformed(seen + 2, "the file ends early"));
+    if parsed != count || !text.ends_with('\n') {
+        return Err(malformed(parsed + 2, "the file is truncated or its entry count is wrong"));
     }
     Ok(())
 }
@@ -89,16 +89,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offsets_are_written_as_kafka_writes_them() {
+    fn offset_encoding_matches_kafka() {
         let key = |topic: &str, partition| (topic.to_string(), PartitionIndex(partition));
         let offsets =
             PartitionOffsets([(key("orders", 1), Offset(96)), (key("orders", 0), Offset(120))].into_iter().collect());
         assert_eq!(offsets.encode(), "0\n2\norders 0 120\norders 1 96\n");
-        assert_eq!(PartitionOffsets::parse(Path::new("f"), offsets.encode().as_bytes()).expect("own text"), offsets);
+        assert_eq!(
+            PartitionOffsets::parse(Path::new("f"), offsets.encode().as_bytes()).expect("parse failed"),
+            offsets
+        );
     }
 
     #[test]
-    fn a_damaged_checkpoint_is_refused_with_its_line() {
+    fn corrupt_checkpoint_is_rejected_with_line_number() {
         for (text, line) in [
             ("", 1),
             ("1\n0\n", 1),

@@ -1,98 +1,99 @@
-//! Crashes at every call that a log makes to its disk: whatever the log was doing, what was promised is there.
+//! Tests that a log keeps its durability guarantees when it crashes at any disk call.
 //!
-//! A run is a list of random doings from a seed: appends, also in transactions, flushes, truncations, deletions,
-//! compactions, restarts. It is done once to count its calls to the disk, and then again for calls all along it, each
-//! time with a crash there:
+//! A workload is a seeded sequence of random operations: plain and transactional appends, flushes, truncations,
+//! deletions, compactions and restarts. It runs once to count its disk calls, and then again for each crash point:
 //!
-//! - *clean*: the process dies between two calls;
-//! - *torn*: it dies half-way through a write;
-//! - *power*: the machine dies, and of what was not synced anything may be there or not.
+//! - *clean*: the process crashes between two calls;
+//! - *torn*: the process crashes halfway through a write;
+//! - *power*: the machine loses power, and any unsynced data may be lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::memory_disk::{MemoryDisk, Random};
-use super::owner::Owner;
+use super::memory_disk::{MemoryDisk, TestRng};
+use super::owner::TxnTracker;
 use super::{
-    Brief, CompactionRules, Known, LastShutdown, Log, LogError, LogOptions, Opened, ReadRequest, Retired, Step,
+    CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, LastShutdown, Log, LogError, LogOptions, ReadRequest,
+    RecoveredLog, RecoveryParams,
 };
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
-use crate::log::{Read, Reading};
+use crate::log::{LogRead, ReadOutcome};
 use crate::record::{Batch, BatchBuilder, EndTxnMarker, TxnOutcome};
 
 const TOPIC: TopicId = TopicId(Uuid([1; 16]));
-const FOLDER: &str = "/log/topic-0";
+const DIR: &str = "/log/topic-0";
 const STEPS: usize = 30;
 const SEEDS: u64 = 24;
-/// As many points of each run are crashed at as there are calls, or so many.
-const POINTS_PER_SEED: usize = 200;
+/// The maximum number of crash points tested in each workload.
+const MAX_CRASH_POINTS: usize = 200;
 
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 900,
     segment_ms: i64::MAX,
     segment_jitter_ms: 0,
     index_interval_bytes: 150,
-    index_bytes_max: 1 << 20,
+    max_index_bytes: 1 << 20,
     tail_bytes: 300,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Crash {
+enum CrashKind {
     Clean,
     Torn,
     Power,
 }
 
-/// A record: its key and value.
-type Said = (u8, Option<u32>);
+/// The key and value of a record.
+type KeyValue = (u8, Option<u32>);
 
-pub(super) struct Run {
+pub(super) struct Workload {
     pub disk: MemoryDisk,
-    random: Random,
+    rng: TestRng,
     pub log: Log,
-    owner: Owner,
-    /// Every record by its offset, as it was appended last, acknowledged or about to be.
-    history: BTreeMap<i64, Said>,
-    /// Where each batch ends, by its first offset.
+    owner: TxnTracker,
+    /// The latest record appended at each offset, including appends that are not yet acknowledged.
+    history: BTreeMap<i64, KeyValue>,
+    /// The end offset of each batch, by base offset.
     ends: BTreeMap<i64, Offset>,
-    /// Which batches belong to a transaction of whom, and how they end it, by their first offset.
+    /// The producer of each transactional batch, and the outcome if it is a marker, by base offset.
     transactions: BTreeMap<i64, (ProducerId, Option<TxnOutcome>)>,
-    /// The log ends here, or at least here while a truncation is under way, and at most there.
+    /// The expected log end. While an operation is in progress, the log may end anywhere in `end..=end_max`.
     end: Offset,
-    end_max: Offset,
-    /// What the log dir's checkpoints say.
-    known: Known,
+    max_end: Offset,
+    /// The offsets that the log directory's checkpoints would contain.
+    checkpoint: RecoveryParams,
     cleaned_to: Offset,
     epoch: i32,
     value: u32,
 }
 
-impl Run {
+impl Workload {
     pub fn new(seed: u64) -> Self {
         let disk = MemoryDisk::default();
-        let log = Log::create(Arc::new(disk.clone()), Path::new(FOLDER), TOPIC, OPTIONS, WallMillis(0))
-            .expect("an empty disk");
-        let known = Known { after: LastShutdown::ProcessCrash, recovery_point: Offset(0), log_start: Offset(0) };
-        let (random, owner, history) = (Random::new(seed), Owner::default(), BTreeMap::new());
+        let log =
+            Log::create(Arc::new(disk.clone()), Path::new(DIR), TOPIC, OPTIONS, WallMillis(0)).expect("create failed");
+        let checkpoint =
+            RecoveryParams { shutdown: LastShutdown::ProcessCrash, recovery_point: Offset(0), log_start: Offset(0) };
+        let (rng, owner, history) = (TestRng::new(seed), TxnTracker::default(), BTreeMap::new());
         let (ends, transactions) = (BTreeMap::new(), BTreeMap::new());
-        let (end, end_max, cleaned_to) = (Offset(0), Offset(0), Offset(0));
+        let (end, max_end, cleaned_to) = (Offset(0), Offset(0), Offset(0));
         let (epoch, value) = (0, 0);
-        Self { disk, random, log, owner, history, ends, transactions, end, end_max, known, cleaned_to, epoch, value }
+        Self { disk, rng, log, owner, history, ends, transactions, end, max_end, checkpoint, cleaned_to, epoch, value }
     }
 
-    /// The doings of a run; whether one fails is decided by the disk.
+    /// Performs one random operation on the log. Fails only if the disk fails.
     pub fn step(&mut self) -> Result<(), LogError> {
-        match self.random.below(100) {
+        match self.rng.below(100) {
             0..50 => self.append(),
             50..64 => self.flush(),
             64..72 => self.compact(),
             72..78 => self.truncate(),
             78..84 => self.delete(),
             84..86 => self.log.write_snapshot(&self.owner.entries()),
-            86..88 => self.start_over(),
+            86..88 => self.reset(),
             88..92 => self.log.release(),
             92..95 => self.log.roll(WallMillis(0)),
             95..98 => self.restart(),
@@ -104,49 +105,49 @@ impl Run {
     }
 
     fn append(&mut self) -> Result<(), LogError> {
-        // The leader of a compacted log has nothing to send for some offsets.
-        let as_follower = self.random.one_in(3);
+        // A follower of a compacted log receives batches with offset gaps.
+        let as_follower = self.rng.one_in(3);
         let mut batches = Vec::new();
-        for _ in 0..=self.random.below(3) {
-            if as_follower && self.random.one_in(3) {
-                self.end_max = self.end_max.plus(1 + self.random.below(4) as i64);
+        for _ in 0..=self.rng.below(3) {
+            if as_follower && self.rng.one_in(3) {
+                self.max_end = self.max_end.plus(1 + self.rng.below(4) as i64);
             }
-            let base = self.end_max;
-            let mut batch = self.batch();
+            let base = self.max_end;
+            let mut batch = self.next_batch();
             batch.assign(base, LeaderEpoch(self.epoch));
-            self.ends.insert(base.0, self.end_max);
+            self.ends.insert(base.0, self.max_end);
             batches.push(batch);
         }
         match as_follower {
             true => self.log.append_as_follower(&batches, WallMillis(0))?,
             false => self.log.append(&mut batches, LeaderEpoch(self.epoch), WallMillis(0))?,
         };
-        self.end = self.end_max;
+        self.end = self.max_end;
         self.owner.on_appended(&mut self.log, &batches)
     }
 
-    /// The next batch: some records, perhaps in a transaction, or the end of one.
-    fn batch(&mut self) -> Batch {
-        let (base, producer) = (self.end_max.0, ProducerId(self.random.below(2) as i64));
-        if self.random.one_in(6) {
-            let outcome = [TxnOutcome::Commit, TxnOutcome::Abort][self.random.below(2)];
+    /// Builds the next batch: plain records, transactional records, or a transaction marker.
+    fn next_batch(&mut self) -> Batch {
+        let (base, producer) = (self.max_end.0, ProducerId(self.rng.below(2) as i64));
+        if self.rng.one_in(6) {
+            let outcome = [TxnOutcome::Commit, TxnOutcome::Abort][self.rng.below(2)];
             self.transactions.insert(base, (producer, Some(outcome)));
-            self.end_max = self.end_max.plus(1);
+            self.max_end = self.max_end.plus(1);
             let marker = EndTxnMarker { outcome, coordinator_epoch: 0 };
             return marker.batch(producer, ProducerEpoch(0), WallMillis(1_000));
         }
         let mut builder = BatchBuilder::new();
-        if self.random.one_in(3) {
+        if self.rng.one_in(3) {
             self.transactions.insert(base, (producer, None));
             builder = BatchBuilder::transactional(producer, ProducerEpoch(0), 0);
         }
-        for _ in 0..=self.random.below(2) {
+        for _ in 0..=self.rng.below(2) {
             self.value += 1;
-            let said = (self.random.below(12) as u8, (!self.random.one_in(8)).then_some(self.value));
-            let value = said.1.map(u32::to_be_bytes);
-            builder.push(WallMillis(1_000), Some(&[said.0]), value.as_ref().map(|value| &value[..]), &[]);
-            self.history.insert(self.end_max.0, said);
-            self.end_max = self.end_max.plus(1);
+            let entry = (self.rng.below(12) as u8, (!self.rng.one_in(8)).then_some(self.value));
+            let value = entry.1.map(u32::to_be_bytes);
+            builder.push(WallMillis(1_000), Some(&[entry.0]), value.as_ref().map(|value| &value[..]), &[]);
+            self.history.insert(self.max_end.0, entry);
+            self.max_end = self.max_end.plus(1);
         }
         builder.build()
     }
@@ -155,36 +156,35 @@ impl Run {
         let flush = self.log.begin_flush()?;
         flush.run()?;
         self.log.finish_flush(&flush);
-        self.known.recovery_point = self.log.recovery_point();
+        self.checkpoint.recovery_point = self.log.recovery_point();
         Ok(())
     }
 
     fn compact(&mut self) -> Result<(), LogError> {
-        let rules =
-            CompactionRules { dirty_millionths_min: 0, lag_ms_min: 0, lag_ms_max: i64::MAX, delete_retention_ms: 0 };
-        self.known.recovery_point = self.log.recovery_point();
+        let config = CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 };
+        self.checkpoint.recovery_point = self.log.recovery_point();
         let stable_end = self.owner.first_open().unwrap_or(self.end);
-        let dirt = self.log.dirt(&rules, stable_end, WallMillis(2_000))?;
-        let brief = Brief {
+        let dirty = self.log.dirty_range(&config, stable_end, WallMillis(2_000))?;
+        let input = CleanerInput {
             now: WallMillis(2_000),
-            key_bytes_max: 1 << 12,
-            rules,
+            max_map_bytes: 1 << 12,
+            config,
             producers: BTreeMap::new(),
             is_fully_replicated: true,
         };
-        // What is compacted is committed, so nothing will be cut there.
-        self.cleaned_to = self.cleaned_to.max(dirt.until);
-        let mut pass = self.log.begin_compaction(&dirt, brief)?;
+        // Only committed records are compacted, so the workload must never truncate below this offset.
+        self.cleaned_to = self.cleaned_to.max(dirty.until);
+        let mut pass = self.log.begin_compaction(&dirty, input)?;
         loop {
             match pass.step()? {
-                Step::More { .. } => {}
-                Step::Swap(mut cleaned) => {
+                CompactionStep::More { .. } => {}
+                CompactionStep::Swap(mut cleaned) => {
                     if self.log.stage_swap(&mut cleaned)? {
                         cleaned.sync()?;
-                        self.log.finish_swap(*cleaned)?.map_or(Ok(()), Retired::run)?;
+                        self.log.finish_swap(*cleaned)?.map_or(Ok(()), DeletedFiles::run)?;
                     }
                 }
-                Step::Done { cleaned_to } => {
+                CompactionStep::Done { cleaned_to } => {
                     self.log.set_cleaned_to(cleaned_to);
                     return Ok(());
                 }
@@ -194,34 +194,34 @@ impl Run {
 
     fn truncate(&mut self) -> Result<(), LogError> {
         let low = self.cleaned_to.max(self.log.log_start());
-        let offset = low.plus(self.random.below((self.end.0 - low.0) as usize + 1) as i64);
-        // A batch goes as a whole.
-        let cut_through = self.ends.range(..offset.0).next_back().filter(|(_, end)| **end > offset);
-        let end = cut_through.map_or(offset, |(base, _)| Offset(*base));
+        let offset = low.plus(self.rng.below((self.end.0 - low.0) as usize + 1) as i64);
+        // Truncating inside a batch removes the whole batch.
+        let split_batch = self.ends.range(..offset.0).next_back().filter(|(_, end)| **end > offset);
+        let end = split_batch.map_or(offset, |(base, _)| Offset(*base));
         if end < low {
             return Ok(());
         }
         let safe = self.log.prepare_truncation(offset)?;
-        self.known.recovery_point = self.known.recovery_point.min(safe);
+        self.checkpoint.recovery_point = self.checkpoint.recovery_point.min(safe);
         self.end = safe; // until the truncation is done
         self.log.truncate_to(offset)?;
         self.forget_from(end);
         self.log.visit_producers(&mut self.owner)
     }
 
-    /// The leader begins behind all there is.
-    fn start_over(&mut self) -> Result<(), LogError> {
-        let at = self.end.plus(self.random.below(5) as i64);
-        (self.known.recovery_point, self.known.log_start) = (Offset(0), at);
-        (self.end, self.end_max) = (at, at); // a crash in the middle leaves nothing else
+    /// Empties the log and restarts it at a later offset, as a follower does when it is behind the leader's log start.
+    fn reset(&mut self) -> Result<(), LogError> {
+        let at = self.end.plus(self.rng.below(5) as i64);
+        (self.checkpoint.recovery_point, self.checkpoint.log_start) = (Offset(0), at);
+        (self.end, self.max_end) = (at, at); // also the only valid end after a crash during the reset
         self.cleaned_to = at;
         self.transactions.clear();
-        self.owner = Owner::default();
+        self.owner = TxnTracker::default();
         self.log.truncate_fully_and_start_at(at, WallMillis(0))
     }
 
     fn forget_from(&mut self, end: Offset) {
-        (self.end, self.end_max) = (end, end);
+        (self.end, self.max_end) = (end, end);
         self.history.split_off(&end.0);
         self.ends.split_off(&end.0);
         self.transactions.split_off(&end.0);
@@ -229,69 +229,71 @@ impl Run {
 
     fn delete(&mut self) -> Result<(), LogError> {
         let start = self.log.log_start();
-        let to = start.plus(self.random.below((self.end.0 - start.0) as usize + 1) as i64);
+        let to = start.plus(self.rng.below((self.end.0 - start.0) as usize + 1) as i64);
         self.log.advance_log_start(to)?;
-        self.known.log_start = to;
-        self.log.retire_segments(to)?.run()
+        self.checkpoint.log_start = to;
+        self.log.delete_segments(to)?.run()
     }
 
     fn restart(&mut self) -> Result<(), LogError> {
         self.log.close()?.run()?;
-        self.known.recovery_point = self.end;
+        self.checkpoint.recovery_point = self.end;
         self.open(LastShutdown::CleanStop).map(drop)
     }
 
-    /// Opens it again; says whether something was cut off.
-    pub fn open(&mut self, after: LastShutdown) -> Result<bool, LogError> {
+    /// Reopens the log and returns whether recovery truncated it.
+    pub fn open(&mut self, shutdown: LastShutdown) -> Result<bool, LogError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        if Log::topic_id(&*disk, Path::new(FOLDER))?.is_none() {
-            // The crash came before the folder's topic id was durable: a broker makes the partition anew.
-            self.log = Log::create(disk, Path::new(FOLDER), TOPIC, OPTIONS, WallMillis(0))?;
-            (self.known.log_start, self.cleaned_to, self.owner) = (Offset(0), Offset(0), Owner::default());
+        if Log::topic_id(&*disk, Path::new(DIR))?.is_none() {
+            // The crash happened before the topic id was durable, so a broker would recreate the partition.
+            self.log = Log::create(disk, Path::new(DIR), TOPIC, OPTIONS, WallMillis(0))?;
+            (self.checkpoint.log_start, self.cleaned_to, self.owner) = (Offset(0), Offset(0), TxnTracker::default());
             return Ok(false);
         }
-        let known = Known { after, ..self.known };
+        let checkpoint = RecoveryParams { shutdown, ..self.checkpoint };
         let owner = &mut self.owner;
-        let Opened { log, cut } = Log::open(disk, Path::new(FOLDER), OPTIONS, known, owner, WallMillis(0))?;
+        let RecoveredLog { log, truncated } =
+            Log::open(disk, Path::new(DIR), OPTIONS, checkpoint, owner, WallMillis(0))?;
         self.log = log;
         self.epoch = self.epoch.max(self.log.epochs().last().map_or(0, |last| last.epoch.0));
-        Ok(cut.is_some())
+        Ok(truncated.is_some())
     }
 
-    /// All records in the log, without those of transactions that were given up. They are left out as consumers do it:
-    /// each such transaction counts from its beginning on, and until a marker comes that says so.
-    fn records(&mut self) -> BTreeMap<i64, Said> {
+    /// Returns all records except aborted ones, filtered as a `read_committed` consumer would: a producer's
+    /// transactional batches are skipped from the start of an aborted transaction until its abort marker.
+    fn records(&mut self) -> BTreeMap<i64, KeyValue> {
         let mut records = BTreeMap::new();
         let mut from = self.log.log_start();
         while from < self.log.log_end() {
-            let request = ReadRequest { from, until: self.log.log_end(), bytes_max: 1 << 20, at_least_one: true };
-            let read = self.log.read(&request).and_then(Reading::cached).expect("within the log");
-            let Read::Ready(slice) = read else { panic!("nothing is cold") };
-            assert!(slice.next > from, "a reader must get on from {from}");
+            let request = ReadRequest { from, until: self.log.log_end(), max_bytes: 1 << 20, at_least_one: true };
+            let read = self.log.read(&request).and_then(LogRead::try_read).expect("read failed");
+            let ReadOutcome::Ready(slice) = read else { panic!("unexpected cold read") };
+            assert!(slice.next > from, "the read made no progress at offset {from}");
             let aborted = self.log.search_aborted(from, slice.next).and_then(|search| search.run(slice.next));
-            let (mut aborted, mut given_up) = (aborted.expect("sound"), BTreeSet::new());
-            aborted.sort_by_key(|one| std::cmp::Reverse(one.first));
+            let (mut aborted, mut skipped) = (aborted.expect("search failed"), BTreeSet::new());
+            aborted.sort_by_key(|txn| std::cmp::Reverse(txn.first));
             let mut bytes = bytes::Bytes::from(slice.parts.concat());
             while !bytes.is_empty() {
-                let batch = Batch::split_from(&mut bytes).expect("whole batches");
-                batch.verify().expect("sound");
+                let batch = Batch::split_from(&mut bytes).expect("incomplete batch");
+                batch.verify().expect("corrupt batch");
                 let (last, producer) = (batch.header().last_offset(), batch.header().producer_id);
-                while let Some(one) = aborted.pop_if(|one| one.first <= last) {
-                    given_up.insert(one.producer);
+                while let Some(txn) = aborted.pop_if(|txn| txn.first <= last) {
+                    skipped.insert(txn.producer);
                 }
                 if batch.header().attributes.is_control() {
-                    if EndTxnMarker::of(&batch).is_some_and(|marker| marker.outcome == TxnOutcome::Abort) {
-                        given_up.remove(&producer);
+                    if EndTxnMarker::from_batch(&batch).is_some_and(|marker| marker.outcome == TxnOutcome::Abort) {
+                        skipped.remove(&producer);
                     }
                     continue;
                 }
-                if batch.header().attributes.is_transactional() && given_up.contains(&producer) {
+                if batch.header().attributes.is_transactional() && skipped.contains(&producer) {
                     continue;
                 }
-                for record in batch.records().expect("not compressed") {
-                    let record = record.expect("sound");
-                    let value = record.value.map(|value| u32::from_be_bytes(value[..].try_into().expect("four bytes")));
-                    records.insert(record.offset.0, (record.key.expect("a key")[0], value));
+                for record in batch.records().expect("compressed batch") {
+                    let record = record.expect("corrupt record");
+                    let value =
+                        record.value.map(|value| u32::from_be_bytes(value[..].try_into().expect("invalid value")));
+                    records.insert(record.offset.0, (record.key.expect("missing key")[0], value));
                 }
             }
             from = slice.next;
@@ -300,108 +302,108 @@ impl Run {
         records
     }
 
-    /// The records of transactions that were given up by a marker before this offset.
-    fn given_up_before(&self, end: Offset) -> BTreeSet<i64> {
-        let (mut open, mut given_up) = (BTreeMap::<ProducerId, Vec<i64>>::new(), BTreeSet::new());
+    /// Returns the offsets of the records in transactions that were aborted before `end`.
+    fn aborted_before(&self, end: Offset) -> BTreeSet<i64> {
+        let (mut open, mut aborted) = (BTreeMap::<ProducerId, Vec<i64>>::new(), BTreeSet::new());
         for (base, (producer, outcome)) in self.transactions.range(..end.0) {
             match outcome {
                 None => open.entry(*producer).or_default().extend(*base..self.ends[base].0),
                 Some(TxnOutcome::Commit) => drop(open.remove(producer)),
-                Some(TxnOutcome::Abort) => given_up.extend(open.remove(producer).unwrap_or_default()),
+                Some(TxnOutcome::Abort) => aborted.extend(open.remove(producer).unwrap_or_default()),
             }
         }
-        given_up
+        aborted
     }
 
-    /// Says what is wrong with the log, given how it could end.
-    fn check(&mut self, floor: Offset) -> Result<(), String> {
+    /// Checks the log against the recorded history. The log must not end before `min_end`.
+    fn check(&mut self, min_end: Offset) -> Result<(), String> {
         let (start, end) = (self.log.log_start(), self.log.log_end());
-        if end < floor || end > self.end_max {
-            return Err(format!("the log ends at {end}, not between {floor} and {}", self.end_max));
+        if end < min_end || end > self.max_end {
+            return Err(format!("the log ends at {end}, not between {min_end} and {}", self.max_end));
         }
-        if start < self.known.log_start.min(end) {
-            return Err(format!("the log starts at {start}, before {}", self.known.log_start));
+        if start < self.checkpoint.log_start.min(end) {
+            return Err(format!("the log starts at {start}, before {}", self.checkpoint.log_start));
         }
         let records = self.records();
-        if let Some((offset, said)) = records.iter().find(|(offset, said)| self.history.get(offset) != Some(said)) {
-            return Err(format!("at {offset} is {said:?}, and should be {:?}", self.history.get(offset)));
+        if let Some((offset, entry)) = records.iter().find(|(offset, entry)| self.history.get(offset) != Some(entry)) {
+            return Err(format!("the record at offset {offset} is {entry:?}, expected {:?}", self.history.get(offset)));
         }
-        let given_up = self.given_up_before(end);
-        let kept = self.history.range(start.0..end.0.max(start.0)).filter(|(offset, _)| !given_up.contains(offset));
-        let expected = view(kept);
-        let found = view(records.range(..));
+        let aborted = self.aborted_before(end);
+        let kept = self.history.range(start.0..end.0.max(start.0)).filter(|(offset, _)| !aborted.contains(offset));
+        let expected = latest_values(kept);
+        let found = latest_values(records.range(..));
         if found != expected {
-            return Err(format!("between {start} and {end} a reader finds {found:?}, not {expected:?}"));
+            return Err(format!("offsets {start}..{end} contain {found:?}, expected {expected:?}"));
         }
         Ok(())
     }
 }
 
-/// What a reader of all records ends up with.
-fn view<'a>(records: impl Iterator<Item = (&'a i64, &'a Said)>) -> BTreeMap<u8, u32> {
-    let mut view = BTreeMap::new();
+/// Returns the latest value of each key, as a consumer of these records would see it.
+fn latest_values<'a>(records: impl Iterator<Item = (&'a i64, &'a KeyValue)>) -> BTreeMap<u8, u32> {
+    let mut values = BTreeMap::new();
     for (_, (key, value)) in records {
         match value {
-            Some(value) => view.insert(*key, *value),
-            None => view.remove(key),
+            Some(value) => values.insert(*key, *value),
+            None => values.remove(key),
         };
     }
-    view
+    values
 }
 
-/// How many calls a run makes to its disk.
-fn calls(seed: u64) -> usize {
-    let mut run = Run::new(seed);
+/// Runs a workload without a crash and returns the number of disk calls that it made.
+fn count_disk_calls(seed: u64) -> usize {
+    let mut run = Workload::new(seed);
     let before = run.disk.calls();
     for _ in 0..STEPS {
-        run.step().expect("a sound disk");
+        run.step().expect("step failed");
         let end = run.end;
-        run.check(end).unwrap_or_else(|wrong| panic!("seed {seed}, without a crash: {wrong}"));
+        run.check(end).unwrap_or_else(|error| panic!("seed {seed}, without a crash: {error}"));
     }
     run.disk.calls() - before
 }
 
-/// Does a run with a crash; says what is wrong after it.
-fn crashed(seed: u64, call: usize, crash: Crash) -> Result<bool, String> {
-    let mut run = Run::new(seed);
-    run.disk.die_at(Some(call), crash == Crash::Torn);
-    let died = (0..STEPS).any(|_| run.step().is_err());
-    run.disk.die_at(None, false);
-    let (after, floor) = match crash {
-        Crash::Clean | Crash::Torn => (LastShutdown::ProcessCrash, run.end),
-        Crash::Power => {
-            run.disk.lose_power(&mut Random::new(seed ^ (call as u64) << 20));
-            // Of a log that has just begun anew, there is nothing to lose.
-            let durable = Some(run.known.recovery_point).filter(|point| *point > run.known.log_start);
+/// Crashes a workload at disk call `call` and checks the recovered log. Returns whether recovery truncated it.
+fn run_with_crash(seed: u64, call: usize, crash: CrashKind) -> Result<bool, String> {
+    let mut run = Workload::new(seed);
+    run.disk.crash_at(Some(call), crash == CrashKind::Torn);
+    let has_crashed = (0..STEPS).any(|_| run.step().is_err());
+    run.disk.crash_at(None, false);
+    let (shutdown, min_end) = match crash {
+        CrashKind::Clean | CrashKind::Torn => (LastShutdown::ProcessCrash, run.end),
+        CrashKind::Power => {
+            run.disk.lose_power(&mut TestRng::new(seed ^ (call as u64) << 20));
+            // A log that was just reset has no durable records, so any end offset is valid.
+            let durable = Some(run.checkpoint.recovery_point).filter(|point| *point > run.checkpoint.log_start);
             (LastShutdown::MachineCrash, durable.unwrap_or_default().min(run.end))
         }
     };
-    let cut = run.open(after).map_err(|error| format!("it cannot be opened: {error}"))?;
-    run.check(floor)?;
-    // And it is a log like any other.
+    let truncated = run.open(shutdown).map_err(|error| format!("failed to reopen the log: {error}"))?;
+    run.check(min_end)?;
+    // The recovered log must support further operations.
     run.forget_from(run.log.log_end());
-    run.known.recovery_point = run.log.recovery_point();
+    run.checkpoint.recovery_point = run.log.recovery_point();
     for _ in 0..5 {
         run.step().map_err(|error| format!("after the crash: {error}"))?;
-        run.check(run.end).map_err(|wrong| format!("after the crash: {wrong}"))?;
+        run.check(run.end).map_err(|error| format!("after the crash: {error}"))?;
     }
-    Ok(died && cut)
+    Ok(has_crashed && truncated)
 }
 
 #[test]
-fn what_was_promised_survives_a_crash_at_any_call() {
-    let (mut points, mut cuts) = (0, 0);
+fn durability_guarantees_hold_after_a_crash_at_any_disk_call() {
+    let (mut points, mut truncations) = (0, 0);
     for seed in 1..=SEEDS {
-        let calls = calls(seed);
-        let stride = calls.div_ceil(POINTS_PER_SEED).max(1);
+        let calls = count_disk_calls(seed);
+        let stride = calls.div_ceil(MAX_CRASH_POINTS).max(1);
         for call in (0..calls).step_by(stride) {
-            for crash in [Crash::Clean, Crash::Torn, Crash::Power] {
-                let outcome = crashed(seed, call, crash);
-                let cut = outcome.unwrap_or_else(|wrong| panic!("seed {seed}, call {call}, {crash:?}: {wrong}"));
-                cuts += usize::from(cut);
+            for crash in [CrashKind::Clean, CrashKind::Torn, CrashKind::Power] {
+                let outcome = run_with_crash(seed, call, crash);
+                let truncated = outcome.unwrap_or_else(|error| panic!("seed {seed}, call {call}, {crash:?}: {error}"));
+                truncations += usize::from(truncated);
             }
             points += 1;
         }
     }
-    assert!(points >= 2_000 && cuts > 50, "{points} points and {cuts} cuts are too few to tell");
+    assert!(points >= 2_000 && truncations > 50, "only {points} crash points and {truncations} truncations");
 }

@@ -1,4 +1,4 @@
-//! A log dir: the folder that holds partitions, and the files that speak of them all.
+//! Manages one log directory: its partition directories, and the metadata and checkpoint files that they share.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -6,36 +6,36 @@ use std::sync::Arc;
 
 use super::LogError;
 use super::checkpoint::PartitionOffsets;
-use super::folder::disown;
-use crate::base::disk::{Disk, Open};
+use super::folder::remove_topic_id;
+use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{BootstrapId, BrokerEpoch, DirectoryId, NodeId, PartitionIndex, Uuid};
 
-const META: &str = "meta.properties";
-/// What the name of a folder ends with that waits for its removal.
-const DISCARDED: &str = "-delete";
-/// How long a name may be, on most file systems.
-const NAME_BYTES_MAX: usize = 255;
-const CLEAN_STOP: &str = ".kafka_cleanshutdown";
-const LAST_RUN: &str = "last-run.json";
-const SPARE: &str = ".spare";
+const META_FILE: &str = "meta.properties";
+/// The name suffix of a partition directory that is waiting to be deleted.
+const DELETE_SUFFIX: &str = "-delete";
+/// The maximum length of a file name on most file systems.
+const MAX_NAME_BYTES: usize = 255;
+const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
+const LAST_RUN_FILE: &str = "last-run.json";
+const SPARE_FILE: &str = ".spare";
 
-/// What is held back of a disk: a checkpoint of twenty thousand partitions.
+/// The disk space reserved for writing checkpoints on a full disk, enough for 20,000 partitions.
 const SPARE_BYTES: u64 = 1 << 20;
 
-/// Whose directory this is.
+/// The contents of `meta.properties`, which identify a log directory and the node that owns it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirMeta {
-    /// As text: a cluster that was founded elsewhere may have any.
+    /// The cluster id. Stored as text, because a cluster that was created elsewhere may use any string.
     pub cluster: String,
     pub node: NodeId,
     pub directory: DirectoryId,
-    /// The bootstrap of the cluster whose metadata describes the partitions in this directory.
+    /// The id of the cluster bootstrap whose metadata describes the partitions in this directory.
     pub bootstrap: BootstrapId,
 }
 
-/// A checkpoint of one offset for every partition.
+/// The kinds of checkpoint file in a log directory. Each file stores one offset per partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Offsets {
+pub enum CheckpointKind {
     RecoveryPoint,
     HighWatermark,
     LogStart,
@@ -44,8 +44,8 @@ pub enum Offsets {
     TopicFingerprint,
 }
 
-impl Offsets {
-    fn file(self) -> &'static str {
+impl CheckpointKind {
+    fn file_name(self) -> &'static str {
         match self {
             Self::RecoveryPoint => "recovery-point-offset-checkpoint",
             Self::HighWatermark => "replication-offset-checkpoint",
@@ -56,15 +56,15 @@ impl Offsets {
     }
 }
 
-/// The folder of a partition, as a log dir names it.
+/// A partition directory found in a log directory, with the topic and partition parsed from its name.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PartitionFolder {
+pub struct PartitionDirEntry {
     pub path: PathBuf,
     pub topic: String,
     pub partition: PartitionIndex,
 }
 
-/// A log dir.
+/// One of the directories listed in `log.dirs`.
 #[derive(Clone)]
 pub struct LogDir {
     pub(super) disk: Arc<dyn Disk>,
@@ -72,14 +72,14 @@ pub struct LogDir {
 }
 
 impl LogDir {
-    /// Opens the folder, which is made if it is not there.
+    /// Opens the log directory, creating it if it does not exist.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, LogError> {
-        disk.create_folder(path).map_err(LogError::io(path))?;
-        Ok(Self::at(disk, path))
+        disk.create_dir(path).map_err(LogError::io(path))?;
+        Ok(Self::new(disk, path))
     }
 
-    /// The folder, whether it is there or not.
-    pub fn at(disk: Arc<dyn Disk>, path: &Path) -> Self {
+    /// Creates a handle for a log directory without checking that the directory exists.
+    pub fn new(disk: Arc<dyn Disk>, path: &Path) -> Self {
         Self { disk, path: path.into() }
     }
 
@@ -87,16 +87,16 @@ impl LogDir {
         &self.path
     }
 
-    /// Where a partition's log belongs.
-    pub fn folder(&self, topic: &str, partition: PartitionIndex) -> PathBuf {
+    /// Returns the path of a partition's directory.
+    pub fn partition_path(&self, topic: &str, partition: PartitionIndex) -> PathBuf {
         self.path.join(format!("{topic}-{partition}"))
     }
 
-    /// The partitions that are here, by name. Folders that wait for their removal have none, and are not among them.
-    pub fn partitions(&self) -> Result<Vec<PartitionFolder>, LogError> {
+    /// Lists the partition directories, except those that are waiting to be deleted.
+    pub fn partitions(&self) -> Result<Vec<PartitionDirEntry>, LogError> {
         let entries = self.disk.list(&self.path).map_err(LogError::io(&self.path))?;
-        let folders = entries.iter().filter(|entry| entry.is_folder);
-        Ok(folders.filter_map(|entry| self.parse(entry.name.to_str()?)).collect())
+        let dirs = entries.iter().filter(|entry| entry.is_dir);
+        Ok(dirs.filter_map(|entry| self.parse_dir_name(entry.name.to_str()?)).collect())
     }
 
     /// Renames a partition's directory so that it can be deleted later. `tag` makes the new name unique.
@@ -104,77 +104,77 @@ impl LogDir {
     /// The rename is not synced, because a topic may have thousands of partitions. Call [`Self::sync`] before deleting
     /// the files.
     pub fn discard(&self, topic: &str, partition: PartitionIndex, tag: Uuid) -> Result<PathBuf, LogError> {
-        let end = format!("-{partition}.{:032x}{DISCARDED}", u128::from_be_bytes(tag.0));
-        // The name of a topic may be so long that its folder's cannot be longer.
-        let beginning = &topic[..topic.floor_char_boundary(NAME_BYTES_MAX - end.len())];
-        let (from, to) = (self.folder(topic, partition), self.path.join(format!("{beginning}{end}")));
+        let suffix = format!("-{partition}.{:032x}{DELETE_SUFFIX}", u128::from_be_bytes(tag.0));
+        // Shorten a long topic name so that the suffix fits within the file name limit.
+        let prefix = &topic[..topic.floor_char_boundary(MAX_NAME_BYTES - suffix.len())];
+        let (from, to) = (self.partition_path(topic, partition), self.path.join(format!("{prefix}{suffix}")));
         match self.disk.rename(&from, &to) {
             Ok(()) => Ok(to),
-            // In a container, of a folder that is part of the image. A crash before all of it is gone leaves nothing
-            // that is taken for a partition.
+            // A directory that is part of a container image cannot be renamed, so delete it in place. Removing the
+            // topic id first ensures that a crash leaves nothing that looks like a partition.
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {
-                disown(&*self.disk, &from)?;
-                self.disk.remove_folder(&from).map_err(LogError::io(&from))?;
+                remove_topic_id(&*self.disk, &from)?;
+                self.disk.remove_dir(&from).map_err(LogError::io(&from))?;
                 Ok(from)
             }
             Err(error) => Err(LogError::io(from)(error)),
         }
     }
 
-    /// The folders that wait for their removal.
-    pub fn discarded(&self) -> Result<Vec<PathBuf>, LogError> {
+    /// Lists the partition directories that are waiting to be deleted.
+    pub fn list_discarded(&self) -> Result<Vec<PathBuf>, LogError> {
         let entries = self.disk.list(&self.path).map_err(LogError::io(&self.path))?;
-        let names = entries.iter().filter(|entry| entry.is_folder).map(|entry| &entry.name);
-        let names = names.filter(|name| name.to_str().is_some_and(|name| name.ends_with(DISCARDED)));
+        let names = entries.iter().filter(|entry| entry.is_dir).map(|entry| &entry.name);
+        let names = names.filter(|name| name.to_str().is_some_and(|name| name.ends_with(DELETE_SUFFIX)));
         Ok(names.map(|name| self.path.join(name)).collect())
     }
 
-    fn parse(&self, name: &str) -> Option<PartitionFolder> {
+    fn parse_dir_name(&self, name: &str) -> Option<PartitionDirEntry> {
         let (topic, digits) = name.rsplit_once('-')?;
         let partition: u32 = digits.parse().ok()?;
         let partition = PartitionIndex(i32::try_from(partition).ok()?);
-        let folder = PartitionFolder { path: self.folder(topic, partition), topic: topic.into(), partition };
-        (!topic.is_empty() && folder.path == self.path.join(name)).then_some(folder)
+        let entry = PartitionDirEntry { path: self.partition_path(topic, partition), topic: topic.into(), partition };
+        (!topic.is_empty() && entry.path == self.path.join(name)).then_some(entry)
     }
 
-    /// Reserves some space. On a disk that is full but for that, checkpoints can still be written; without them nothing
-    /// could be deleted from it. If there is no space to reserve, nothing changes.
-    pub fn hold_spare(&self) {
-        let spare = self.disk.open(&self.path.join(SPARE), Open::Create);
+    /// Reserves disk space for checkpoints, which must be written before anything can be deleted from a full disk. Does
+    /// nothing if the disk is already full.
+    pub fn reserve_spare(&self) {
+        let spare = self.disk.open(&self.path.join(SPARE_FILE), OpenMode::Create);
         drop(spare.and_then(|file| file.reserve(SPARE_BYTES)));
     }
 
-    /// Gives it back; false if there is none.
+    /// Frees the reserved disk space. Returns `false` if none was reserved.
     pub fn release_spare(&self) -> bool {
-        self.disk.remove_file(&self.path.join(SPARE)).is_ok()
+        self.disk.remove_file(&self.path.join(SPARE_FILE)).is_ok()
     }
 
-    /// Makes the names of partitions durable that were created or removed here.
+    /// Syncs the log directory, making the creation and removal of partition directories durable.
     pub fn sync(&self) -> Result<(), LogError> {
-        self.disk.sync_folder(&self.path).map_err(LogError::io(&self.path))
+        self.disk.sync_dir(&self.path).map_err(LogError::io(&self.path))
     }
 
-    /// Whose directory this is; none if it is new.
-    pub fn meta(&self) -> Result<Option<DirMeta>, LogError> {
-        let path = self.path.join(META);
-        let Some(bytes) = self.read(META)? else { return Ok(None) };
+    /// Reads `meta.properties`. Returns `None` if the log directory is new.
+    pub fn read_meta(&self) -> Result<Option<DirMeta>, LogError> {
+        let path = self.path.join(META_FILE);
+        let Some(bytes) = self.read(META_FILE)? else { return Ok(None) };
         let text = String::from_utf8_lossy(&bytes);
         let find = |key: &str| {
             let pairs = text.lines().filter(|line| !line.trim_start().starts_with('#'));
             pairs.filter_map(|line| line.split_once('=')).find(|(k, _)| k.trim() == key).map(|(_, value)| value.trim())
         };
-        let malformed = |what| LogError::Malformed { path: path.clone(), line: 1, what };
+        let malformed = |what| LogError::Malformed { path: path.clone(), line: 1, reason: what };
         if find("version") != Some("1") {
-            return Err(malformed("only version 1 is known"));
+            return Err(malformed("only version 1 is supported"));
         }
         let node =
-            find("node.id").and_then(|id| id.parse().ok()).ok_or_else(|| malformed("expected a number node.id"))?;
+            find("node.id").and_then(|id| id.parse().ok()).ok_or_else(|| malformed("node.id is missing or invalid"))?;
         let directory = find("directory.id")
             .and_then(|id| id.parse().ok())
-            .ok_or_else(|| malformed("expected an id directory.id"))?;
-        let cluster = find("cluster.id").ok_or_else(|| malformed("expected cluster.id"))?;
+            .ok_or_else(|| malformed("directory.id is missing or invalid"))?;
+        let cluster = find("cluster.id").ok_or_else(|| malformed("cluster.id is missing"))?;
         let bootstrap = find("dohle.bootstrap.id").map(str::parse).transpose();
-        let bootstrap = bootstrap.map_err(|_| malformed("dohle.bootstrap.id is not an id"))?.unwrap_or_default();
+        let bootstrap = bootstrap.map_err(|_| malformed("dohle.bootstrap.id is invalid"))?.unwrap_or_default();
         Ok(Some(DirMeta { cluster: cluster.into(), node: NodeId(node), directory, bootstrap }))
     }
 
@@ -182,46 +182,46 @@ impl LogDir {
         let DirMeta { cluster, node, directory, bootstrap } = meta;
         let text = format!("version=1\ncluster.id={cluster}\nnode.id={node}\ndirectory.id={directory}\n");
         match bootstrap.0.is_zero() {
-            true => self.write(META, &text),
-            false => self.write(META, &format!("{text}dohle.bootstrap.id={bootstrap}\n")),
+            true => self.write(META_FILE, &text),
+            false => self.write(META_FILE, &format!("{text}dohle.bootstrap.id={bootstrap}\n")),
         }
     }
 
-    /// What a checkpoint says; nothing if there is none.
-    pub fn offsets(&self, which: Offsets) -> Result<PartitionOffsets, LogError> {
-        match self.read(which.file())? {
-            Some(bytes) => PartitionOffsets::parse(&self.path.join(which.file()), &bytes),
+    /// Reads a checkpoint file. Returns no offsets if the file does not exist.
+    pub fn read_checkpoint(&self, kind: CheckpointKind) -> Result<PartitionOffsets, LogError> {
+        match self.read(kind.file_name())? {
+            Some(bytes) => PartitionOffsets::parse(&self.path.join(kind.file_name()), &bytes),
             None => Ok(PartitionOffsets::default()),
         }
     }
 
-    /// Replaces a checkpoint, durably.
-    pub fn write_offsets(&self, which: Offsets, offsets: &PartitionOffsets) -> Result<(), LogError> {
-        self.write(which.file(), &offsets.encode())
+    /// Durably replaces a checkpoint file.
+    pub fn write_checkpoint(&self, kind: CheckpointKind, offsets: &PartitionOffsets) -> Result<(), LogError> {
+        self.write(kind.file_name(), &offsets.encode())
     }
 
-    /// Returns the broker's record of the last run that used this directory.
-    pub fn last_run(&self) -> Result<Option<Vec<u8>>, LogError> {
-        self.read(LAST_RUN)
+    /// Reads the record of the last broker process that used this directory.
+    pub fn read_last_run(&self) -> Result<Option<Vec<u8>>, LogError> {
+        self.read(LAST_RUN_FILE)
     }
 
     pub fn write_last_run(&self, text: &str) -> Result<(), LogError> {
-        self.write(LAST_RUN, text)
+        self.write(LAST_RUN_FILE, text)
     }
 
-    /// Says that every log here was closed and flushed, in the broker's run of this epoch.
-    pub fn mark_clean_stop(&self, epoch: BrokerEpoch) -> Result<(), LogError> {
-        self.write(CLEAN_STOP, &format!("{{\"version\":0,\"brokerEpoch\":{epoch}}}"))
+    /// Writes the clean shutdown marker, which records that the broker with this epoch closed and flushed all logs.
+    pub fn mark_clean_shutdown(&self, epoch: BrokerEpoch) -> Result<(), LogError> {
+        self.write(CLEAN_SHUTDOWN_FILE, &format!("{{\"version\":0,\"brokerEpoch\":{epoch}}}"))
     }
 
-    /// Whether the last run stopped cleanly, and its epoch. The mark is gone when this returns.
-    pub fn take_clean_stop(&self) -> Result<Option<BrokerEpoch>, LogError> {
-        let Some(bytes) = self.read(CLEAN_STOP)? else { return Ok(None) };
-        let path = self.path.join(CLEAN_STOP);
+    /// Removes the clean shutdown marker and returns its broker epoch, or `None` after an unclean shutdown.
+    pub fn take_clean_shutdown(&self) -> Result<Option<BrokerEpoch>, LogError> {
+        let Some(bytes) = self.read(CLEAN_SHUTDOWN_FILE)? else { return Ok(None) };
+        let path = self.path.join(CLEAN_SHUTDOWN_FILE);
         self.disk.remove_file(&path).map_err(LogError::io(path))?;
         self.sync()?;
-        let mark = serde_json::from_slice::<serde_json::Value>(&bytes).ok();
-        Ok(mark.and_then(|mark| mark.get("brokerEpoch")?.as_i64()).map(BrokerEpoch))
+        let marker = serde_json::from_slice::<serde_json::Value>(&bytes).ok();
+        Ok(marker.and_then(|marker| marker.get("brokerEpoch")?.as_i64()).map(BrokerEpoch))
     }
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, LogError> {
@@ -242,68 +242,68 @@ mod tests {
     use crate::log::memory_disk::MemoryDisk;
 
     fn dir() -> LogDir {
-        LogDir::open(Arc::new(MemoryDisk::default()), Path::new("/log")).expect("a memory disk")
+        LogDir::open(Arc::new(MemoryDisk::default()), Path::new("/log")).expect("open failed")
     }
 
     #[test]
-    fn a_directory_knows_whose_it_is() {
+    fn meta_properties_round_trip() {
         let dir = dir();
-        assert_eq!(dir.meta().expect("no file"), None);
+        assert_eq!(dir.read_meta().expect("read failed"), None);
         let meta = DirMeta {
             cluster: "lab".into(),
             node: NodeId(3),
             directory: DirectoryId(Uuid([5; 16])),
             bootstrap: BootstrapId(Uuid([6; 16])),
         };
-        dir.write_meta(&meta).expect("room");
-        assert_eq!(dir.meta().expect("own text"), Some(meta));
+        dir.write_meta(&meta).expect("write failed");
+        assert_eq!(dir.read_meta().expect("read failed"), Some(meta));
 
-        dir.write(META, "#made by another\nversion=2\n").expect("room");
-        assert!(matches!(dir.meta(), Err(LogError::Malformed { .. })));
+        dir.write(META_FILE, "#made by another\nversion=2\n").expect("write failed");
+        assert!(matches!(dir.read_meta(), Err(LogError::Malformed { .. })));
     }
 
     #[test]
-    fn partitions_are_found_by_their_folders() {
+    fn partitions_are_parsed_from_directory_names() {
         let dir = dir();
         for name in ["orders-0", "a-b-12", "orders-x", "orders-01", "-3", "plain"] {
-            dir.disk.create_folder(&dir.path.join(name)).expect("room");
+            dir.disk.create_dir(&dir.path.join(name)).expect("mkdir failed");
         }
         let names = |dir: &LogDir| -> Vec<(String, i32)> {
-            dir.partitions().expect("listed").into_iter().map(|found| (found.topic, found.partition.0)).collect()
+            dir.partitions().expect("list failed").into_iter().map(|found| (found.topic, found.partition.0)).collect()
         };
         assert_eq!(names(&dir), [("a-b".into(), 12), ("orders".into(), 0)]);
     }
 
     #[test]
-    fn a_discarded_partition_is_none_and_waits_for_its_removal() {
+    fn discarded_partition_is_listed_only_for_deletion() {
         let dir = dir();
-        dir.disk.create_folder(&dir.folder("orders", PartitionIndex(7))).expect("room");
-        let path = dir.discard("orders", PartitionIndex(7), Uuid([0xab; 16])).expect("it is there");
+        dir.disk.create_dir(&dir.partition_path("orders", PartitionIndex(7))).expect("mkdir failed");
+        let path = dir.discard("orders", PartitionIndex(7), Uuid([0xab; 16])).expect("discard failed");
         assert_eq!(path, Path::new("/log/orders-7.abababababababababababababababab-delete"));
-        assert_eq!(dir.partitions().expect("listed"), []);
-        assert_eq!(dir.discarded().expect("listed"), [path]);
+        assert_eq!(dir.partitions().expect("list failed"), []);
+        assert_eq!(dir.list_discarded().expect("list failed"), [path]);
 
         let longest = "t".repeat(249);
-        dir.disk.create_folder(&dir.folder(&longest, PartitionIndex(99_999))).expect("room");
-        let path = dir.discard(&longest, PartitionIndex(99_999), Uuid([0xab; 16])).expect("it is there");
-        assert_eq!(path.file_name().expect("a name").len(), NAME_BYTES_MAX);
-        assert_eq!(dir.partitions().expect("listed"), []);
+        dir.disk.create_dir(&dir.partition_path(&longest, PartitionIndex(99_999))).expect("mkdir failed");
+        let path = dir.discard(&longest, PartitionIndex(99_999), Uuid([0xab; 16])).expect("discard failed");
+        assert_eq!(path.file_name().expect("no file name").len(), MAX_NAME_BYTES);
+        assert_eq!(dir.partitions().expect("list failed"), []);
     }
 
     #[test]
-    fn the_mark_of_a_clean_stop_is_good_for_one_start() {
+    fn clean_shutdown_marker_is_consumed_once() {
         let dir = dir();
-        dir.mark_clean_stop(BrokerEpoch(41)).expect("room");
-        assert_eq!(dir.take_clean_stop().expect("read"), Some(BrokerEpoch(41)));
-        assert_eq!(dir.take_clean_stop().expect("read"), None);
+        dir.mark_clean_shutdown(BrokerEpoch(41)).expect("write failed");
+        assert_eq!(dir.take_clean_shutdown().expect("read failed"), Some(BrokerEpoch(41)));
+        assert_eq!(dir.take_clean_shutdown().expect("read failed"), None);
     }
 
     #[test]
-    fn checkpoints_are_kept_apart() {
+    fn checkpoint_kinds_use_separate_files() {
         let dir = dir();
         let offsets = PartitionOffsets([(("orders".into(), PartitionIndex(0)), Offset(7))].into_iter().collect());
-        dir.write_offsets(Offsets::HighWatermark, &offsets).expect("room");
-        assert_eq!(dir.offsets(Offsets::HighWatermark).expect("own text"), offsets);
-        assert_eq!(dir.offsets(Offsets::LogStart).expect("none"), PartitionOffsets::default());
+        dir.write_checkpoint(CheckpointKind::HighWatermark, &offsets).expect("write failed");
+        assert_eq!(dir.read_checkpoint(CheckpointKind::HighWatermark).expect("read failed"), offsets);
+        assert_eq!(dir.read_checkpoint(CheckpointKind::LogStart).expect("read failed"), PartitionOffsets::default());
     }
 }

@@ -1,26 +1,27 @@
-//! Which leader epoch began at which offset: what replicas find their common past by (KIP-101, KIP-279).
+//! The leader epoch cache, which stores the start offset of each epoch. Replicas use it to find where their logs
+//! diverge (KIP-101, KIP-279).
 //!
-//! Invariants: epochs ascend, offsets do not descend; an epoch without records may have an entry.
+//! Epochs strictly increase and start offsets never decrease. An epoch without records may have an entry.
 //!
-//! An entry at the log end shows that the log has everything that this epoch's leader started with. That leader can
+//! An entry at the log end shows that the log has every record that the epoch's leader started with. That leader can
 //! commit older records without writing any itself, so elections rank the log by this epoch (Raft's "figure 8").
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::folder::Folder;
+use super::folder::SegmentDir;
 use super::{LogError, checkpoint};
 use crate::base::disk::File;
 use crate::base::ids::{LeaderEpoch, Offset};
 
-/// An epoch, and the offset of its first record, or of what would have been its first.
+/// A leader epoch and its start offset. The epoch may have no records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EpochStart {
     pub epoch: LeaderEpoch,
     pub start: Offset,
 }
 
-/// The last epoch not after the one that was asked for, and the offset after its last record.
+/// The largest known epoch that is at most the requested one, and the offset after its last record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EpochEnd {
     pub epoch: LeaderEpoch,
@@ -28,17 +29,17 @@ pub struct EpochEnd {
 }
 
 #[derive(Default)]
-pub(super) struct Epochs {
+pub(super) struct EpochCache {
     entries: Vec<EpochStart>,
-    /// What the leader has told of the epochs that it is about to send records of.
+    /// The epochs that the leader announced for the records that it is about to send.
     expected: Vec<EpochStart>,
-    /// The file does not say what memory says.
+    /// Whether the entries have changed since the checkpoint file was written.
     dirty: bool,
-    /// The file as it was last written, while it is not known to be durable.
+    /// The most recently written checkpoint file, until it is known to be durable.
     unsynced: Option<Arc<dyn File>>,
 }
 
-impl Epochs {
+impl EpochCache {
     pub(super) fn entries(&self) -> &[EpochStart] {
         &self.entries
     }
@@ -47,7 +48,7 @@ impl Epochs {
         self.entries.last().copied()
     }
 
-    /// Notes that an epoch begins here, if it is a later one than the last.
+    /// Records the start of an epoch, unless it is not newer than the last one.
     pub(super) fn begin(&mut self, epoch: LeaderEpoch, start: Offset) {
         if self.last().is_none_or(|last| epoch > last.epoch) {
             self.entries.push(EpochStart { epoch, start });
@@ -55,35 +56,35 @@ impl Epochs {
         }
     }
 
-    /// The epochs of all from this offset on: the one that it falls in, and those that began later.
-    pub(super) fn from(&self, offset: Offset) -> &[EpochStart] {
+    /// Returns the epoch that contains `offset` and all later epochs.
+    pub(super) fn entries_from(&self, offset: Offset) -> &[EpochStart] {
         let first = self.entries.partition_point(|entry| entry.start < offset);
-        let begins_there = self.entries.get(first).is_some_and(|entry| entry.start == offset);
-        &self.entries[if begins_there { first } else { first.saturating_sub(1) }..]
+        let starts_at_offset = self.entries.get(first).is_some_and(|entry| entry.start == offset);
+        &self.entries[if starts_at_offset { first } else { first.saturating_sub(1) }..]
     }
 
     pub(super) fn set_expected(&mut self, epochs: Vec<EpochStart>) {
         self.expected = epochs;
     }
 
-    /// A batch of this epoch comes next. Of the epochs that are expected, those that began before it are in the gap
-    /// that it leaves: they wrote nothing, or nothing that is left.
-    pub(super) fn reach(&mut self, epoch: LeaderEpoch, base: Offset) {
+    /// Records the epoch of the next batch. First adds the expected epochs that start before the batch, which either
+    /// had no records or lost them to compaction.
+    pub(super) fn advance_to_batch(&mut self, epoch: LeaderEpoch, base: Offset) {
         let last = self.last();
         let is_known = |entry: &&EpochStart| last.is_some_and(|last| entry.epoch <= last.epoch);
         let in_gap = |entry: &&EpochStart| entry.start <= base && entry.epoch <= epoch;
-        let passed: Vec<_> = self.expected.iter().skip_while(is_known).take_while(in_gap).copied().collect();
-        for entry in passed {
+        let skipped: Vec<_> = self.expected.iter().skip_while(is_known).take_while(in_gap).copied().collect();
+        for entry in skipped {
             self.begin(entry.epoch, last.map_or(entry.start, |last| last.start.max(entry.start)));
         }
         self.begin(epoch, base);
     }
 
     /// Adds the expected epochs that begin at `log_end`.
-    pub(super) fn reach_end(&mut self, log_end: Offset) {
+    pub(super) fn advance_to_end(&mut self, log_end: Offset) {
         let first = self.expected.partition_point(|entry| entry.start < log_end);
-        for at in first..self.expected.partition_point(|entry| entry.start <= log_end) {
-            self.begin(self.expected[at].epoch, log_end);
+        for index in first..self.expected.partition_point(|entry| entry.start <= log_end) {
+            self.begin(self.expected[index].epoch, log_end);
         }
     }
 
@@ -95,30 +96,30 @@ impl Epochs {
             None if self.last()?.epoch == epoch => log_end,
             None => return None,
         };
-        // Older than all that is known: what it wrote was deleted, and ended at the latest where the first known began.
-        let floor = later.checked_sub(1).and_then(|at| self.entries.get(at));
+        // An epoch older than every entry has had its records deleted. It ended no later than the first entry's start.
+        let floor = later.checked_sub(1).and_then(|index| self.entries.get(index));
         Some(EpochEnd { epoch: floor.map_or(epoch, |floor| floor.epoch), end })
     }
 
-    /// The epoch of the record at this offset.
-    pub(super) fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
+    /// Returns the epoch of the record at `offset`.
+    pub(super) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|entry| entry.start <= offset);
         Some(self.entries.get(after.checked_sub(1)?)?.epoch)
     }
 
-    /// Forgets epochs that began at or after the end of the log. One that began exactly there wrote nothing here; kept,
-    /// it would make a follower ask its leader about it for ever.
+    /// Removes the epochs that start at or after `end`. An epoch that starts exactly at `end` has no records in this
+    /// log, and keeping it would make a follower query its leader for that epoch forever.
     pub(super) fn truncate_end(&mut self, end: Offset) {
         let kept = self.entries.partition_point(|entry| entry.start < end);
         self.dirty |= kept < self.entries.len();
         self.entries.truncate(kept);
     }
 
-    /// Forgets epochs that ended before the start of the log; the one it starts in begins there.
+    /// Removes the epochs that end before `start`, and moves the first remaining epoch's start offset up to `start`.
     pub(super) fn truncate_start(&mut self, start: Offset) {
-        let gone = self.entries.partition_point(|entry| entry.start <= start).saturating_sub(1);
-        self.entries.drain(..gone);
-        self.dirty |= gone > 0;
+        let removed = self.entries.partition_point(|entry| entry.start <= start).saturating_sub(1);
+        self.entries.drain(..removed);
+        self.dirty |= removed > 0;
         if let Some(first) = self.entries.first_mut()
             && first.start < start
         {
@@ -132,20 +133,20 @@ impl Epochs {
         self.entries.clear();
     }
 
-    /// Writes the file if it does not say what memory says. Must happen before a batch of a new epoch is written, or a
-    /// crash of the process could leave batches without a record of where their epoch began.
-    pub(super) fn store(&mut self, folder: &Folder) -> Result<(), LogError> {
+    /// Writes the checkpoint file if the entries changed. Call this before writing the first batch of an epoch, or a
+    /// process crash could leave batches whose epoch has no recorded start offset.
+    pub(super) fn store(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         if self.dirty {
             let text = checkpoint::encode_epochs(&self.entries);
-            self.unsynced = Some(folder.replace(&folder.epochs(), text.as_bytes())?);
+            self.unsynced = Some(dir.replace(&dir.epochs_path(), text.as_bytes())?);
             self.dirty = false;
         }
         Ok(())
     }
 
-    /// What the run before wrote may not be durable: the file will be written and synced once more, and with it the
-    /// names in the folder.
-    pub(super) fn doubt(&mut self) {
+    /// Forces the checkpoint file and its directory to be written and synced again, because the previous process may
+    /// not have synced them.
+    pub(super) fn mark_dirty(&mut self) {
         self.dirty = true;
     }
 
@@ -153,31 +154,31 @@ impl Epochs {
         self.unsynced.as_ref()
     }
 
-    /// That file has become durable.
-    pub(super) fn synced(&mut self, file: &Arc<dyn File>) {
+    /// Records that `file` is durable, unless a newer checkpoint file has been written since.
+    pub(super) fn mark_synced(&mut self, file: &Arc<dyn File>) {
         if self.unsynced.as_ref().is_some_and(|last| Arc::ptr_eq(last, file)) {
             self.unsynced = None;
         }
     }
 }
 
-/// Puts together what the file says and what the batches say that a recovery walks over. Batches are right.
-pub(super) struct EpochsRebuild {
+/// Rebuilds the epoch cache from the checkpoint file and the batches scanned in recovery. Batches take precedence.
+pub(super) struct EpochRebuilder {
     stored: Vec<EpochStart>,
-    rebuilt: Epochs,
-    /// Entries of the file that no batch has confirmed or refuted yet.
+    rebuilt: EpochCache,
+    /// The checkpoint entries that no batch has confirmed or contradicted yet.
     pending: VecDeque<EpochStart>,
-    /// Where the last batch ended.
+    /// The end offset of the last scanned batch.
     end: Offset,
 }
 
-impl EpochsRebuild {
+impl EpochRebuilder {
     pub(super) fn new(stored: Vec<EpochStart>) -> Self {
-        Self { pending: stored.clone().into(), stored, rebuilt: Epochs::default(), end: Offset(0) }
+        Self { pending: stored.clone().into(), stored, rebuilt: EpochCache::default(), end: Offset(0) }
     }
 
-    /// The walk begins here: what the file says of before cannot be judged, and is believed.
-    pub(super) fn walk_from(&mut self, offset: Offset) {
+    /// Starts the scan at `offset`. Earlier checkpoint entries cannot be verified, so they are trusted.
+    pub(super) fn start_scan(&mut self, offset: Offset) {
         while let Some(entry) = self.pending.pop_front_if(|entry| entry.start <= offset) {
             self.rebuilt.begin(entry.epoch, entry.start);
         }
@@ -188,10 +189,10 @@ impl EpochsRebuild {
         self.rebuilt.last().map(|last| last.epoch)
     }
 
-    pub(super) fn batch(&mut self, epoch: LeaderEpoch, base: Offset, next: Offset) {
+    pub(super) fn add_batch(&mut self, epoch: LeaderEpoch, base: Offset, next: Offset) {
         while let Some(entry) = self.pending.pop_front_if(|entry| entry.start <= base) {
-            // Inside a batch no epoch can have begun, and none that is later than the batch after it. But in a gap that
-            // compaction has left, one may have had its records.
+            // Drop an entry that starts inside a batch or is newer than the next batch. An entry in an offset gap is
+            // valid, because compaction may have removed its records.
             if entry.start >= self.end && entry.epoch <= epoch {
                 self.rebuilt.begin(entry.epoch, entry.start);
             }
@@ -200,8 +201,8 @@ impl EpochsRebuild {
         self.end = next;
     }
 
-    /// The epochs of a log that ends here.
-    pub(super) fn finish(mut self, end: Offset) -> Epochs {
+    /// Returns the rebuilt epoch cache for a log that ends at `end`.
+    pub(super) fn finish(mut self, end: Offset) -> EpochCache {
         for entry in self.pending {
             if entry.start == end {
                 self.rebuilt.begin(entry.epoch, entry.start);

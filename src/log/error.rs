@@ -1,4 +1,4 @@
-//! What can go wrong with a log.
+//! The error type of log operations.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,24 +11,24 @@ use crate::base::ids::{LeaderEpoch, Offset};
 pub enum LogError {
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{}: no space is left; nothing was kept of what was to be written", path.display())]
+    #[error("{}: no space left on the device; the write was rolled back", path.display())]
     NoSpace { path: PathBuf },
-    #[error("{}: too many files are open; this process should be allowed more", path.display())]
+    #[error("{}: too many open files; raise the open file limit of this process", path.display())]
     TooManyFiles { path: PathBuf },
-    #[error("{} failed before and takes no more calls: {cause}", folder.display())]
-    Failed { folder: PathBuf, cause: Arc<str> },
-    #[error("{} was removed, with its partition", folder.display())]
-    Removed { folder: PathBuf },
-    #[error("{} is corrupt at byte {position}: {what}", path.display())]
-    Corrupt { path: PathBuf, position: u64, what: String },
-    #[error("{}, line {line}: {what}", path.display())]
-    Malformed { path: PathBuf, line: usize, what: &'static str },
-    #[error("offset {wanted} is not between {start} and {end}")]
-    OffsetOutOfRange { wanted: Offset, start: Offset, end: Offset },
-    #[error("a batch at offset {base} does not continue a log that ends at {end}")]
-    NotNext { base: Offset, end: Offset },
-    #[error("a batch of leader epoch {epoch} cannot follow one of epoch {last}")]
-    EpochGoesBack { epoch: LeaderEpoch, last: LeaderEpoch },
+    #[error("the log in {} is unavailable: {cause}", dir.display())]
+    Failed { dir: PathBuf, cause: Arc<str> },
+    #[error("the log in {} was deleted with its partition", dir.display())]
+    Removed { dir: PathBuf },
+    #[error("{} is corrupt at byte {position}: {reason}", path.display())]
+    Corrupt { path: PathBuf, position: u64, reason: String },
+    #[error("{}, line {line}: {reason}", path.display())]
+    Malformed { path: PathBuf, line: usize, reason: &'static str },
+    #[error("offset {offset} is outside the log's range of {start} to {end}")]
+    OffsetOutOfRange { offset: Offset, start: Offset, end: Offset },
+    #[error("cannot append a batch at offset {base} because the log already ends at offset {end}")]
+    OffsetOverlap { base: Offset, end: Offset },
+    #[error("cannot append leader epoch {epoch} after the newer epoch {last}")]
+    EpochRegression { epoch: LeaderEpoch, last: LeaderEpoch },
 }
 
 impl LogError {
@@ -40,7 +40,7 @@ impl LogError {
         }
     }
 
-    /// Whether the same call may succeed later, on this log.
+    /// Returns whether the same call on the same log may succeed later.
     pub fn is_retriable(&self) -> bool {
         matches!(self, Self::NoSpace { .. } | Self::TooManyFiles { .. })
     }

@@ -1,142 +1,147 @@
-//! Making a log durable, without its mutex.
+//! Flushes a log to disk without holding the partition mutex during the sync.
 
 use std::sync::Arc;
 
-use super::folder::Folder;
+use super::folder::SegmentDir;
 use super::segment::Segment;
 use super::{Log, LogError};
 use crate::base::disk::File;
 use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 
-/// What must be synced so that a log is durable up to its end as it was then. A worker runs it; the log is then told
-/// by [`super::Log::finish_flush`], or by [`super::Log::fail`].
+/// The files and directories to sync to make a log durable up to a given offset.
+///
+/// A worker runs the flush, then reports the result with [`super::Log::finish_flush`] or [`super::Log::fail`].
 #[must_use = "a flush does nothing until it is run"]
 pub struct Flush {
-    pub(super) folder: Folder,
+    pub(super) dir: SegmentDir,
     pub(super) files: Vec<Arc<dyn File>>,
-    /// The file of epochs, if it was written since.
+    /// The leader epoch checkpoint, if it has unsynced changes.
     pub(super) epochs: Option<Arc<dyn File>>,
-    /// Names in the folder changed since.
-    pub(super) sync_names: bool,
-    /// The folder itself is not durable yet.
-    pub(super) sync_root: bool,
-    pub(super) names: u64,
+    /// Whether the partition directory must be synced, because files were created, renamed or deleted.
+    pub(super) sync_dir: bool,
+    /// Whether the creation of the partition directory must be made durable too.
+    pub(super) sync_parent: bool,
+    pub(super) dir_changes: u64,
     pub(super) end: Offset,
     pub(super) generation: u64,
 }
 
 impl Flush {
-    /// The offset up to which the log will be durable.
+    /// Returns the offset up to which the log is durable after this flush.
     pub fn end(&self) -> Offset {
         self.end
     }
 
     pub fn is_empty(&self) -> bool {
-        self.files.is_empty() && self.epochs.is_none() && !self.sync_names && !self.sync_root
+        self.files.is_empty() && self.epochs.is_none() && !self.sync_dir && !self.sync_parent
     }
 
-    /// Waits for the device. An error is final: the log must be failed, and nothing of this be synced again; but not if
-    /// too many files are open, since then no sync has failed.
+    /// Syncs the files and directories, blocking on the disk.
+    ///
+    /// After an error, the caller must mark the log as failed and must not retry. The exception is
+    /// [`LogError::TooManyFiles`], which does not mean that a sync failed.
     pub fn run(&self) -> Result<(), LogError> {
-        if Mutant::FlushWithoutSync.lives() {
+        if Mutant::FlushWithoutSync.is_enabled() {
             return Ok(());
         }
         for file in self.files.iter().chain(&self.epochs) {
-            file.sync_data().map_err(LogError::io(&self.folder.path))?;
+            file.sync_data().map_err(LogError::io(&self.dir.path))?;
         }
-        match self.sync_folder() {
-            // Its partition was removed meanwhile: nothing is left that a name could lead to.
-            Err(_) if self.folder.disk.is_revoked() => Ok(()),
+        match self.sync_dirs() {
+            // The partition was deleted during the flush, so there is no directory left to sync.
+            Err(_) if self.dir.disk.is_revoked() => Ok(()),
             synced => synced,
         }
     }
 
-    fn sync_folder(&self) -> Result<(), LogError> {
-        match (self.sync_root, self.sync_names) {
-            (true, _) => self.folder.root(),
-            (false, true) => self.folder.sync(),
+    fn sync_dirs(&self) -> Result<(), LogError> {
+        match (self.sync_parent, self.sync_dir) {
+            (true, _) => self.dir.sync_creation(),
+            (false, true) => self.dir.sync(),
             (false, false) => Ok(()),
         }
     }
 }
 
 impl Log {
-    /// What to sync so that the log is durable up to its end as it is now.
+    /// Prepares a flush that makes the log durable up to its current end offset.
     pub fn begin_flush(&mut self) -> Result<Flush, LogError> {
-        self.check()?;
-        self.guard(|log| log.flush(false))
+        self.check_usable()?;
+        self.guard_write(|log| log.prepare_flush(false))
     }
 
-    /// A flush has run, without error.
+    /// Records a successful flush. Advances the recovery point unless the log was truncated during the flush.
     pub fn finish_flush(&mut self, flush: &Flush) {
-        self.names_synced = self.names_synced.max(flush.names);
-        self.is_rooted |= flush.sync_root;
+        self.dir_changes_synced = self.dir_changes_synced.max(flush.dir_changes);
+        self.is_dir_durable |= flush.sync_parent;
         if let Some(file) = &flush.epochs {
-            self.epochs.synced(file);
+            self.epochs.mark_synced(file);
         }
         if flush.generation == self.generation {
             self.recovery_point = self.recovery_point.max(flush.end);
         }
     }
 
-    /// Writes out what is only in memory. What it hands back makes the log durable with its indexes, so that a clean
-    /// stop needs no recovery even if the machine stops, too. The log takes no more calls.
+    /// Writes in-memory state to the files and closes the log, which then rejects all calls. The returned flush also
+    /// syncs the indexes, so a clean shutdown needs no recovery even after a power loss.
     pub fn close(&mut self) -> Result<Flush, LogError> {
-        self.check()?;
-        let (active, folder) = self.active();
-        active.seal(folder)?;
-        let flush = self.flush(true)?;
-        self.failed = Some("it was closed".into());
+        self.check_usable()?;
+        let (active, dir) = self.active();
+        active.seal(dir)?;
+        let flush = self.prepare_flush(true)?;
+        self.failed = Some("the log was closed".into());
         Ok(flush)
     }
 
-    /// The segment that ends at the recovery point belongs to what must be synced, too: its indexes were completed when
-    /// it was sealed, and that may have been after its last flush.
+    /// Returns the index of the first segment to sync. A segment that ends at the recovery point is included, because
+    /// its indexes were completed when it was sealed, possibly after its last flush.
     pub(super) fn first_unflushed(&self) -> usize {
         self.segments.partition_point(|segment| segment.base() < self.recovery_point).saturating_sub(1)
     }
 
-    fn flush(&mut self, closing: bool) -> Result<Flush, LogError> {
-        // Nothing was ever written: not even an epoch is worth a file, of which there would be one per partition.
-        let is_blank = self.names == self.names_synced && self.log_end == Offset(0);
-        if !is_blank {
-            self.epochs.store(&self.folder)?;
+    fn prepare_flush(&mut self, closing: bool) -> Result<Flush, LogError> {
+        // Skip the epoch checkpoint of a log that was never written, to avoid one file per empty partition.
+        let is_unused = self.dir_changes == self.dir_changes_synced && self.log_end == Offset(0);
+        if !is_unused {
+            self.epochs.store(&self.dir)?;
         }
         let mut files = Vec::new();
         let first = self.first_unflushed();
         let active = self.segments.len() - 1;
-        for (at, segment) in self.segments.iter_mut().enumerate().skip(first) {
+        for (index, segment) in self.segments.iter_mut().enumerate().skip(first) {
             let due = closing || self.log_end > self.recovery_point;
             if due && segment.size() > 0 {
-                files.extend(segment.files(&self.folder, at < active || closing)?);
+                files.extend(segment.files_to_sync(&self.dir, index < active || closing)?);
             }
         }
         Ok(Flush {
-            folder: self.folder.clone(),
+            dir: self.dir.clone(),
             files,
             epochs: self.epochs.unsynced().cloned(),
-            sync_names: (closing && !is_blank) || self.names > self.names_synced || self.epochs.unsynced().is_some(),
-            sync_root: !self.is_rooted && !is_blank,
-            names: self.names,
+            sync_dir: (closing && !is_unused)
+                || self.dir_changes > self.dir_changes_synced
+                || self.epochs.unsynced().is_some(),
+            sync_parent: !self.is_dir_durable && !is_unused,
+            dir_changes: self.dir_changes,
             end: self.log_end,
             generation: self.generation,
         })
     }
 
-    /// Whether everything that was written is known to be durable.
+    /// Returns whether all writes are known to be durable.
     pub fn is_flushed(&self) -> bool {
         self.recovery_point >= self.log_end && self.epochs.unsynced().is_none()
     }
 
-    /// Gives back memory and descriptors, for a partition that has not been used for a while. Flush it before: as long
-    /// as something is not durable, its file stays open, or an error of the device could go unseen.
+    /// Frees the memory and file descriptors of an idle partition. Flush the log first: files with unsynced data stay
+    /// open, because closing them could hide a disk error.
     pub fn release(&mut self) -> Result<(), LogError> {
-        self.check()?;
+        self.check_usable()?;
         self.tail.clear();
-        self.guard(|log| {
-            let (active, folder) = log.active();
-            if active.size() > 0 { active.store(folder) } else { Ok(()) }
+        self.guard_write(|log| {
+            let (active, dir) = log.active();
+            if active.size() > 0 { active.store(dir) } else { Ok(()) }
         })?;
         let flushed = self.recovery_point;
         let ends: Vec<Offset> = self.segments.iter().skip(1).map(Segment::base).chain([self.log_end]).collect();

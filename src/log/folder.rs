@@ -1,4 +1,4 @@
-//! The folder of one partition: the names in it, and the small file that says whose it is.
+//! Manages the files in a partition directory, including `partition.metadata`, which holds the topic id.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -6,83 +6,82 @@ use std::sync::Arc;
 
 use super::LogError;
 use super::revocable::RevocableDisk;
-use crate::base::disk::{Disk, File, Open};
+use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::{Offset, TopicId, UUID_TEXT_LEN};
 
-pub(super) const METADATA: &str = "partition.metadata";
-/// What that file says before the id of the topic.
-pub(super) const METADATA_HEAD: &str = "version: 0\ntopic_id: ";
-pub(super) const EPOCHS: &str = "leader-epoch-checkpoint";
+pub(super) const METADATA_FILE: &str = "partition.metadata";
+/// The text that precedes the topic id in `partition.metadata`.
+pub(super) const METADATA_PREFIX: &str = "version: 0\ntopic_id: ";
+pub(super) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 
-/// What a file of a segment holds.
+/// The type of a segment file, which determines its extension.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub(super) enum FileKind {
     Log,
     OffsetIndex,
     TimeIndex,
-    /// The transaction index.
-    Aborted,
+    TxnIndex,
     Snapshot,
 }
 
-impl Kind {
-    pub(super) const ALL: [Self; 5] = [Self::Log, Self::OffsetIndex, Self::TimeIndex, Self::Aborted, Self::Snapshot];
-    pub(super) const SEGMENT: [Self; 4] = [Self::Log, Self::OffsetIndex, Self::TimeIndex, Self::Aborted];
+impl FileKind {
+    pub(super) const ALL: [Self; 5] = [Self::Log, Self::OffsetIndex, Self::TimeIndex, Self::TxnIndex, Self::Snapshot];
+    pub(super) const SEGMENT: [Self; 4] = [Self::Log, Self::OffsetIndex, Self::TimeIndex, Self::TxnIndex];
 
     fn suffix(self) -> &'static str {
         match self {
             Self::Log => "log",
             Self::OffsetIndex => "index",
             Self::TimeIndex => "timeindex",
-            Self::Aborted => "txnindex",
+            Self::TxnIndex => "txnindex",
             Self::Snapshot => "snapshot",
         }
     }
 }
 
-/// What the names of files end with that compaction is writing, and of those that are about to be a segment.
+/// Suffixes of files that compaction is still writing, and of finished files that are about to replace a segment.
 pub(super) const CLEANED: &str = ".cleaned";
 pub(super) const SWAP: &str = ".swap";
 
-/// A partition's folder on a disk.
+/// The directory that holds the segment files of one partition.
 #[derive(Clone)]
-pub(super) struct Folder {
+pub(super) struct SegmentDir {
     pub disk: Arc<RevocableDisk>,
     pub path: Arc<Path>,
-    /// What the names of segments' files end with here.
+    /// An extra suffix for segment file names: empty, `.cleaned` or `.swap`.
     suffix: &'static str,
 }
 
-/// The offsets that files in a folder are named by, in ascending order.
+/// The base offsets of the files in a partition directory, by file type and in ascending order.
 #[derive(Default)]
-pub(super) struct Names {
+pub(super) struct DirListing {
     pub logs: Vec<Offset>,
     pub offset_indexes: Vec<Offset>,
     pub time_indexes: Vec<Offset>,
-    pub aborted: Vec<Offset>,
+    pub txn_indexes: Vec<Offset>,
     pub snapshots: Vec<Offset>,
 }
 
-impl Folder {
+impl SegmentDir {
     pub(super) fn new(disk: Arc<dyn Disk>, path: &Path) -> Self {
         Self { disk: Arc::new(RevocableDisk::new(disk)), path: path.into(), suffix: "" }
     }
 
-    /// Whether this is still the folder of the partition that it was opened for.
+    /// Returns an error if the partition was deleted, since the path may now belong to a new partition.
     pub(super) fn check(&self) -> Result<(), LogError> {
-        if self.disk.is_revoked() { Err(LogError::Removed { folder: self.path.to_path_buf() }) } else { Ok(()) }
+        if self.disk.is_revoked() { Err(LogError::Removed { dir: self.path.to_path_buf() }) } else { Ok(()) }
     }
 
-    /// The same folder with other names in it.
+    /// Returns a handle to the same directory that appends `suffix` to segment file names.
     pub(super) fn with_suffix(&self, suffix: &'static str) -> Self {
         Self { suffix, ..self.clone() }
     }
 
-    pub(super) fn file(&self, base: Offset, kind: Kind) -> PathBuf {
+    pub(super) fn file_path(&self, base: Offset, kind: FileKind) -> PathBuf {
         self.path.join(format!("{:020}.{}{}", base.0, kind.suffix(), self.suffix))
     }
 
-    /// A whole file; none if there is none.
+    /// Reads a whole file. Returns `None` if the file does not exist.
     pub(super) fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, LogError> {
         let disk: &dyn Disk = &*self.disk;
         disk.read(path).map_err(LogError::io(path))
@@ -92,128 +91,128 @@ impl Folder {
         self.disk.rename(from, to).map_err(LogError::io(from))
     }
 
-    /// The files of cleaned segments that are about to take their place.
-    pub(super) fn staged(&self) -> Result<Vec<(Offset, Kind)>, LogError> {
+    /// Lists the `.swap` files, which hold compacted segments that are about to replace the originals.
+    pub(super) fn list_swap_files(&self) -> Result<Vec<(Offset, FileKind)>, LogError> {
         let mut staged = Vec::new();
         for entry in self.disk.list(&self.path).map_err(LogError::io(&self.path))? {
             let Some(name) = entry.name.to_str().and_then(|name| name.strip_suffix(SWAP)) else { continue };
             let Some((base, suffix)) = parse_name(name) else { continue };
-            staged.extend(Kind::ALL.into_iter().find(|kind| kind.suffix() == suffix).map(|kind| (base, kind)));
+            staged.extend(FileKind::ALL.into_iter().find(|kind| kind.suffix() == suffix).map(|kind| (base, kind)));
         }
         Ok(staged)
     }
 
-    pub(super) fn open(&self, base: Offset, kind: Kind, how: Open) -> Result<Arc<dyn File>, LogError> {
-        let path = self.file(base, kind);
-        self.disk.open(&path, how).map_err(LogError::io(path))
+    pub(super) fn open(&self, base: Offset, kind: FileKind, mode: OpenMode) -> Result<Arc<dyn File>, LogError> {
+        let path = self.file_path(base, kind);
+        self.disk.open(&path, mode).map_err(LogError::io(path))
     }
 
-    /// Removes a file that may be gone already.
-    pub(super) fn remove(&self, base: Offset, kind: Kind) -> Result<(), LogError> {
-        let path = self.file(base, kind);
-        remove_if_there(&*self.disk, &path).map_err(LogError::io(path))
+    /// Deletes a segment file, if it exists.
+    pub(super) fn remove(&self, base: Offset, kind: FileKind) -> Result<(), LogError> {
+        let path = self.file_path(base, kind);
+        remove_if_exists(&*self.disk, &path).map_err(LogError::io(path))
     }
 
-    /// Renames the file to what `remove_leftovers` will remove; answers with its new name, if it was there.
-    pub(super) fn retire(&self, base: Offset, kind: Kind) -> Result<Option<PathBuf>, LogError> {
-        let path = self.file(base, kind);
-        let mut retired = path.clone().into_os_string();
-        retired.push(".deleted");
-        let retired = PathBuf::from(retired);
-        match self.disk.rename(&path, &retired) {
-            Ok(()) => Ok(Some(retired)),
+    /// Adds the `.deleted` suffix to a segment file. Returns the new path, or `None` if the file does not exist.
+    pub(super) fn mark_deleted(&self, base: Offset, kind: FileKind) -> Result<Option<PathBuf>, LogError> {
+        let path = self.file_path(base, kind);
+        let mut deleted = path.clone().into_os_string();
+        deleted.push(".deleted");
+        let deleted = PathBuf::from(deleted);
+        match self.disk.rename(&path, &deleted) {
+            Ok(()) => Ok(Some(deleted)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(LogError::io(path)(error)),
         }
     }
 
-    /// Makes names durable that were created, renamed or removed.
+    /// Syncs the directory, which makes file creations, renames and deletions durable.
     pub(super) fn sync(&self) -> Result<(), LogError> {
-        self.disk.sync_folder(&self.path).map_err(LogError::io(&self.path))
+        self.disk.sync_dir(&self.path).map_err(LogError::io(&self.path))
     }
 
-    /// What is in the folder; leftovers of deletions and replacements that a crash cut short are removed.
-    pub(super) fn names(&self) -> Result<Names, LogError> {
-        let mut names = Names::default();
+    /// Lists the segment files, and deletes temporary files left by interrupted deletions and replacements.
+    pub(super) fn list_files(&self) -> Result<DirListing, LogError> {
+        let mut listing = DirListing::default();
         for entry in self.disk.list(&self.path).map_err(LogError::io(&self.path))? {
             let Some(name) = entry.name.to_str() else { continue };
             if name.ends_with(".deleted") || name.ends_with(".tmp") || name.ends_with(CLEANED) {
                 let path = self.path.join(name);
-                remove_if_there(&*self.disk, &path).map_err(LogError::io(path))?;
+                remove_if_exists(&*self.disk, &path).map_err(LogError::io(path))?;
                 continue;
             }
             let Some((base, suffix)) = parse_name(name) else { continue };
-            match Kind::ALL.into_iter().find(|kind| kind.suffix() == suffix) {
-                Some(Kind::Log) => names.logs.push(base),
-                Some(Kind::OffsetIndex) => names.offset_indexes.push(base),
-                Some(Kind::TimeIndex) => names.time_indexes.push(base),
-                Some(Kind::Aborted) => names.aborted.push(base),
-                Some(Kind::Snapshot) => names.snapshots.push(base),
+            match FileKind::ALL.into_iter().find(|kind| kind.suffix() == suffix) {
+                Some(FileKind::Log) => listing.logs.push(base),
+                Some(FileKind::OffsetIndex) => listing.offset_indexes.push(base),
+                Some(FileKind::TimeIndex) => listing.time_indexes.push(base),
+                Some(FileKind::TxnIndex) => listing.txn_indexes.push(base),
+                Some(FileKind::Snapshot) => listing.snapshots.push(base),
                 None => {}
             }
         }
-        let Names { logs, offset_indexes, time_indexes, aborted, snapshots } = &mut names;
-        for list in [logs, offset_indexes, time_indexes, aborted, snapshots] {
+        let DirListing { logs, offset_indexes, time_indexes, txn_indexes, snapshots } = &mut listing;
+        for list in [logs, offset_indexes, time_indexes, txn_indexes, snapshots] {
             list.sort_unstable();
         }
-        Ok(names)
+        Ok(listing)
     }
 
-    /// Replaces a file in one step, for the process; sync the file and the folder to make that so for the machine.
+    /// Replaces a file atomically. Sync the file and the directory to make the change survive a power loss.
     pub(super) fn replace(&self, path: &Path, bytes: &[u8]) -> Result<Arc<dyn File>, LogError> {
         let write = || {
-            let fresh = path.with_extension("tmp");
-            let file = self.disk.open(&fresh, Open::Create)?;
+            let temp = path.with_extension("tmp");
+            let file = self.disk.open(&temp, OpenMode::Create)?;
             file.set_len(0)?;
             file.write_at(&[IoSlice::new(bytes)], 0)?;
-            self.disk.rename(&fresh, path)?;
+            self.disk.rename(&temp, path)?;
             Ok(file)
         };
         write().map_err(LogError::io(path))
     }
 
-    pub(super) fn epochs(&self) -> PathBuf {
-        self.path.join(EPOCHS)
+    pub(super) fn epochs_path(&self) -> PathBuf {
+        self.path.join(EPOCHS_FILE)
     }
 
-    /// Makes the folder of a new partition; `root` makes it durable.
+    /// Creates the directory of a new partition. Call `root` to make it durable.
     ///
-    /// Files in a folder without a topic id are left over, from a crash of the machine or from `disown`: they are
-    /// removed, so that they cannot come back behind what is written next.
+    /// Existing files are leftovers from a machine crash or from `remove_topic_id`. They are deleted so that stale data
+    /// cannot reappear after new writes.
     pub(super) fn create(&self, topic: TopicId) -> Result<(), LogError> {
         let create = || {
             match self.disk.list(&self.path) {
-                Ok(left) if !left.is_empty() => self.disk.remove_folder(&self.path)?,
+                Ok(entries) if !entries.is_empty() => self.disk.remove_dir(&self.path)?,
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            self.disk.create_folder(&self.path)?;
-            let file = self.disk.open(&self.path.join(METADATA), Open::CreateNew)?;
-            file.write_at(&[IoSlice::new(format!("{METADATA_HEAD}{topic}\n").as_bytes())], 0)
+            self.disk.create_dir(&self.path)?;
+            let file = self.disk.open(&self.path.join(METADATA_FILE), OpenMode::CreateNew)?;
+            file.write_at(&[IoSlice::new(format!("{METADATA_PREFIX}{topic}\n").as_bytes())], 0)
         };
         create().map_err(LogError::io(&self.path))
     }
 
-    /// Makes durable that there is this folder, and whose it is.
-    pub(super) fn root(&self) -> Result<(), LogError> {
-        let root = || {
-            self.disk.open(&self.path.join(METADATA), Open::Write)?.sync_data()?;
-            self.disk.sync_folder(&self.path)?;
-            self.disk.sync_folder(self.path.parent().expect("a partition's folder lies in a log dir"))
+    /// Makes the directory and its topic id durable by syncing `partition.metadata`, the directory and its parent.
+    pub(super) fn sync_creation(&self) -> Result<(), LogError> {
+        let sync = || {
+            self.disk.open(&self.path.join(METADATA_FILE), OpenMode::Write)?.sync_data()?;
+            self.disk.sync_dir(&self.path)?;
+            self.disk.sync_dir(self.path.parent().expect("a partition directory has a parent"))
         };
-        root().map_err(LogError::io(&self.path))
+        sync().map_err(LogError::io(&self.path))
     }
 }
 
-/// The topic that a partition's folder belongs to; none if that is not said there, or not whole because of a crash.
-/// Kafka ends the file without a line break.
-pub(super) fn topic_id(disk: &dyn Disk, folder: &Path) -> Result<Option<TopicId>, LogError> {
-    let path = folder.join(METADATA);
+/// Reads the topic id of a partition directory. Returns `None` if the file is missing or a crash left it incomplete.
+/// Accepts a file without a trailing newline, as Kafka writes it.
+pub(super) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicId>, LogError> {
+    let path = dir.join(METADATA_FILE);
     let Some(bytes) = disk.read(&path).map_err(LogError::io(&path))? else { return Ok(None) };
-    // A crash may have come between its length and its bytes, or between those.
+    // A crash can persist the file's length without all of its contents, which leaves trailing zeros.
     let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    let (head, written) = (METADATA_HEAD.as_bytes(), &bytes[..written]);
-    let malformed = |line, what| Err(LogError::Malformed { path: path.clone(), line, what });
+    let (head, written) = (METADATA_PREFIX.as_bytes(), &bytes[..written]);
+    let malformed = |line, reason| Err(LogError::Malformed { path: path.clone(), line, reason });
     let Some(id) = written.strip_prefix(head).map(<[u8]>::trim_ascii_end) else {
         let is_unfinished = head.starts_with(written);
         return if is_unfinished { Ok(None) } else { malformed(1, "expected version 0 and a topic_id") };
@@ -221,14 +220,14 @@ pub(super) fn topic_id(disk: &dyn Disk, folder: &Path) -> Result<Option<TopicId>
     match std::str::from_utf8(id).ok().and_then(|id| id.parse().ok()) {
         Some(id) => Ok(Some(id)),
         None if id.len() < UUID_TEXT_LEN => Ok(None),
-        None => malformed(2, "this is not a topic id"),
+        None => malformed(2, "invalid topic id"),
     }
 }
 
-/// Removes the topic id of a folder, durably: what is left in it is deleted when a partition is made there again.
-pub(super) fn disown(disk: &dyn Disk, folder: &Path) -> Result<(), LogError> {
-    let disowned = remove_if_there(disk, &folder.join(METADATA)).and_then(|()| disk.sync_folder(folder));
-    disowned.map_err(LogError::io(folder))
+/// Durably deletes a directory's topic id. The other files are deleted when a partition is next created there.
+pub(super) fn remove_topic_id(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
+    let removed = remove_if_exists(disk, &dir.join(METADATA_FILE)).and_then(|()| disk.sync_dir(dir));
+    removed.map_err(LogError::io(dir))
 }
 
 fn parse_name(name: &str) -> Option<(Offset, &str)> {
@@ -239,7 +238,7 @@ fn parse_name(name: &str) -> Option<(Offset, &str)> {
     Some((Offset(digits.parse().ok()?), suffix))
 }
 
-fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -1,20 +1,20 @@
-//! A disk in memory for the tests of logs: it can fill up, tear a write, die at any call, and lose what was not synced.
+//! An in-memory disk for log tests. It can fill up, tear a write, crash at any call, and lose unsynced data.
 //!
-//! When the power goes, changes of names survive up to some moment, as a journal keeps them; of the bytes of a file
-//! that were not synced, anything may survive.
+//! After a power loss, a prefix of the unsynced directory changes survives, as on a journaling file system. Any part of
+//! a file's unsynced bytes may survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::base::disk::{BootId, Disk, Entry, File, Lock, Open, Space};
+use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 use crate::base::ids::Uuid;
 
-/// xorshift: the same run for the same seed, everywhere.
-pub(super) struct Random(u64);
+/// A xorshift random number generator, which yields the same sequence for a seed on every platform.
+pub(super) struct TestRng(u64);
 
-impl Random {
+impl TestRng {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -32,37 +32,39 @@ impl Random {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct MemoryDisk(Arc<Mutex<State>>);
+pub(super) struct MemoryDisk(Arc<Mutex<DiskState>>);
 
 #[derive(Default)]
-struct State {
-    folders: BTreeSet<PathBuf>,
+struct DiskState {
+    dirs: BTreeSet<PathBuf>,
     names: BTreeMap<PathBuf, usize>,
     durable_names: BTreeMap<PathBuf, usize>,
-    /// Changes of names that no sync has made durable, oldest first.
-    pending: Vec<Change>,
-    files: Vec<Content>,
-    /// Calls that changed something, and at which of them the process dies, perhaps half-way through a write.
+    /// The directory changes that have not been synced yet, oldest first.
+    pending: Vec<DirChange>,
+    files: Vec<FileContent>,
+    /// The number of mutating calls so far.
     calls: usize,
-    death: Option<(usize, bool)>,
-    /// Bytes that can still be written before the disk is full, and before it dies in the middle of a write.
-    room: Option<usize>,
-    life: Option<usize>,
-    /// Pages are never in memory.
+    /// The call at which the process crashes, and whether a write is torn by the crash.
+    crash_point: Option<(usize, bool)>,
+    /// The number of bytes that can still be written before the disk is full.
+    free_bytes: Option<usize>,
+    /// The number of bytes that can still be written before the disk fails in the middle of a write.
+    write_budget: Option<usize>,
+    /// Whether every read misses the page cache.
     cold: bool,
 }
 
 #[derive(Clone)]
-enum Change {
+enum DirChange {
     Add(PathBuf, usize),
     Remove(PathBuf),
     Rename(PathBuf, PathBuf),
 }
 
-impl Change {
-    fn is_in(&self, folder: &Path) -> bool {
+impl DirChange {
+    fn is_in(&self, dir: &Path) -> bool {
         let (Self::Add(path, _) | Self::Remove(path) | Self::Rename(path, _)) = self;
-        path.parent() == Some(folder)
+        path.parent() == Some(dir)
     }
 
     fn apply(&self, names: &mut BTreeMap<PathBuf, usize>) {
@@ -82,99 +84,99 @@ impl Change {
     }
 }
 
-impl State {
-    /// Counts a call that changes something; an error from the one on at which the process dies.
-    fn call(&mut self) -> io::Result<()> {
+impl DiskState {
+    /// Counts a mutating call. Fails if the crash point has been reached.
+    fn count_call(&mut self) -> io::Result<()> {
         self.calls += 1;
-        match self.death {
-            Some((at, _)) if self.calls >= at => Err(io::Error::other("the process is dead")),
+        match self.crash_point {
+            Some((at, _)) if self.calls >= at => Err(io::Error::other("simulated process crash")),
             _ => Ok(()),
         }
     }
 
-    fn change(&mut self, change: Change) {
-        change.apply(&mut self.names);
-        self.pending.push(change);
+    fn record_change(&mut self, record_change: DirChange) {
+        record_change.apply(&mut self.names);
+        self.pending.push(record_change);
     }
 }
 
 #[derive(Clone, Default)]
-struct Content {
+struct FileContent {
     bytes: Vec<u8>,
     durable: Vec<u8>,
 }
 
-struct Handle {
+struct MemoryFile {
     disk: MemoryDisk,
     file: usize,
 }
 
 impl MemoryDisk {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no test panics with the disk locked")
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.0.lock().expect("the disk mutex is poisoned")
     }
 
-    /// From now on so many bytes fit, or any number again.
-    pub(super) fn limit(&self, room: Option<usize>) {
-        self.state().room = room;
+    /// Sets the free space in bytes. `None` means unlimited.
+    pub(super) fn set_free_bytes(&self, free_bytes: Option<usize>) {
+        self.state().free_bytes = free_bytes;
     }
 
-    /// After so many more bytes nothing is written any more, as if the process had been killed; or all is well again.
-    pub(super) fn die_after(&self, life: Option<usize>) {
-        self.state().life = life;
+    /// Fails all writes after `write_budget` more bytes, as if the process had been killed. `None` clears the fault.
+    pub(super) fn crash_after_bytes(&self, write_budget: Option<usize>) {
+        self.state().write_budget = write_budget;
     }
 
-    /// How many calls have changed something.
+    /// Returns the number of mutating calls so far.
     pub(super) fn calls(&self) -> usize {
         self.state().calls
     }
 
-    /// The process dies at this call, counted from now; if that is a write, half of it may be done. `None`: it lives
-    /// on.
-    pub(super) fn die_at(&self, call: Option<usize>, tearing: bool) {
+    /// Crashes the process after `call` more calls, halfway through a write if `tear_write` is set. `None` clears the
+    /// fault.
+    pub(super) fn crash_at(&self, call: Option<usize>, tear_write: bool) {
         let mut state = self.state();
-        state.death = call.map(|call| (state.calls + 1 + call, tearing));
+        state.crash_point = call.map(|call| (state.calls + 1 + call, tear_write));
     }
 
-    pub(super) fn chill(&self, cold: bool) {
+    pub(super) fn set_cold(&self, cold: bool) {
         self.state().cold = cold;
     }
 
-    /// Changes one byte without a call of the log, as a failing disk does.
-    pub(super) fn damage(&self, path: &Path, at: usize) {
+    /// Corrupts one byte of a file, as a failing disk would.
+    pub(super) fn corrupt_byte(&self, path: &Path, position: usize) {
         let mut state = self.state();
         let file = state.names[path];
         let content = &mut state.files[file];
-        content.bytes[at] ^= 0x55;
-        if let Some(byte) = content.durable.get_mut(at) {
+        content.bytes[position] ^= 0x55;
+        if let Some(byte) = content.durable.get_mut(position) {
             *byte ^= 0x55;
         }
     }
 
-    /// Changes a file without a call of the log: bits, its length, or a stretch that becomes that of another file.
-    pub(super) fn spoil(&self, random: &mut Random) {
+    /// Corrupts a random file by changing bytes, changing its length, or copying in a range of another file.
+    pub(super) fn corrupt_random_file(&self, rng: &mut TestRng) {
         let mut state = self.state();
         let files: Vec<usize> = state.names.values().copied().collect();
-        let other = state.files[files[random.below(files.len())]].bytes.clone();
-        let bytes = &mut state.files[files[random.below(files.len())]].bytes;
-        let at = random.below(bytes.len());
-        match random.below(6) {
-            0 | 1 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << random.below(8)),
+        let other = state.files[files[rng.below(files.len())]].bytes.clone();
+        let bytes = &mut state.files[files[rng.below(files.len())]].bytes;
+        let at = rng.below(bytes.len());
+        match rng.below(6) {
+            0 | 1 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << rng.below(8)),
             2 => bytes.truncate(at),
-            3 => bytes.extend(std::iter::repeat_n(random.below(256) as u8, random.below(100))),
-            4 => bytes.iter_mut().skip(at).take(4).for_each(|byte| *byte = [0, 0x7f, 0xff][random.below(3)]),
-            _ => bytes.iter_mut().skip(at).zip(other).take(random.below(64)).for_each(|(byte, new)| *byte = new),
+            3 => bytes.extend(std::iter::repeat_n(rng.below(256) as u8, rng.below(100))),
+            4 => bytes.iter_mut().skip(at).take(4).for_each(|byte| *byte = [0, 0x7f, 0xff][rng.below(3)]),
+            _ => bytes.iter_mut().skip(at).zip(other).take(rng.below(64)).for_each(|(byte, new)| *byte = new),
         }
     }
 
-    /// The power goes: of what was not synced, anything may be there or not.
-    pub(super) fn lose_power(&self, random: &mut Random) {
+    /// Simulates a power loss, which discards a random part of the unsynced changes.
+    pub(super) fn lose_power(&self, rng: &mut TestRng) {
         let mut state = self.state();
         let mut names = state.durable_names.clone();
         let pending = std::mem::take(&mut state.pending);
-        pending[..random.below(pending.len() + 1)].iter().for_each(|change| change.apply(&mut names));
+        pending[..rng.below(pending.len() + 1)].iter().for_each(|change| change.apply(&mut names));
         for content in &mut state.files {
-            content.bytes = survivors(content, random);
+            content.bytes = surviving_bytes(content, rng);
             content.durable.clone_from(&content.bytes);
         }
         state.names.clone_from(&names);
@@ -182,63 +184,63 @@ impl MemoryDisk {
     }
 }
 
-fn survivors(content: &Content, random: &mut Random) -> Vec<u8> {
-    let Content { bytes, durable } = content;
-    if bytes == durable || random.one_in(4) {
+fn surviving_bytes(content: &FileContent, rng: &mut TestRng) -> Vec<u8> {
+    let FileContent { bytes, durable } = content;
+    if bytes == durable || rng.one_in(4) {
         return durable.clone();
     }
     let same = bytes.iter().zip(durable).take_while(|(new, old)| new == old).count();
-    let mut left = bytes[..same + random.below(bytes.len() - same + 1)].to_vec();
-    if random.one_in(3) && left.len() > same {
-        let from = same + random.below(left.len() - same);
-        let to = left.len().min(from + 64);
-        left[from..to].fill(0); // a page that was never written, before one that was
+    let mut kept = bytes[..same + rng.below(bytes.len() - same + 1)].to_vec();
+    if rng.one_in(3) && kept.len() > same {
+        let from = same + rng.below(kept.len() - same);
+        let to = kept.len().min(from + 64);
+        kept[from..to].fill(0); // an unwritten page followed by a written one
     }
-    left
+    kept
 }
 
 impl Disk for MemoryDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.state();
-        let file = match (state.names.get(path), how) {
-            (Some(_), Open::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
+        let file = match (state.names.get(path), mode) {
+            (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(&file), _) => file,
-            (None, Open::Read | Open::Write) => return Err(io::ErrorKind::NotFound.into()),
-            (None, Open::Create | Open::CreateNew) => {
-                if !state.folders.contains(path.parent().expect("a folder")) || state.life == Some(0) {
+            (None, OpenMode::Read | OpenMode::Write) => return Err(io::ErrorKind::NotFound.into()),
+            (None, OpenMode::Create | OpenMode::CreateNew) => {
+                if !state.dirs.contains(path.parent().expect("no parent directory")) || state.write_budget == Some(0) {
                     return Err(io::ErrorKind::NotFound.into());
                 }
-                state.call()?;
-                state.files.push(Content::default());
+                state.count_call()?;
+                state.files.push(FileContent::default());
                 let file = state.files.len() - 1;
-                state.change(Change::Add(path.into(), file));
+                state.record_change(DirChange::Add(path.into(), file));
                 file
             }
         };
-        Ok(Arc::new(Handle { disk: self.clone(), file }))
+        Ok(Arc::new(MemoryFile { disk: self.clone(), file }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let state = self.state();
-        let inside = |path: &PathBuf| path.parent() == Some(folder);
-        let name = |path: &Path| path.file_name().expect("a name").into();
-        let folders = state.folders.iter().filter(|p| inside(p)).map(|p| Entry { name: name(p), is_folder: true });
-        let files = state.names.keys().filter(|p| inside(p)).map(|p| Entry { name: name(p), is_folder: false });
-        let mut entries: Vec<Entry> = folders.chain(files).collect();
+        let inside = |path: &PathBuf| path.parent() == Some(dir);
+        let name = |path: &Path| path.file_name().expect("the path has no file name").into();
+        let dirs = state.dirs.iter().filter(|p| inside(p)).map(|p| DirEntry { name: name(p), is_dir: true });
+        let files = state.names.keys().filter(|p| inside(p)).map(|p| DirEntry { name: name(p), is_dir: false });
+        let mut entries: Vec<DirEntry> = dirs.chain(files).collect();
         entries.sort();
         Ok(entries)
     }
 
-    fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        self.state().folders.extend(folder.ancestors().map(PathBuf::from));
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        self.state().dirs.extend(dir.ancestors().map(PathBuf::from));
         Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.call()?;
-        if state.folders.remove(from) {
-            state.folders.insert(to.into());
+        state.count_call()?;
+        if state.dirs.remove(from) {
+            state.dirs.insert(to.into());
             let moved = |path: PathBuf| path.strip_prefix(from).map_or(path.clone(), |rest| to.join(rest));
             state.names =
                 std::mem::take(&mut state.names).into_iter().map(|(path, file)| (moved(path), file)).collect();
@@ -247,7 +249,7 @@ impl Disk for MemoryDisk {
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change(Change::Rename(from.into(), to.into()));
+        state.record_change(DirChange::Rename(from.into(), to.into()));
         Ok(())
     }
 
@@ -256,48 +258,48 @@ impl Disk for MemoryDisk {
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.call()?;
-        state.change(Change::Remove(path.into()));
+        state.count_call()?;
+        state.record_change(DirChange::Remove(path.into()));
         Ok(())
     }
 
-    fn remove_folder(&self, folder: &Path) -> io::Result<()> {
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.names.retain(|path, _| !path.starts_with(folder));
-        state.folders.retain(|path| !path.starts_with(folder));
+        state.names.retain(|path, _| !path.starts_with(dir));
+        state.dirs.retain(|path| !path.starts_with(dir));
         Ok(())
     }
 
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.call()?;
+        state.count_call()?;
         let (now, later): (Vec<_>, _) =
-            std::mem::take(&mut state.pending).into_iter().partition(|change| change.is_in(folder));
+            std::mem::take(&mut state.pending).into_iter().partition(|change| change.is_in(dir));
         state.pending = later;
         now.iter().for_each(|change| change.apply(&mut state.durable_names));
         Ok(())
     }
 
-    fn lock(&self, _path: &Path) -> io::Result<Box<dyn Lock>> {
-        Err(io::ErrorKind::Unsupported.into()) // a log locks nothing
+    fn lock(&self, _path: &Path) -> io::Result<Box<dyn FileLock>> {
+        Err(io::ErrorKind::Unsupported.into()) // logs never take file locks
     }
 
-    fn space(&self, _path: &Path) -> io::Result<Space> {
-        Ok(Space { free: 0, total: 0 })
+    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
+        Ok(DiskSpace { free: 0, total: 0 })
     }
 
-    fn boot(&self) -> io::Result<BootId> {
+    fn boot_id(&self) -> io::Result<BootId> {
         Ok(BootId(Uuid::ZERO))
     }
 }
 
-impl File for Handle {
+impl File for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         let state = self.disk.state();
         let bytes = &state.files[self.file].bytes;
-        let there = bytes.get(position as usize..).unwrap_or_default();
-        let read = there.len().min(buffer.len());
-        buffer[..read].copy_from_slice(&there[..read]);
+        let available = bytes.get(position as usize..).unwrap_or_default();
+        let read = available.len().min(buffer.len());
+        buffer[..read].copy_from_slice(&available[..read]);
         Ok(read)
     }
 
@@ -311,17 +313,17 @@ impl File for Handle {
     fn write_at(&self, slices: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         let wanted: usize = slices.iter().map(|slice| slice.len()).sum();
-        let alive = state.call();
-        let torn = state.death.is_some_and(|(at, tearing)| tearing && state.calls == at);
+        let alive = state.count_call();
+        let torn = state.crash_point.is_some_and(|(at, tear_write)| tear_write && state.calls == at);
         if alive.is_err() && !torn {
             return alive;
         }
-        let reach = if torn { wanted / 2 } else { wanted };
-        let most = reach.min(state.room.unwrap_or(wanted)).min(state.life.unwrap_or(wanted));
-        let written = &slices.iter().flat_map(|slice| slice.iter().copied()).collect::<Vec<u8>>()[..wanted.min(most)];
-        let is_full = state.room.is_some_and(|room| room < wanted);
-        state.room = state.room.map(|room| room - written.len());
-        state.life = state.life.map(|life| life - written.len());
+        let attempted = if torn { wanted / 2 } else { wanted };
+        let limit = attempted.min(state.free_bytes.unwrap_or(wanted)).min(state.write_budget.unwrap_or(wanted));
+        let written = &slices.iter().flat_map(|slice| slice.iter().copied()).collect::<Vec<u8>>()[..wanted.min(limit)];
+        let is_full = state.free_bytes.is_some_and(|free_bytes| free_bytes < wanted);
+        state.free_bytes = state.free_bytes.map(|free_bytes| free_bytes - written.len());
+        state.write_budget = state.write_budget.map(|write_budget| write_budget - written.len());
         let bytes = &mut state.files[self.file].bytes;
         let (from, to) = (position as usize, position as usize + written.len());
         if !written.is_empty() {
@@ -331,15 +333,15 @@ impl File for Handle {
         match written.len() == wanted {
             true => Ok(()),
             false if is_full => Err(io::ErrorKind::StorageFull.into()),
-            false => Err(io::Error::other("the disk died")),
+            false => Err(io::Error::other("simulated disk failure")),
         }
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.call()?;
-        if state.life == Some(0) {
-            return Err(io::Error::other("the disk died"));
+        state.count_call()?;
+        if state.write_budget == Some(0) {
+            return Err(io::Error::other("simulated disk failure"));
         }
         let content = &mut state.files[self.file];
         content.durable.clone_from(&content.bytes);
@@ -348,9 +350,9 @@ impl File for Handle {
 
     fn set_len(&self, length: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.call()?;
-        if state.life == Some(0) {
-            return Err(io::Error::other("the disk died"));
+        state.count_call()?;
+        if state.write_budget == Some(0) {
+            return Err(io::Error::other("simulated disk failure"));
         }
         state.files[self.file].bytes.resize(length as usize, 0);
         Ok(())

@@ -1,56 +1,55 @@
-//! Logs: the records of partitions on the disk, in Kafka's own files, which Kafka's own tools can read and judge.
+//! Stores partition logs on disk in Kafka's file formats, so that Kafka's own tools can read and verify them.
 //!
 //! ```text
 //!  <log dir>/
-//!    meta.properties                    whose directory this is
-//!    recovery-point-offset-checkpoint   up to where each log is known to be durable
+//!    meta.properties                    the identity of this log directory
+//!    recovery-point-offset-checkpoint   the offset up to which each log is known to be durable
 //!    replication-offset-checkpoint      each partition's high watermark
-//!    log-start-offset-checkpoint        where each log begins, when records before it were deleted
-//!    cleaner-offset-checkpoint          up to where each log has been compacted
-//!    .kafka_cleanshutdown               there only after a clean stop
-//!    last-run.json                      the last run of the broker, by which old copies are detected
-//!    stray/<topic id>/                  replicas of topics that the metadata does not know
+//!    log-start-offset-checkpoint        each log's start offset, if earlier records were deleted
+//!    cleaner-offset-checkpoint          the offset up to which each log has been compacted
+//!    .kafka_cleanshutdown               present only after a clean shutdown
+//!    last-run.json                      the broker's last incarnation, used to detect stale copies
+//!    stray/<topic id>/                  replicas of topics that are not in the cluster metadata
 //!    <topic>-<partition>/
-//!      partition.metadata               the topic's id
-//!      leader-epoch-checkpoint          which epoch began at which offset
-//!      00000000000000000100.log         a segment: batches, byte for byte as they travel; named by its first offset
+//!      partition.metadata               the topic id
+//!      leader-epoch-checkpoint          the start offset of each leader epoch
+//!      00000000000000000100.log         a segment: record batches in wire format, named by its base offset
 //!      00000000000000000100.index       (relative last offset: i32, position: i32) of a batch every 4 KiB
 //!      00000000000000000100.timeindex   (largest timestamp so far: i64, relative last offset of its batch: i32)
-//!      00000000000000000100.txnindex    which transactions were given up whose markers are here, if any were
-//!      00000000000000000100.snapshot    what was known of producers before this offset, every 64 MiB and at each roll
+//!      00000000000000000100.txnindex    aborted transactions whose markers are in this segment, if any
+//!      00000000000000000100.snapshot    producer state before this offset, written every 64 MiB and at each roll
 //! ```
 //!
-//! A [`Log`] is a value without a lock: its owner keeps it behind the partition's short mutex. Under that mutex only
-//! what is cheap happens: an append is one write into the page cache, a read finds out where the batches are. What may
-//! wait for the device is handed out ([`ColdRead`], [`TimestampSearch`], [`AbortedSearch`], [`Flush`], [`Retired`],
-//! [`Compaction`]) to be run by a worker without the mutex.
+//! A [`Log`] has no lock of its own; the partition's mutex protects it. Only cheap work happens under that mutex: an
+//! append is one write to the page cache, and a read only locates the batches. Work that may block on the disk is
+//! returned as a task that a worker runs without the mutex: [`ColdRead`], [`TimestampSearch`], [`AbortedSearch`],
+//! [`Flush`], [`DeletedFiles`] and [`Compaction`].
 //!
 //! Invariants:
-//! - bytes are written once, in order, and never changed; only a truncation takes them back, and compaction leaves
-//!   out what was replaced;
-//! - nothing is acknowledged from user space: when `append` has returned, the bytes survive the process;
-//! - up to the recovery point they survive the machine; there, damage is reported and never repaired by forgetting;
-//! - a log whose write or sync failed takes no more calls (a full disk is no failure: the append is undone);
-//! - nothing that belongs to a removed log touches a file of the next one of its name.
+//! - Data is written once, in order, and never modified. Only truncation and compaction remove it.
+//! - Appends are not buffered in user space: once `append` returns, the data survives a process crash.
+//! - Data below the recovery point survives a machine crash. Corruption there is reported, never truncated.
+//! - After a failed write or sync, the log rejects all calls. A full disk only rolls back the append.
+//! - A deleted log and its tasks never touch the files of a new partition with the same name.
 //!
-//! Absent on purpose: who may write, the high watermark, producers and their transactions (the replica's); when to
-//! delete or flush (the broker's); memory maps: a page fault blocks a reactor and an IO error becomes a signal;
-//! descriptors, buffers and index entries of idle partitions.
+//! The replica handles write permission, the high watermark, producers and transactions. The broker decides when to
+//! delete and flush. Files are not memory-mapped, because a page fault would block a reactor and an I/O error would
+//! become a signal. Idle partitions hold no file descriptors, buffers or index entries.
 //!
-//! Reading order: the log, what it is made of, how it comes back, the folder around it.
+//! Start reading at `partition_log.rs`, then `segment.rs`, `recovery.rs` and `dirs.rs`.
 
 mod error;
 pub use error::LogError;
 
 mod partition_log;
-pub use partition_log::{Appended, Log};
+pub use partition_log::{AppendInfo, Log};
 
 mod options;
 pub use options::LogOptions;
 
 mod read;
 mod reader;
-pub use reader::{ColdRead, Located, Read, ReadRequest, Reading, Slice};
+pub use reader::{ColdRead, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest};
 
 mod wait;
 
@@ -58,16 +57,16 @@ mod flush;
 pub use flush::Flush;
 
 mod trim;
-pub use trim::Retired;
+pub use trim::DeletedFiles;
 
 mod retention;
 pub use retention::Retention;
 
 mod compaction;
-pub use compaction::{Brief, Cleaned, Compaction, CompactionRules, Dirt, LastBatch, Step};
+pub use compaction::{CleanedSegment, CleanerConfig, CleanerInput, Compaction, CompactionStep, DirtyRange, LastBatch};
 
 mod timestamps;
-pub use timestamps::{Found, TimestampSearch};
+pub use timestamps::{TimestampMatch, TimestampSearch};
 
 mod epochs;
 pub use epochs::{EpochEnd, EpochStart};
@@ -82,7 +81,7 @@ mod tail;
 mod time_index;
 
 mod recovery;
-pub use recovery::{Cut, Known, LastShutdown, Opened, Visitor};
+pub use recovery::{LastShutdown, ProducerVisitor, RecoveredLog, RecoveryParams, TruncatedTail};
 
 mod scan;
 
@@ -96,7 +95,7 @@ mod folder;
 mod revocable;
 
 mod dirs;
-pub use dirs::{DirMeta, LogDir, Offsets, PartitionFolder};
+pub use dirs::{CheckpointKind, DirMeta, LogDir, PartitionDirEntry};
 mod strays;
 pub use strays::{StrayOffsets, StrayOrigin};
 

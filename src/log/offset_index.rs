@@ -1,21 +1,21 @@
-//! The offset index: `<base>.index`. Every 4 KiB of log, where a batch lies.
+//! The offset index (`<base>.index`), which maps an offset to a file position about every 4 KiB of log.
 
 use bytes::Buf;
 
-use super::folder::Kind;
-use super::index::Entry;
+use super::folder::FileKind;
+use super::index::IndexEntry;
 use crate::base::ids::Offset;
 
-/// Where a batch lies, by its last offset.
+/// The last offset of a batch and the batch's position in the segment file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct OffsetEntry {
     pub last_offset: Offset,
     pub position: u32,
 }
 
-impl Entry for OffsetEntry {
+impl IndexEntry for OffsetEntry {
     const SIZE: usize = 8;
-    const KIND: Kind = Kind::OffsetIndex;
+    const KIND: FileKind = FileKind::OffsetIndex;
 
     fn encode(&self, base: Offset, out: &mut Vec<u8>) {
         out.extend(((self.last_offset.0 - base.0) as i32).to_be_bytes());

@@ -1,19 +1,19 @@
-//! What a topic's settings mean for its logs.
+//! The topic configuration that applies to a partition log.
 
-/// How a log is kept; Kafka's settings of a topic, but for the last.
+/// The settings of a log. All except `tail_bytes` are Kafka topic configurations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogOptions {
     /// `segment.bytes`
     pub segment_bytes: u32,
     /// `segment.ms`
     pub segment_ms: i64,
-    /// `segment.jitter.ms`: a segment rolls so much sooner at most, each by another part of it.
+    /// `segment.jitter.ms`: the maximum jitter subtracted from `segment.ms` for each segment.
     pub segment_jitter_ms: i64,
     /// `index.interval.bytes`
     pub index_interval_bytes: u32,
     /// `segment.index.bytes`
-    pub index_bytes_max: u32,
-    /// How much of the end of the log is kept in memory.
+    pub max_index_bytes: u32,
+    /// The maximum size of the in-memory cache of recently appended batches.
     pub tail_bytes: usize,
 }
 
@@ -24,7 +24,7 @@ impl Default for LogOptions {
             segment_ms: 7 * 24 * 3_600_000,
             segment_jitter_ms: 0,
             index_interval_bytes: 4096,
-            index_bytes_max: 10 << 20,
+            max_index_bytes: 10 << 20,
             tail_bytes: 1 << 20,
         }
     }

@@ -1,33 +1,33 @@
-//! A log's owner, as far as a log needs one: it knows which transactions are open. For tests.
+//! Tracks open transactions in log tests, in place of the partition's producer state.
 
 use std::collections::BTreeMap;
 
-use super::{Log, LogError, ProducerEntry, Visitor};
+use super::{Log, LogError, ProducerEntry, ProducerVisitor};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::record::{AbortedTransaction, Batch, BatchHeader, EndTxnMarker, TxnOutcome};
 
-/// Where those transactions began that are open.
+/// The first offset of each producer's open transaction.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Owner(BTreeMap<ProducerId, Offset>);
+pub(super) struct TxnTracker(BTreeMap<ProducerId, Offset>);
 
-impl Owner {
-    /// These batches were appended.
+impl TxnTracker {
+    /// Tracks the appended batches and adds any aborted transactions to the log's transaction index.
     pub fn on_appended(&mut self, log: &mut Log, batches: &[Batch]) -> Result<(), LogError> {
         for batch in batches {
-            if let Some(aborted) = self.batch(batch.header(), EndTxnMarker::of(batch)) {
+            if let Some(aborted) = self.visit_batch(batch.header(), EndTxnMarker::from_batch(batch)) {
                 log.add_aborted(aborted)?;
             }
         }
         Ok(())
     }
 
-    /// Where the first of them began.
+    /// Returns the first offset of the oldest open transaction.
     pub fn first_open(&self) -> Option<Offset> {
         self.0.values().copied().min()
     }
 
-    /// What a snapshot has to say of them.
+    /// Returns the open transactions as producer snapshot entries.
     pub fn entries(&self) -> Vec<ProducerEntry> {
         let entry = |(id, first): (&ProducerId, &Offset)| ProducerEntry {
             id: *id,
@@ -43,12 +43,12 @@ impl Owner {
     }
 }
 
-impl Visitor for Owner {
-    fn producers(&mut self, _at: Offset, producers: Vec<ProducerEntry>) {
+impl ProducerVisitor for TxnTracker {
+    fn visit_snapshot(&mut self, _at: Offset, producers: Vec<ProducerEntry>) {
         self.0 = producers.iter().filter_map(|producer| Some((producer.id, producer.txn_start?))).collect();
     }
 
-    fn batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction> {
+    fn visit_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction> {
         let (producer, last) = (header.producer_id, header.base_offset);
         if !header.attributes.is_control() {
             if header.attributes.is_transactional() {

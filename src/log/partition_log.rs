@@ -1,17 +1,16 @@
-//! One partition's log: what it is, and how it grows.
+//! Defines [`Log`], the log of one partition, and implements appends, segment rolls and leader epochs.
 //!
-//! Invariants: there is always a last segment, the active one, and only it is written to; segments, epochs and tail
-//! cache agree on where the log ends whenever a call returns; after a failure, or once the partition was removed, no
-//! call does anything.
+//! A log always has an active segment, which is the last one and the only one written to. Between calls, the segments,
+//! leader epochs and tail cache agree on the log end offset. A failed or deleted log rejects all calls.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use super::epochs::{EpochEnd, EpochStart, Epochs};
-use super::folder::{self, Folder};
-use super::reader::{ReadRequest, Source};
-use super::segment::{Incoming, Segment};
-use super::tail::Tail;
+use super::epochs::{EpochCache, EpochEnd, EpochStart};
+use super::folder::{self, SegmentDir};
+use super::reader::{ReadRequest, SegmentView};
+use super::segment::{AppendSummary, Segment};
+use super::tail::TailCache;
 use super::{LogError, LogOptions};
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
@@ -19,57 +18,57 @@ use crate::base::ids::{LeaderEpoch, LogEnd, Offset, TopicId};
 use crate::base::mutants::Mutant;
 use crate::record::{Batch, BatchHeader};
 
-/// Between two snapshots of producers in a segment: what a recovery walks over for their sake, in milliseconds.
+/// The number of bytes between producer snapshots in a segment. Recovery replays this much in milliseconds.
 const SNAPSHOT_INTERVAL_BYTES: u64 = if cfg!(test) { 2_000 } else { 64 << 20 };
 
-/// What an append did.
+/// The result of a successful append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Appended {
+pub struct AppendInfo {
     pub base: Offset,
     pub last: Offset,
     pub bytes: u64,
-    /// The append started a new segment at `base`. The owner should flush the earlier segments and write a producer
-    /// snapshot at `base`.
+    /// Whether the append started a new segment at `base`. If so, the caller should flush the earlier segments and
+    /// write a producer snapshot at `base`.
     pub rolled: bool,
-    /// The owner should write a producer snapshot at the log end, to bound the replay after a crash.
+    /// Whether the caller should write a producer snapshot at the log end, to bound the replay after a crash.
     pub snapshot_due: bool,
 }
 
 /// A partition's log.
 pub struct Log {
-    pub(super) folder: Folder,
+    pub(super) dir: SegmentDir,
     pub(super) options: LogOptions,
-    /// Oldest first.
+    /// The segments, oldest first.
     pub(super) segments: Vec<Segment>,
-    pub(super) epochs: Epochs,
-    pub(super) tail: Tail,
-    /// Where producer snapshots lie, in ascending order.
+    pub(super) epochs: EpochCache,
+    pub(super) tail: TailCache,
+    /// The offsets of the producer snapshots, in ascending order.
     pub(super) snapshots: Vec<Offset>,
-    /// How much was appended since the last of them.
+    /// The number of bytes appended since the last producer snapshot.
     pub(super) since_snapshot: u64,
     pub(super) log_start: Offset,
     pub(super) log_end: Offset,
     pub(super) recovery_point: Offset,
-    /// Up to where the log has been compacted.
+    /// The offset up to which the log has been compacted.
     pub(super) cleaned_to: Offset,
-    /// Up to where a pass of compaction has begun to work.
+    /// The offset up to which a compaction pass has started to rewrite the log.
     pub(super) cleaning_to: Offset,
-    /// Cleaned segments that are about to take their place.
+    /// The base offsets of compacted segments that are about to replace the originals.
     pub(super) staged: Vec<Offset>,
-    /// Counts truncations: a flush that was begun before one says nothing about what was written after it.
+    /// A truncation counter. A flush that started before a truncation must not advance the recovery point.
     pub(super) generation: u64,
-    /// Counts changes of names in the folder, and which of them are known to be durable.
-    pub(super) names: u64,
-    pub(super) names_synced: u64,
-    /// The folder, and whose it is, survive the machine: nothing else here does before that.
-    pub(super) is_rooted: bool,
+    /// The number of file creations, renames and deletions in the directory, and how many of them are durable.
+    pub(super) dir_changes: u64,
+    pub(super) dir_changes_synced: u64,
+    /// Whether the directory and its topic id are durable. Until then, no data survives a machine crash.
+    pub(super) is_dir_durable: bool,
     pub(super) failed: Option<Arc<str>>,
 }
 
 impl Log {
-    /// Makes the log of a new partition, empty. It becomes durable with its first flush: before that there is nothing
-    /// to lose, and many are made at once. The log dir's checkpoints must no longer speak of an older partition of
-    /// this name.
+    /// Creates the empty log of a new partition. Nothing is synced until the first flush, because an empty log has no
+    /// data to lose and many are created at once. The caller must first remove any older partition with this name from
+    /// the log directory's checkpoints.
     pub fn create(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -77,18 +76,18 @@ impl Log {
         options: LogOptions,
         now: WallMillis,
     ) -> Result<Self, LogError> {
-        let folder = Folder::new(disk, path);
-        folder.create(topic)?;
-        Ok(Self::empty(folder, options, Offset(0), now))
+        let dir = SegmentDir::new(disk, path);
+        dir.create(topic)?;
+        Ok(Self::empty(dir, options, Offset(0), now))
     }
 
-    pub(super) fn empty(folder: Folder, options: LogOptions, start: Offset, now: WallMillis) -> Self {
+    pub(super) fn empty(dir: SegmentDir, options: LogOptions, start: Offset, now: WallMillis) -> Self {
         Self {
-            folder,
+            dir,
             options,
             segments: vec![Segment::empty(start, now)],
-            epochs: Epochs::default(),
-            tail: Tail::new(options.tail_bytes),
+            epochs: EpochCache::default(),
+            tail: TailCache::new(options.tail_bytes),
             snapshots: Vec::new(),
             since_snapshot: 0,
             log_start: start,
@@ -98,61 +97,61 @@ impl Log {
             cleaning_to: start,
             staged: Vec::new(),
             generation: 0,
-            names: 0,
-            names_synced: 0,
-            is_rooted: false,
+            dir_changes: 0,
+            dir_changes_synced: 0,
+            is_dir_durable: false,
             failed: None,
         }
     }
 
-    /// The topic whose partition lies in this folder; none if a crash came before that was durable.
-    pub fn topic_id(disk: &dyn Disk, folder: &Path) -> Result<Option<TopicId>, LogError> {
-        folder::topic_id(disk, folder)
+    /// Reads the topic id of a partition directory. Returns `None` if a crash occurred before the id was durable.
+    pub fn topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicId>, LogError> {
+        folder::read_topic_id(disk, dir)
     }
 
-    /// Returns the last leader epoch and the end offset, by which elections compare replicas.
+    /// Returns the last leader epoch and the end offset, which elections use to compare replicas.
     pub fn end_with_epoch(&self) -> LogEnd {
         let offset = self.log_end();
         let last_epoch = self.epochs().iter().rfind(|epoch| epoch.start <= offset);
-        LogEnd { epoch: last_epoch.map_or(LogEnd::EMPTY.epoch, |it| it.epoch), offset }
+        LogEnd { epoch: last_epoch.map_or(LogEnd::EMPTY.epoch, |entry| entry.epoch), offset }
     }
 
-    /// Where the log lies.
-    pub fn folder(&self) -> &Path {
-        &self.folder.path
+    /// Returns the path of the partition directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir.path
     }
 
-    /// The first offset that may be read.
+    /// Returns the first readable offset.
     pub fn log_start(&self) -> Offset {
         self.log_start
     }
 
-    /// Where the active segment begins: what lies before is closed.
+    /// Returns the base offset of the active segment. All earlier segments are sealed.
     pub fn active_base(&self) -> Offset {
         self.segments.last().map_or(self.log_end, Segment::base)
     }
 
-    /// The offset that the next record gets.
+    /// Returns the offset that the next appended record will get.
     pub fn log_end(&self) -> Offset {
         self.log_end
     }
 
-    /// Up to where the log survives the machine.
+    /// Returns the offset up to which the log survives a machine crash.
     pub fn recovery_point(&self) -> Offset {
         self.recovery_point
     }
 
-    /// How many bytes the segments have.
+    /// Returns the total size of the segments, in bytes.
     pub fn size(&self) -> u64 {
         self.segments.iter().map(Segment::size).sum()
     }
 
-    /// How much memory the tail cache takes.
+    /// Returns the size of the tail cache, in bytes.
     pub fn tail_bytes(&self) -> usize {
         self.tail.bytes()
     }
 
-    /// The segments, oldest first: the offset of each, its bytes, and its largest timestamp, if any has one.
+    /// Returns the base offset, size and largest timestamp of each segment, oldest first.
     pub fn segments(&self) -> impl Iterator<Item = (Offset, u64, Option<WallMillis>)> {
         self.segments.iter().map(|segment| {
             let largest = segment.largest().map(|entry| entry.timestamp);
@@ -160,22 +159,27 @@ impl Log {
         })
     }
 
-    /// New settings of the topic. They hold from the next append on.
+    /// Updates the topic settings, which take effect with the next append.
     pub fn set_options(&mut self, options: LogOptions) {
         self.tail.set_budget(options.tail_bytes);
         self.options = options;
     }
 
-    /// Keeps so much of the end of the log in memory from now on, up to what the settings allow.
-    pub fn keep_tail(&mut self, bytes_max: usize) {
-        self.tail.set_budget(bytes_max.min(self.options.tail_bytes));
+    /// Limits the tail cache to `max_bytes` or the configured size, whichever is smaller.
+    pub fn limit_tail_cache(&mut self, max_bytes: usize) {
+        self.tail.set_budget(max_bytes.min(self.options.tail_bytes));
     }
 
-    /// Appends as leader: gives the batches the next offsets and this epoch, and writes them all at once, or none.
+    /// Appends batches as the leader, assigning them offsets and `epoch`. Writes either all batches or none.
     ///
-    /// Full disks are told by [`LogError::NoSpace`] and leave the log as it was. Every other error fails it.
-    pub fn append(&mut self, batches: &mut [Batch], epoch: LeaderEpoch, now: WallMillis) -> Result<Appended, LogError> {
-        self.check()?;
+    /// A full disk returns [`LogError::NoSpace`] and leaves the log unchanged. Other I/O errors fail the log.
+    pub fn append(
+        &mut self,
+        batches: &mut [Batch],
+        epoch: LeaderEpoch,
+        now: WallMillis,
+    ) -> Result<AppendInfo, LogError> {
+        self.check_usable()?;
         self.check_epoch(epoch)?;
         let mut next = self.log_end;
         for batch in &mut *batches {
@@ -185,131 +189,132 @@ impl Log {
         self.write(batches, now)
     }
 
-    /// Appends as follower: batches that a leader gave offsets and epochs, the first of which must not begin before the
-    /// end of the log. Compaction leaves gaps between batches.
+    /// Appends batches that already have the leader's offsets and epochs. The first batch must not start before the log
+    /// end offset. Gaps between batches are allowed, because compaction creates them.
     ///
-    /// A log without records may begin inside the first batch, as its leader's does when records were deleted up to
-    /// there: it gets that batch whole.
-    pub fn append_as_follower(&mut self, batches: &[Batch], now: WallMillis) -> Result<Appended, LogError> {
-        self.check()?;
-        let first = batches.first().map(Batch::header).filter(|first| self.begins_inside(first));
+    /// As an exception, an empty log may start in the middle of the first batch, which is then stored in full. This
+    /// happens when records were deleted up to that offset on the leader.
+    pub fn append_as_follower(&mut self, batches: &[Batch], now: WallMillis) -> Result<AppendInfo, LogError> {
+        self.check_usable()?;
+        let first = batches.first().map(Batch::header).filter(|first| self.starts_inside(first));
         let mut next = first.map_or(self.log_end, |first| first.base_offset);
         let mut epoch = self.epochs.last().map_or(LeaderEpoch(-1), |last| last.epoch);
         for header in batches.iter().map(Batch::header) {
             if header.base_offset < next {
-                return Err(LogError::NotNext { base: header.base_offset, end: next });
+                return Err(LogError::OffsetOverlap { base: header.base_offset, end: next });
             }
             if header.leader_epoch < epoch {
-                return Err(LogError::EpochGoesBack { epoch: header.leader_epoch, last: epoch });
+                return Err(LogError::EpochRegression { epoch: header.leader_epoch, last: epoch });
             }
             (next, epoch) = (header.next_offset(), header.leader_epoch);
         }
         if let Some(first) = first {
-            self.move_begin(first.base_offset, now)?;
+            self.rebase_empty_log(first.base_offset, now)?;
         }
         let appended = self.write(batches, now)?;
-        self.epochs.reach_end(self.log_end);
+        self.epochs.advance_to_end(self.log_end);
         self.store_epochs();
         Ok(appended)
     }
 
-    fn begins_inside(&self, batch: &BatchHeader) -> bool {
+    fn starts_inside(&self, batch: &BatchHeader) -> bool {
         let is_inside = batch.base_offset < self.log_end && self.log_end < batch.next_offset();
         is_inside && self.log_start == self.log_end && self.size() == 0
     }
 
-    fn write(&mut self, batches: &[Batch], now: WallMillis) -> Result<Appended, LogError> {
-        assert!(!batches.is_empty(), "an append must have a batch");
-        let incoming = Incoming::of(batches);
+    fn write(&mut self, batches: &[Batch], now: WallMillis) -> Result<AppendInfo, LogError> {
+        assert!(!batches.is_empty(), "an append must contain at least one batch");
+        let summary = AppendSummary::from_batches(batches);
         let base = self.log_end;
-        let rolled = match self.guard(|log| log.write_batches(batches, &incoming, now)) {
+        let rolled = match self.guard_write(|log| log.write_batches(batches, &summary, now)) {
             Ok(rolled) => rolled,
             Err(error) => {
-                self.epochs.truncate_end(base.plus(1)); // those that would have begun after the first batch
+                self.epochs.truncate_end(base.plus(1)); // drop the epochs that start after the first batch
                 return Err(error);
             }
         };
-        self.log_end = incoming.last_offset.plus(1);
+        self.log_end = summary.last_offset.plus(1);
         for batch in batches {
             self.tail.push(batch);
         }
         self.store_indexes_if_due();
-        self.since_snapshot += incoming.bytes;
+        self.since_snapshot += summary.bytes;
         let snapshot_due = !rolled && self.since_snapshot >= SNAPSHOT_INTERVAL_BYTES;
-        Ok(Appended { base, last: incoming.last_offset, bytes: incoming.bytes, rolled, snapshot_due })
+        Ok(AppendInfo { base, last: summary.last_offset, bytes: summary.bytes, rolled, snapshot_due })
     }
 
-    fn write_batches(&mut self, batches: &[Batch], incoming: &Incoming, now: WallMillis) -> Result<bool, LogError> {
+    fn write_batches(&mut self, batches: &[Batch], summary: &AppendSummary, now: WallMillis) -> Result<bool, LogError> {
         let options = self.options;
-        let (active, folder) = self.active();
-        if active.must_roll(folder, incoming, &options, now)? {
-            self.begin_segment(now)?;
+        let (active, dir) = self.active();
+        if active.should_roll(dir, summary, &options, now)? {
+            self.start_segment(now)?;
         }
         for header in batches.iter().map(Batch::header) {
-            self.epochs.reach(header.leader_epoch, header.base_offset.max(self.log_start));
+            self.epochs.advance_to_batch(header.leader_epoch, header.base_offset.max(self.log_start));
         }
-        self.epochs.store(&self.folder)?;
+        self.epochs.store(&self.dir)?;
 
-        let (active, folder) = self.active();
+        let (active, dir) = self.active();
         let is_first = active.size() == 0;
-        active.write(folder, batches, &options)?;
-        self.names += u64::from(is_first);
-        // Not with the roll itself, after which the disk may have been full.
+        active.write(dir, batches, &options)?;
+        self.dir_changes += u64::from(is_first);
+        // Report the roll with the segment's first write, since a full disk can fail the append that rolled.
         Ok(is_first && self.segments.len() > 1)
     }
 
-    /// A failure here costs only time after a crash, and the next call tries again: the batches are written.
+    /// Writes buffered index entries when they are due. An error does not fail the append, because the batches are
+    /// already written. A retriable error only slows down recovery, and the next append retries.
     fn store_indexes_if_due(&mut self) {
-        let (active, folder) = self.active();
+        let (active, dir) = self.active();
         if active.is_store_due()
-            && let Err(error) = active.store(folder)
+            && let Err(error) = active.store(dir)
             && !error.is_retriable()
         {
             self.fail(&error);
         }
     }
 
-    /// Begins a new segment now, unless the active one is empty; retention can then delete the one before it.
+    /// Starts a new segment unless the active one is empty, so that retention can delete the previous one.
     pub fn roll(&mut self, now: WallMillis) -> Result<(), LogError> {
-        self.check()?;
+        self.check_usable()?;
         if self.active().0.size() == 0 {
             return Ok(());
         }
-        self.guard(|log| log.begin_segment(now))
+        self.guard_write(|log| log.start_segment(now))
     }
 
-    fn begin_segment(&mut self, now: WallMillis) -> Result<(), LogError> {
-        let (active, folder) = self.active();
-        active.seal(folder)?;
+    fn start_segment(&mut self, now: WallMillis) -> Result<(), LogError> {
+        let (active, dir) = self.active();
+        active.seal(dir)?;
         let mut segment = Segment::empty(self.log_end, now);
-        segment.open(&self.folder)?;
+        segment.open(&self.dir)?;
         self.segments.push(segment);
-        self.names += 1;
+        self.dir_changes += 1;
         Ok(())
     }
 
-    /// The epochs of the leaders whose records are here, oldest first.
+    /// Returns the leader epochs of this log and their start offsets, oldest first.
     pub fn epochs(&self) -> &[EpochStart] {
         self.epochs.entries()
     }
 
-    /// The epochs of what lies from this offset on: what a follower must be told that is about to copy it. Its batches
-    /// say nothing of an epoch whose records compaction has removed.
+    /// Returns the leader epochs from `offset` onwards, for a follower that is about to replicate from there. The
+    /// follower cannot derive them from the batches, because compaction may have removed all records of an epoch.
     pub fn epochs_from(&self, offset: Offset) -> Vec<EpochStart> {
-        self.epochs.from(offset).to_vec()
+        self.epochs.entries_from(offset).to_vec()
     }
 
-    /// Prepares to copy from a leader whose epochs, from the end of this log on, are `epochs`. They replace the epochs
-    /// without records at the end of this log, because the next record may belong to an earlier one.
+    /// Prepares to replicate from a leader whose epochs, from this log's end offset onwards, are `epochs`. They replace
+    /// any empty epochs at the end of this log, because the next record may belong to an earlier epoch.
     pub fn expect_epochs(&mut self, epochs: Vec<EpochStart>) {
         self.epochs.truncate_end(self.log_end);
         self.epochs.set_expected(epochs);
-        self.epochs.reach_end(self.log_end);
+        self.epochs.advance_to_end(self.log_end);
     }
 
     /// Starts a leader epoch at the log end, in memory only. It replaces earlier epochs that have no records.
     pub fn begin_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), LogError> {
-        self.check()?;
+        self.check_usable()?;
         self.check_epoch(epoch)?;
         self.expect_epochs(Vec::new());
         self.epochs.begin(epoch, self.log_end);
@@ -325,48 +330,51 @@ impl Log {
         }
     }
 
-    /// An error fails the log, unless the disk is full. The next append or flush then tries again.
+    /// Writes the leader epoch checkpoint. An error fails the log, except on a full disk, where the next append or
+    /// flush retries.
     fn store_epochs(&mut self) {
-        if self.check().is_ok() {
-            drop(self.guard(|log| log.epochs.store(&log.folder)));
+        if self.check_usable().is_ok() {
+            drop(self.guard_write(|log| log.epochs.store(&log.dir)));
         }
     }
 
-    /// The last epoch not after this one, and the offset after its last record; none for an epoch later than all here.
+    /// Returns the largest epoch up to `epoch` and its end offset, or `None` if `epoch` is newer than all known ones.
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
         self.epochs.end_of(epoch, self.log_end)
     }
 
-    /// The epoch of the record at an offset.
+    /// Returns the leader epoch of the record at `offset`.
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.epochs.at(offset)
+        self.epochs.epoch_at(offset)
     }
 
-    /// An IO error that the caller met in what this log handed out. The log takes no more calls.
+    /// Marks the log as failed after an I/O error in one of its tasks, such as a flush. Later calls are rejected.
     pub fn fail(&mut self, cause: &LogError) {
         self.failed.get_or_insert_with(|| cause.to_string().into());
     }
 
-    /// Why the log takes no more calls, if it has failed.
-    pub fn why_failed(&self) -> Option<&Arc<str>> {
+    /// Returns the reason why the log rejects calls, if it has failed.
+    pub fn failure_reason(&self) -> Option<&Arc<str>> {
         self.failed.as_ref()
     }
 
-    /// The partition is removed, and its folder will be next. From now on neither this log nor anything that it has
-    /// handed out finds a file by its name: that may soon be the name of another partition's file.
+    /// Marks the partition as deleted, before its directory is removed. From now on, neither the log nor its tasks can
+    /// access files by path, because a new partition may reuse the same paths.
     pub fn mark_removed(&self) {
-        if !Mutant::RemovedLogGoesOn.lives() {
-            self.folder.disk.revoke();
+        if !Mutant::RemovedLogGoesOn.is_enabled() {
+            self.dir.disk.revoke();
         }
     }
 
     pub fn is_removed(&self) -> bool {
-        self.folder.disk.is_revoked()
+        self.dir.disk.is_revoked()
     }
 
-    /// Runs what adds to files. After an error it is unknown what they hold, so the log fails; but not when a disk is
-    /// full.
-    pub(super) fn guard<T>(&mut self, change: impl FnOnce(&mut Self) -> Result<T, LogError>) -> Result<T, LogError> {
+    /// Runs a write and fails the log on a non-retriable error, because the file contents are then unknown.
+    pub(super) fn guard_write<T>(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
         change(self).inspect_err(|error| {
             if !error.is_retriable() {
                 self.fail(error);
@@ -374,25 +382,25 @@ impl Log {
         })
     }
 
-    /// Runs what takes away. If that stops half-way the log fails, whatever the reason.
-    pub(super) fn guard_all<T>(
+    /// Runs an operation that removes data. Any error fails the log, because the removal may be incomplete.
+    pub(super) fn guard_removal<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         change(self).inspect_err(|error| self.fail(error))
     }
 
-    pub(super) fn check(&self) -> Result<(), LogError> {
-        self.folder.check()?;
+    pub(super) fn check_usable(&self) -> Result<(), LogError> {
+        self.dir.check()?;
         match &self.failed {
-            Some(cause) => Err(LogError::Failed { folder: self.folder.path.to_path_buf(), cause: Arc::clone(cause) }),
+            Some(cause) => Err(LogError::Failed { dir: self.dir.path.to_path_buf(), cause: Arc::clone(cause) }),
             None => Ok(()),
         }
     }
 
     fn check_epoch(&self, epoch: LeaderEpoch) -> Result<(), LogError> {
         match self.epochs.last() {
-            Some(last) if epoch < last.epoch => Err(LogError::EpochGoesBack { epoch, last: last.epoch }),
+            Some(last) if epoch < last.epoch => Err(LogError::EpochRegression { epoch, last: last.epoch }),
             _ => Ok(()),
         }
     }
@@ -404,26 +412,26 @@ impl Log {
         Ok(())
     }
 
-    pub(super) fn out_of_range(&self, wanted: Offset) -> LogError {
-        LogError::OffsetOutOfRange { wanted, start: self.log_start, end: self.log_end }
+    pub(super) fn out_of_range(&self, offset: Offset) -> LogError {
+        LogError::OffsetOutOfRange { offset, start: self.log_start, end: self.log_end }
     }
 
-    pub(super) fn active(&mut self) -> (&mut Segment, &Folder) {
-        (self.segments.last_mut().expect("a log has an active segment"), &self.folder)
+    pub(super) fn active(&mut self) -> (&mut Segment, &SegmentDir) {
+        (self.segments.last_mut().expect("a log always has an active segment"), &self.dir)
     }
 
-    /// Which segment holds an offset.
-    pub(super) fn segment_of(&self, offset: Offset) -> usize {
+    /// Returns the index of the segment that contains `offset`.
+    pub(super) fn segment_index(&self, offset: Offset) -> usize {
         self.segments.partition_point(|segment| segment.base() <= offset).saturating_sub(1)
     }
 
-    pub(super) fn source(&mut self, request: &ReadRequest) -> Result<Source, LogError> {
-        self.source_in(self.segment_of(request.from), request)
+    pub(super) fn view(&mut self, request: &ReadRequest) -> Result<SegmentView, LogError> {
+        self.view_at(self.segment_index(request.from), request)
     }
 
-    pub(super) fn source_in(&mut self, at: usize, request: &ReadRequest) -> Result<Source, LogError> {
-        let next = self.segments.get(at + 1).map_or(self.log_end, Segment::base);
-        self.segments[at].source(&self.folder, request, next)
+    pub(super) fn view_at(&mut self, index: usize, request: &ReadRequest) -> Result<SegmentView, LogError> {
+        let next = self.segments.get(index + 1).map_or(self.log_end, Segment::base);
+        self.segments[index].view(&self.dir, request, next)
     }
 }
 

@@ -1,32 +1,32 @@
-//! The first step of a read: finding out where the batches lie. Nothing is read from files yet.
+//! The first step of a read, which picks the tail cache or a segment under the mutex without reading any file.
 
-use super::reader::{COPY_BYTES_MAX, ColdRead, ReadRequest, Reading, Slice};
+use super::reader::{ColdRead, LogRead, LogSlice, MAX_COPY_BYTES, ReadRequest};
 use super::{Log, LogError};
 
 impl Log {
-    /// Finds out where to read: in memory, or in a file. Reads nothing yet.
-    pub fn read(&mut self, request: &ReadRequest) -> Result<Reading, LogError> {
-        self.check()?;
+    /// Starts a read from the tail cache or from a segment. Does not read any file yet.
+    pub fn read(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
+        self.check_usable()?;
         self.check_range(request.from)?;
         if request.from >= request.until || request.from >= self.log_end {
-            return Ok(Reading::Here(Slice::empty(request.from)));
+            return Ok(LogRead::Memory(LogSlice::empty(request.from)));
         }
         if let Some(slice) = self.tail.read(request) {
-            return Ok(Reading::Here(slice));
+            return Ok(LogRead::Memory(slice));
         }
-        let source = self.source(request)?;
-        Ok(Reading::Stored(ColdRead { source, request: *request }))
+        let source = self.view(request)?;
+        Ok(LogRead::File(ColdRead { view: source, request: *request }))
     }
 
-    /// Like `read`, but for callers that only send the batches on: memory is given only if that is the whole answer,
-    /// and small.
-    pub fn locate(&mut self, request: &ReadRequest) -> Result<Reading, LogError> {
-        let few = ReadRequest { bytes_max: request.bytes_max.min(COPY_BYTES_MAX), ..*request };
-        match self.read(&few)? {
-            Reading::Here(slice) if few == *request || slice.next >= request.until.min(self.log_end) => {
-                Ok(Reading::Here(slice))
+    /// Starts a read for a caller that only forwards the batches. Uses the tail cache only if the result is small and
+    /// complete.
+    pub fn locate(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
+        let capped = ReadRequest { max_bytes: request.max_bytes.min(MAX_COPY_BYTES), ..*request };
+        match self.read(&capped)? {
+            LogRead::Memory(slice) if capped == *request || slice.next >= request.until.min(self.log_end) => {
+                Ok(LogRead::Memory(slice))
             }
-            _ => Ok(Reading::Stored(ColdRead { source: self.source(request)?, request: *request })),
+            _ => Ok(LogRead::File(ColdRead { view: self.view(request)?, request: *request })),
         }
     }
 }

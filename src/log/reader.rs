@@ -1,10 +1,9 @@
-//! Reads: whole batches from an offset on, from cached pages or, on a worker, from the device.
+//! Reads record batches from a segment, either from the page cache or, on a worker, from the disk.
 //!
-//! A caller that looks at batches, or frames them anew, reads them. One that only sends them on is told where they lie,
-//! so that they need not come to this process at all: then no more is read than indexes and a few headers, to find both
-//! ends.
+//! Callers that inspect or re-frame batches get the bytes. Callers that only forward batches get a file range for a
+//! zero-copy send, which only requires reading the index and a few batch headers.
 //!
-//! Invariants: an answer holds whole batches only, as they lie on the disk, without those from the bound on.
+//! A result contains only complete batches, exactly as stored, that end before the request's `until` offset.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,214 +12,221 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::LogError;
-use super::index::Floor;
+use super::index::IndexLookup;
 use super::offset_index::OffsetEntry;
 use super::wait::Wait;
 use crate::base::disk::{File, FileRange};
 use crate::base::ids::Offset;
 use crate::record::{BatchHeader, HEADER_LEN};
 
-/// Headers are looked for in windows of this size: an index interval and a header.
+/// The read size when scanning for batch headers: one index interval plus one header.
 const WINDOW_BYTES: usize = 4096 + HEADER_LEN;
 
-/// Up to here it costs less to copy batches than to have the system send them from the file: one call less.
-pub(super) const COPY_BYTES_MAX: usize = if cfg!(test) { 256 } else { 32 * 1024 };
+/// The size up to which copying batches is cheaper than a zero-copy send, which takes an extra system call.
+pub(super) const MAX_COPY_BYTES: usize = if cfg!(test) { 256 } else { 32 * 1024 };
 
-/// How far headers are walked for the sake of a larger answer, where the index has no entry near its end.
-const WALK_BYTES_MAX: u64 = if cfg!(test) { 512 } else { 64 * 1024 };
+/// The maximum distance to scan past the last usable index entry when looking for the end of a read.
+const MAX_SCAN_BYTES: u64 = if cfg!(test) { 512 } else { 64 * 1024 };
 
-/// What is to be read.
+/// The offset range and size limit of a log read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadRequest {
     pub from: Offset,
-    /// Batches that reach this offset are not for the reader: the high watermark, the last stable or log end offset.
+    /// The exclusive upper bound: the high watermark, last stable offset or log end offset.
     pub until: Offset,
-    pub bytes_max: usize,
-    /// Give one batch, if there is one, though it alone exceeds `bytes_max`: or a reader could never get past it.
+    pub max_bytes: usize,
+    /// Whether to return the first batch even if it exceeds `max_bytes`, so that the reader can make progress.
     pub at_least_one: bool,
 }
 
 impl ReadRequest {
-    /// All that follows.
+    /// Creates a request for everything from offset `from` onwards.
     pub(super) fn all(from: Offset) -> Self {
-        Self { from, until: Offset(i64::MAX), bytes_max: usize::MAX, at_least_one: true }
+        Self { from, until: Offset(i64::MAX), max_bytes: usize::MAX, at_least_one: true }
     }
 }
 
-/// Batches, one after the other.
+/// Consecutive record batches that were read from a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Slice {
+pub struct LogSlice {
     pub parts: Vec<Bytes>,
     pub size: usize,
-    /// Where to read on. If that is past `from` though nothing was read, what lay there was compacted away.
+    /// The next offset to read. It can advance in an empty slice if compaction removed the requested records.
     pub next: Offset,
 }
 
-impl Slice {
+impl LogSlice {
     pub fn empty(next: Offset) -> Self {
         Self { parts: Vec::new(), size: 0, next }
     }
 
-    /// Whether there may be something for this reader behind what was compacted away here.
-    pub fn is_emptied(&self, request: &ReadRequest) -> bool {
+    /// Returns whether this read is empty only because of a compaction gap, so that more records may follow.
+    pub fn is_compaction_gap(&self, request: &ReadRequest) -> bool {
         self.size == 0 && self.next > request.from && self.next < request.until
     }
 }
 
-/// A read that has been begun: under the log's mutex it is only found out where the batches are.
-pub enum Reading {
-    /// In the tail cache. Nothing was copied.
-    Here(Slice),
-    /// In a file.
-    Stored(ColdRead),
+/// A read that was started under the partition mutex and is completed without it.
+pub enum LogRead {
+    /// The batches were in the tail cache and are shared without copying.
+    Memory(LogSlice),
+    /// The batches must be read from a segment file.
+    File(ColdRead),
 }
 
-/// The answer to a read.
-pub enum Read {
-    Ready(Slice),
-    /// The pages are not in memory: a worker must run this.
+/// The result of a non-blocking read.
+pub enum ReadOutcome {
+    Ready(LogSlice),
+    /// The data is not in the page cache, so a worker must run the read.
     Cold(ColdRead),
 }
 
-/// Where the batches lie, for a caller that only sends them on.
-pub enum Located {
-    /// A few bytes.
-    Here(Slice),
-    /// Many bytes, perhaps not in memory, and no record at or after this offset.
-    Stored(FileRange, Offset),
-    /// What says where they are is not in memory: a worker must run this.
+/// The location of the requested batches, for a caller that only forwards them.
+pub enum ReadLocation {
+    /// A small result that is already in memory.
+    Memory(LogSlice),
+    /// A large file range, which may not be in the page cache, and an exclusive upper bound on its offsets.
+    File(FileRange, Offset),
+    /// The index or batch headers are not in the page cache, so a worker must locate the batches.
     Cold(ColdRead),
 }
 
-impl Located {
-    /// How many bytes are known to be there.
+impl ReadLocation {
+    /// Returns the size of the batches in bytes, or 0 if they have not been located yet.
     pub fn size(&self) -> usize {
         match self {
-            Self::Here(slice) => slice.size,
-            Self::Stored(range, _) => range.length,
+            Self::Memory(slice) => slice.size,
+            Self::File(range, _) => range.length,
             Self::Cold(_) => 0,
         }
     }
 }
 
-impl Reading {
-    /// Where the answer ends at the latest.
+impl LogRead {
+    /// Returns an upper bound on the offset at which the read ends.
     pub fn end(&self) -> Offset {
         match self {
-            Self::Here(slice) => slice.next,
-            Self::Stored(stored) => stored.source.next.min(stored.request.until),
+            Self::Memory(slice) => slice.next,
+            Self::File(read) => read.view.next.min(read.request.until),
         }
     }
 
-    /// Finds out, without waiting for the device, where the batches lie; without the log's mutex.
-    pub fn located(self) -> Result<Located, LogError> {
+    /// Locates the batches without blocking on the disk. Call this without holding the partition mutex.
+    pub fn try_locate(self) -> Result<ReadLocation, LogError> {
         match self {
-            Self::Here(slice) => Ok(Located::Here(slice)),
-            Self::Stored(stored) => match stored.source.locate_all(&stored.request, Wait::No)? {
-                Ok(located) => Ok(located),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Located::Cold(stored)),
-                Err(error) => Err(LogError::io(&stored.source.path)(error)),
+            Self::Memory(slice) => Ok(ReadLocation::Memory(slice)),
+            Self::File(read) => match read.view.locate_range(&read.request, Wait::No)? {
+                Ok(location) => Ok(location),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadLocation::Cold(read)),
+                Err(error) => Err(LogError::io(&read.view.path)(error)),
             },
         }
     }
 
-    /// Reads what can be read without waiting for the device; without the log's mutex.
-    pub fn cached(self) -> Result<Read, LogError> {
+    /// Reads the batches without blocking on the disk. Call this without holding the partition mutex.
+    pub fn try_read(self) -> Result<ReadOutcome, LogError> {
         match self {
-            Self::Here(slice) => Ok(Read::Ready(slice)),
-            Self::Stored(stored) => match stored.source.read(&stored.request, Wait::No)? {
-                Ok(slice) => Ok(Read::Ready(slice)),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Read::Cold(stored)),
-                Err(error) => Err(LogError::io(&stored.source.path)(error)),
+            Self::Memory(slice) => Ok(ReadOutcome::Ready(slice)),
+            Self::File(read) => match read.view.read(&read.request, Wait::No)? {
+                Ok(slice) => Ok(ReadOutcome::Ready(slice)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadOutcome::Cold(read)),
+                Err(error) => Err(LogError::io(&read.view.path)(error)),
             },
         }
     }
 }
 
-/// A read that waits for the device. It holds what it needs of the log, and nothing of its mutex.
+/// A read that may block on the disk. It needs neither the log nor the partition mutex.
 ///
-/// The log may be truncated meanwhile: a caller that reads beyond the high watermark must then check again what is
-/// there.
+/// The log may be truncated concurrently, so a caller that reads past the high watermark must revalidate the result.
 pub struct ColdRead {
-    pub(super) source: Source,
+    pub(super) view: SegmentView,
     pub(super) request: ReadRequest,
 }
 
 impl ColdRead {
-    pub fn run(self) -> Result<Slice, LogError> {
-        self.source.read(&self.request, Wait::Yes)?.map_err(LogError::io(&self.source.path))
+    pub fn run(self) -> Result<LogSlice, LogError> {
+        self.view.read(&self.request, Wait::Yes)?.map_err(LogError::io(&self.view.path))
     }
 
-    /// Finds out where the batches lie.
-    pub fn locate(self) -> Result<Located, LogError> {
-        self.source.locate_all(&self.request, Wait::Yes)?.map_err(LogError::io(&self.source.path))
+    /// Locates the batches, blocking on the disk if necessary.
+    pub fn locate(self) -> Result<ReadLocation, LogError> {
+        self.view.locate_range(&self.request, Wait::Yes)?.map_err(LogError::io(&self.view.path))
     }
 }
 
-/// One segment as it was when the read began.
-pub(super) struct Source {
+/// A view of one segment at the time when a read started.
+pub(super) struct SegmentView {
     pub path: PathBuf,
     pub file: Arc<dyn File>,
-    /// The file's length, and the offset that follows it.
+    /// The segment's size in bytes, and its end offset.
     pub size: u64,
     pub next: Offset,
-    /// The last index entry at or before the offset that is read from.
-    pub floor: Floor<OffsetEntry>,
-    /// An index entry behind that, before which an answer could end; if it is known, no other need be looked for.
-    pub ceiling: Floor<OffsetEntry>,
+    /// The last index entry at or before the first requested offset.
+    pub floor: IndexLookup<OffsetEntry>,
+    /// A later index entry near the end of the read. If it is already resolved, no file search is needed.
+    pub ceiling: IndexLookup<OffsetEntry>,
 }
 
-impl Source {
-    /// The outer error is the log's, the inner one that of the disk, `WouldBlock` among them.
-    pub(super) fn read(&self, request: &ReadRequest, wait: Wait) -> Result<io::Result<Slice>, LogError> {
-        let (position, first) = match self.locate(request.from, wait)? {
+impl SegmentView {
+    /// Reads the requested batches. The outer error reports corruption; the inner one is I/O, including `WouldBlock`.
+    pub(super) fn read(&self, request: &ReadRequest, wait: Wait) -> Result<io::Result<LogSlice>, LogError> {
+        let (position, first) = match self.find_batch(request.from, wait)? {
             Ok(Some(found)) => found,
-            Ok(None) => return Ok(Ok(Slice::empty(self.next))),
+            Ok(None) => return Ok(Ok(LogSlice::empty(self.next))),
             Err(error) => return Ok(Err(error)),
         };
-        let too_large = first.size() > request.bytes_max && !request.at_least_one;
+        let too_large = first.size() > request.max_bytes && !request.at_least_one;
         if first.last_offset() >= request.until || too_large {
-            return Ok(Ok(Slice::empty(request.from)));
+            return Ok(Ok(LogSlice::empty(request.from)));
         }
-        let wanted = (request.bytes_max.max(first.size()) as u64).min(self.size - position) as usize;
-        let mut buffer = vec![0; wanted];
+        let len = (request.max_bytes.max(first.size()) as u64).min(self.size - position) as usize;
+        let mut buffer = vec![0; len];
         let read = match wait.read(&*self.file, &mut buffer, position) {
-            Ok(read) if read < first.size() => return Ok(Err(wait.short("the log is shorter than it was"))),
+            Ok(read) if read < first.size() => {
+                return Ok(Err(wait.short_read_error("the segment file is shorter than expected")));
+            }
             Ok(read) => read,
             Err(error) => return Ok(Err(error)),
         };
-        let (size, next) = whole_batches(&buffer[..read], request.until);
+        let (size, next) = complete_prefix(&buffer[..read], request.until);
         buffer.truncate(size);
-        Ok(Ok(Slice { parts: vec![Bytes::from(buffer)], size, next: next.unwrap_or(request.from) }))
+        Ok(Ok(LogSlice { parts: vec![Bytes::from(buffer)], size, next: next.unwrap_or(request.from) }))
     }
 
-    /// Where the batches lie that a reader may have: few are read at once. Errors as for `read`.
-    fn locate_all(&self, request: &ReadRequest, wait: Wait) -> Result<io::Result<Located>, LogError> {
-        let (position, first) = match self.locate(request.from, wait)? {
+    /// Locates the requested batches, and reads them if the result is small. Returns the same errors as `read`.
+    fn locate_range(&self, request: &ReadRequest, wait: Wait) -> Result<io::Result<ReadLocation>, LogError> {
+        let (position, first) = match self.find_batch(request.from, wait)? {
             Ok(Some(found)) => found,
-            Ok(None) => return Ok(Ok(Located::Here(Slice::empty(self.next)))),
+            Ok(None) => return Ok(Ok(ReadLocation::Memory(LogSlice::empty(self.next)))),
             Err(error) => return Ok(Err(error)),
         };
-        let too_large = first.size() > request.bytes_max && !request.at_least_one;
+        let too_large = first.size() > request.max_bytes && !request.at_least_one;
         if first.last_offset() >= request.until || too_large {
-            return Ok(Ok(Located::Here(Slice::empty(request.from))));
+            return Ok(Ok(ReadLocation::Memory(LogSlice::empty(request.from))));
         }
-        let limit = position.saturating_add(request.bytes_max.max(first.size()) as u64).min(self.size);
-        let (end, next) = match self.end(position, limit, request.until, wait)? {
+        let limit = position.saturating_add(request.max_bytes.max(first.size()) as u64).min(self.size);
+        let (end, next) = match self.find_end(position, limit, request.until, wait)? {
             Ok(end) => end,
             Err(error) => return Ok(Err(error)),
         };
         let length = (end - position) as usize;
-        if length > COPY_BYTES_MAX {
-            return Ok(Ok(Located::Stored(FileRange { file: Arc::clone(&self.file), position, length }, next)));
+        if length > MAX_COPY_BYTES {
+            return Ok(Ok(ReadLocation::File(FileRange { file: Arc::clone(&self.file), position, length }, next)));
         }
-        let few = ReadRequest { bytes_max: length, ..*request };
-        Ok(self.read(&few, wait)?.map(Located::Here))
+        let capped = ReadRequest { max_bytes: length, ..*request };
+        Ok(self.read(&capped, wait)?.map(ReadLocation::Memory))
     }
 
-    /// Where the last batch ends that begins at this position or later, ends before the limit and is below the bound.
-    /// There is one; perhaps there are more than are found. Besides, an offset that is not before that end.
-    fn end(&self, first: u64, limit: u64, until: Offset, wait: Wait) -> Result<io::Result<(u64, Offset)>, LogError> {
+    /// Returns the end position of the batches from position `first` that fit within `limit` and `until`, and an upper
+    /// bound on their offsets. At least one batch must fit. The scan is bounded, so it may stop early.
+    fn find_end(
+        &self,
+        first: u64,
+        limit: u64,
+        until: Offset,
+        wait: Wait,
+    ) -> Result<io::Result<(u64, Offset)>, LogError> {
         if limit == self.size && until >= self.next {
             return Ok(Ok((self.size, self.next)));
         }
@@ -231,45 +237,49 @@ impl Source {
         };
         let is_beyond =
             |at: u64, header: &BatchHeader| header.last_offset() >= until || at + header.size() as u64 > limit;
-        let walked = self.walk(position, limit.min(position + WALK_BYTES_MAX), wait, is_beyond)?;
+        let scanned = self.scan_headers(position, limit.min(position + MAX_SCAN_BYTES), wait, is_beyond)?;
         let next = |beyond: Option<BatchHeader>| beyond.map_or(until.min(self.next), |header| header.base_offset);
-        Ok(walked.map(|(end, beyond)| (end, next(beyond))))
+        Ok(scanned.map(|(end, beyond)| (end, next(beyond))))
     }
 
-    /// The first batch that ends at or after this offset, and where it lies.
-    pub(super) fn locate(&self, from: Offset, wait: Wait) -> Result<io::Result<Option<(u64, BatchHeader)>>, LogError> {
+    /// Returns the position and header of the first batch whose last offset is at least `from`.
+    pub(super) fn find_batch(
+        &self,
+        from: Offset,
+        wait: Wait,
+    ) -> Result<io::Result<Option<(u64, BatchHeader)>>, LogError> {
         let position = match self.floor.find(wait, |entry| entry.last_offset <= from) {
             Ok(entry) => entry.map_or(0, |entry| u64::from(entry.position)),
             Err(error) => return Ok(Err(error)),
         };
-        let walked = self.walk(position, self.size, wait, |_, header| header.last_offset() >= from)?;
-        Ok(walked.map(|(position, found)| found.map(|header| (position, header))))
+        let scanned = self.scan_headers(position, self.size, wait, |_, header| header.last_offset() >= from)?;
+        Ok(scanned.map(|(position, found)| found.map(|header| (position, header))))
     }
 
-    /// Goes from header to header until one `is_wanted`, or at least up to `to`: where that is, and the one wanted.
-    fn walk(
+    /// Scans batch headers until `is_match` matches or `to` is reached. Returns the position and the match, if any.
+    fn scan_headers(
         &self,
         from: u64,
         to: u64,
         wait: Wait,
-        is_wanted: impl Fn(u64, &BatchHeader) -> bool,
+        is_match: impl Fn(u64, &BatchHeader) -> bool,
     ) -> Result<io::Result<(u64, Option<BatchHeader>)>, LogError> {
-        let (mut window, mut position, mut before) = ([0; WINDOW_BYTES], from, None);
+        let (mut window, mut position, mut prev_end) = ([0; WINDOW_BYTES], from, None);
         while position < to {
-            let read = match self.page(&mut window, position, wait) {
+            let read = match self.read_window(&mut window, position, wait) {
                 Ok(read) => read,
                 Err(error) => return Ok(Err(error)),
             };
             let mut at = 0;
             while at + HEADER_LEN <= read {
                 let header = BatchHeader::parse(&window[at..read]).map_err(|error| self.corrupt(position, error))?;
-                if header.last_offset() >= self.next || !goes_on(before, &header) {
-                    return Err(self.corrupt(position, "a batch with offsets that its segment cannot have"));
+                if header.last_offset() >= self.next || !is_in_order(prev_end, &header) {
+                    return Err(self.corrupt(position, "batch offsets are out of order or outside the segment"));
                 }
-                if is_wanted(position, &header) {
+                if is_match(position, &header) {
                     return Ok(Ok((position, Some(header))));
                 }
-                before = Some(header.next_offset());
+                prev_end = Some(header.next_offset());
                 at += header.size();
                 position += header.size() as u64;
             }
@@ -277,29 +287,29 @@ impl Source {
         Ok(Ok((position, None)))
     }
 
-    /// Reads what lies at a position, one header at least.
-    fn page(&self, window: &mut [u8], position: u64, wait: Wait) -> io::Result<usize> {
+    /// Fills `window` from `position`. Fails if less than one batch header was read.
+    fn read_window(&self, window: &mut [u8], position: u64, wait: Wait) -> io::Result<usize> {
         match wait.read(&*self.file, window, position)? {
-            read if read < HEADER_LEN => Err(wait.short("the log is shorter than it was")),
+            read if read < HEADER_LEN => Err(wait.short_read_error("the segment file is shorter than expected")),
             read => Ok(read),
         }
     }
 
-    pub(super) fn corrupt(&self, position: u64, what: impl ToString) -> LogError {
-        LogError::Corrupt { path: self.path.clone(), position, what: what.to_string() }
+    pub(super) fn corrupt(&self, position: u64, reason: impl ToString) -> LogError {
+        LogError::Corrupt { path: self.path.clone(), position, reason: reason.to_string() }
     }
 }
 
-/// Whether a batch comes behind the one before it and ends where it begins or later: anything else is damage.
-fn goes_on(from: Option<Offset>, header: &BatchHeader) -> bool {
+/// Returns whether a batch starts at or after `from` and has a valid offset range. Otherwise it is corrupt.
+fn is_in_order(from: Option<Offset>, header: &BatchHeader) -> bool {
     from.is_none_or(|from| header.base_offset >= from) && header.last_offset() >= header.base_offset
 }
 
-/// How many bytes at the front are whole batches below the bound, and what offset follows them.
-fn whole_batches(bytes: &[u8], until: Offset) -> (usize, Option<Offset>) {
+/// Returns the size of the leading complete batches that end before `until`, and the offset that follows them.
+fn complete_prefix(bytes: &[u8], until: Offset) -> (usize, Option<Offset>) {
     let (mut size, mut next) = (0, None);
     while let Ok(header) = BatchHeader::parse(&bytes[size..]) {
-        if header.last_offset() >= until || size + header.size() > bytes.len() || !goes_on(next, &header) {
+        if header.last_offset() >= until || size + header.size() > bytes.len() || !is_in_order(next, &header) {
             break;
         }
         size += header.size();

@@ -1,14 +1,14 @@
-//! Retention: which records a log need no longer keep, by their age and by its size.
+//! Decides which segments to delete under time-based and size-based retention.
 //!
-//! Invariants: only whole segments go, the oldest first, and none that reaches past the bound its caller names: what is
-//! not committed yet must not be deleted.
+//! Only whole segments are deleted, oldest first. A segment that extends past the caller's bound is kept, because
+//! uncommitted records must not be deleted.
 
 use super::segment::Segment;
 use super::{Log, LogError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 
-/// How long records are kept: `retention.ms` and `retention.bytes`, neither of which may be set.
+/// The `retention.ms` and `retention.bytes` limits of a topic. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Retention {
     pub ms: Option<i64>,
@@ -16,17 +16,17 @@ pub struct Retention {
 }
 
 impl Log {
-    /// Where the log begins once all is gone that need not be kept and lies below `bound`.
+    /// Returns the log start offset after deleting the segments below `bound` that exceed the retention limits.
     ///
-    /// That may be the end of the log: then even the active segment is to go, once it has been rolled.
-    pub fn kept_from(&self, retention: &Retention, bound: Offset, now: WallMillis) -> Result<Offset, LogError> {
-        self.check()?;
-        let mut excess = retention.bytes.map_or(0, |most| self.size().saturating_sub(most));
+    /// If the result is the log end, the active segment must be rolled and then deleted too.
+    pub fn retention_start(&self, retention: &Retention, bound: Offset, now: WallMillis) -> Result<Offset, LogError> {
+        self.check_usable()?;
+        let mut excess = retention.bytes.map_or(0, |limit| self.size().saturating_sub(limit));
         let mut start = self.log_start;
-        for (segment, end) in self.with_ends() {
-            let is_old = retention.ms.is_some_and(|ms| now.0.saturating_sub(segment.newest().0) > ms);
+        for (segment, end) in self.segments_with_ends() {
+            let is_expired = retention.ms.is_some_and(|ms| now.0.saturating_sub(segment.newest_timestamp().0) > ms);
             let is_excess = excess > 0 && excess >= segment.size();
-            if segment.size() == 0 || end > bound || !(is_old || is_excess) {
+            if segment.size() == 0 || end > bound || !(is_expired || is_excess) {
                 break;
             }
             excess = excess.saturating_sub(segment.size());
@@ -35,24 +35,24 @@ impl Log {
         Ok(start)
     }
 
-    /// When the oldest records will have grown too old, if they ever do.
+    /// Returns when the oldest segment will exceed `retention.ms`, or `None` if it never will.
     pub fn expires_at(&self, retention: &Retention) -> Option<WallMillis> {
         let oldest = self.segments.first().filter(|segment| segment.size() > 0)?;
-        Some(WallMillis(oldest.newest().0.saturating_add(retention.ms?).saturating_add(1)))
+        Some(WallMillis(oldest.newest_timestamp().0.saturating_add(retention.ms?).saturating_add(1)))
     }
 
-    /// Whether there are segments of which nothing may be read any more, for `retire_segments`.
-    pub fn has_dead_segments(&self) -> bool {
+    /// Returns whether any segment is entirely below the log start offset, so that `delete_segments` can delete it.
+    pub fn has_deletable_segments(&self) -> bool {
         self.segments.get(1).is_some_and(|second| second.base() <= self.log_start)
     }
 
-    /// Whether all that is in the active segment has been deleted: it can go once it has been rolled.
+    /// Returns whether the active segment holds only deleted records, so that it can be rolled and deleted.
     pub fn is_all_deleted(&self) -> bool {
         self.log_start == self.log_end && self.segments.last().is_some_and(|active| active.size() > 0)
     }
 
-    /// The segments, each with the offset that follows it.
-    pub(super) fn with_ends(&self) -> impl Iterator<Item = (&Segment, Offset)> {
+    /// Iterates over the segments, each with its exclusive end offset.
+    pub(super) fn segments_with_ends(&self) -> impl Iterator<Item = (&Segment, Offset)> {
         let ends = self.segments.iter().skip(1).map(Segment::base).chain([self.log_end]);
         self.segments.iter().zip(ends)
     }

@@ -1,19 +1,18 @@
-//! The disk as a partition's folder sees it: it can be taken away from it.
+//! A [`Disk`] wrapper that cuts off a log's access to its directory when the partition is deleted.
 //!
-//! A folder is found by its name, and the next partition of that name gets the same one. So a task that still works on
-//! a removed log, or on something that the log handed out, must find nothing there any more: no file to read and no
-//! place to write.
+//! A new partition with the same name reuses the directory path. Tasks that still work on the deleted log must not read
+//! or write the new partition's files.
 
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use crate::base::disk::{BootId, Disk, Entry, File, Lock, Open, Space};
+use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 
-/// A disk on which no name is found once it is revoked. Files that are open stay so.
+/// A disk on which every call fails with `NotFound` after revocation. Files that are already open stay usable.
 pub(super) struct RevocableDisk {
     disk: Arc<dyn Disk>,
-    /// Every call holds it for reading, so that none is under way when it changes.
+    /// The revocation flag. Every call holds the read lock, so no call is in progress when the flag changes.
     is_revoked: RwLock<bool>,
 }
 
@@ -22,7 +21,7 @@ impl RevocableDisk {
         Self { disk, is_revoked: RwLock::new(false) }
     }
 
-    /// Waits for the calls that are under way.
+    /// Revokes access after waiting for the calls in progress to finish.
     pub(super) fn revoke(&self) {
         *self.is_revoked.write().unwrap_or_else(PoisonError::into_inner) = true;
     }
@@ -38,16 +37,16 @@ impl RevocableDisk {
 }
 
 impl Disk for RevocableDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        self.call(|disk| disk.open(path, how))
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        self.call(|disk| disk.open(path, mode))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>> {
-        self.call(|disk| disk.list(folder))
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        self.call(|disk| disk.list(dir))
     }
 
-    fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        self.call(|disk| disk.create_folder(folder))
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        self.call(|disk| disk.create_dir(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -58,23 +57,23 @@ impl Disk for RevocableDisk {
         self.call(|disk| disk.remove_file(path))
     }
 
-    fn remove_folder(&self, folder: &Path) -> io::Result<()> {
-        self.call(|disk| disk.remove_folder(folder))
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.call(|disk| disk.remove_dir(dir))
     }
 
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        self.call(|disk| disk.sync_folder(folder))
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.call(|disk| disk.sync_dir(dir))
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         self.call(|disk| disk.lock(path))
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         self.call(|disk| disk.space(path))
     }
 
-    fn boot(&self) -> io::Result<BootId> {
-        self.call(|disk| disk.boot())
+    fn boot_id(&self) -> io::Result<BootId> {
+        self.call(|disk| disk.boot_id())
     }
 }

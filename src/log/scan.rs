@@ -1,4 +1,4 @@
-//! Walks over the batches of a segment's file, as recovery needs it: in order, through a bounded buffer.
+//! Scans the batches of a segment file sequentially through a bounded buffer.
 
 use std::io;
 use std::sync::Arc;
@@ -9,58 +9,58 @@ use crate::base::disk::File;
 use crate::record::{Batch, BatchHeader, EndTxnMarker, HEADER_LEN};
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// What the checksum covers begins here in a batch.
-const CHECKED_FROM: u64 = 21;
+/// The position in a batch of the first byte that the checksum covers.
+const CRC_START: u64 = 21;
 
-pub(super) struct Scan {
+pub(super) struct BatchScanner {
     file: Arc<dyn File>,
     end: u64,
     position: u64,
     buffer: Vec<u8>,
-    buffer_at: u64,
+    buffer_start: u64,
 }
 
-/// What is wrong with the bytes at a position.
+/// The reason why a batch in a segment file is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum Defect {
-    #[error("the file ends inside a batch")]
+pub(super) enum BatchDefect {
+    #[error("the file ends in the middle of a batch")]
     Torn,
     #[error("{0}")]
-    Damaged(String),
+    Corrupt(String),
 }
 
-impl Scan {
-    /// A walk from the batch at `position`, over a file of `end` bytes.
+impl BatchScanner {
+    /// Creates a scanner that starts at the batch at `position` in a file of `end` bytes.
     pub(super) fn new(file: Arc<dyn File>, position: u64, end: u64) -> Self {
-        Self { file, end, position, buffer: Vec::new(), buffer_at: 0 }
+        Self { file, end, position, buffer: Vec::new(), buffer_start: 0 }
     }
 
-    /// Where the walk is.
+    /// Returns the file position of the current batch.
     pub(super) fn position(&self) -> u64 {
         self.position
     }
 
-    /// The header of the batch here; `None` at the end of the file.
-    pub(super) fn header(&mut self) -> io::Result<Option<Result<BatchHeader, Defect>>> {
+    /// Reads the header of the current batch. Returns `None` at the end of the file.
+    pub(super) fn header(&mut self) -> io::Result<Option<Result<BatchHeader, BatchDefect>>> {
         let rest = self.end - self.position;
         if rest == 0 {
             return Ok(None);
         }
         if rest < HEADER_LEN as u64 {
-            return Ok(Some(Err(Defect::Torn)));
+            return Ok(Some(Err(BatchDefect::Torn)));
         }
         let head = self.window(self.position, HEADER_LEN)?;
         Ok(Some(match BatchHeader::parse(head) {
-            Ok(header) if header.size() as u64 > rest => Err(Defect::Torn),
+            Ok(header) if header.size() as u64 > rest => Err(BatchDefect::Torn),
             Ok(header) => Ok(header),
-            Err(error) => Err(Defect::Damaged(error.to_string())),
+            Err(error) => Err(BatchDefect::Corrupt(error.to_string())),
         }))
     }
 
-    /// Whether the checksum of the batch here holds.
-    pub(super) fn verify(&mut self, header: &BatchHeader) -> io::Result<Result<(), Defect>> {
+    /// Verifies the checksum of the current batch.
+    pub(super) fn verify(&mut self, header: &BatchHeader) -> io::Result<Result<(), BatchDefect>> {
         let end = self.position + header.size() as u64;
-        let mut at = self.position + CHECKED_FROM;
+        let mut at = self.position + CRC_START;
         let mut computed = 0;
         while at < end {
             let chunk = self.window(at, (end - at).min(BUFFER_BYTES as u64) as usize)?;
@@ -71,21 +71,21 @@ impl Scan {
         Ok(match computed == stored {
             true => Ok(()),
             false => {
-                Err(Defect::Damaged(format!("the checksum is {stored:#010x}, that of the bytes {computed:#010x}")))
+                Err(BatchDefect::Corrupt(format!("CRC mismatch: stored {stored:#010x}, computed {computed:#010x}")))
             }
         })
     }
 
-    /// How a transaction ended, if the batch here says so.
+    /// Returns the transaction marker in the current batch, if there is one.
     pub(super) fn marker(&mut self, header: &BatchHeader) -> io::Result<Option<EndTxnMarker>> {
         if !header.attributes.is_control() || header.size() > BUFFER_BYTES {
             return Ok(None);
         }
         let mut bytes = Bytes::copy_from_slice(self.window(self.position, header.size())?);
-        Ok(Batch::split_from(&mut bytes).ok().and_then(|batch| EndTxnMarker::of(&batch)))
+        Ok(Batch::split_from(&mut bytes).ok().and_then(|batch| EndTxnMarker::from_batch(&batch)))
     }
 
-    /// The batch here, whole.
+    /// Reads the entire current batch.
     pub(super) fn bytes(&mut self, header: &BatchHeader) -> io::Result<Bytes> {
         let (at, size) = (self.position, header.size());
         if size <= BUFFER_BYTES {
@@ -98,21 +98,21 @@ impl Scan {
         Ok(Bytes::from(bytes))
     }
 
-    /// Steps over the batch here.
+    /// Advances to the next batch.
     pub(super) fn skip(&mut self, header: &BatchHeader) {
         self.position += header.size() as u64;
     }
 
-    /// Exactly these bytes, at most a buffer full of them.
+    /// Returns exactly `len` bytes from position `at`. `len` must not exceed the buffer size.
     fn window(&mut self, at: u64, len: usize) -> io::Result<&[u8]> {
-        let held = self.buffer_at..self.buffer_at + self.buffer.len() as u64;
-        if at < held.start || at + len as u64 > held.end {
+        let buffered = self.buffer_start..self.buffer_start + self.buffer.len() as u64;
+        if at < buffered.start || at + len as u64 > buffered.end {
             self.buffer.resize((self.end - at).min(BUFFER_BYTES as u64) as usize, 0);
             let read = self.file.read_at(&mut self.buffer, at)?;
             self.buffer.truncate(read);
-            self.buffer_at = at;
+            self.buffer_start = at;
         }
-        let from = (at - self.buffer_at) as usize;
+        let from = (at - self.buffer_start) as usize;
         self.buffer.get(from..from + len).ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))
     }
 }

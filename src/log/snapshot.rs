@@ -1,4 +1,4 @@
-//! Producer snapshots, `<offset>.snapshot`: what was known of producers before an offset, in Kafka's format.
+//! Producer snapshots (`<offset>.snapshot`), which store the producer state as of an offset in Kafka's format.
 //!
 //! ```text
 //!  version: i16 = 1, CRC-32C of the rest: u32, count: i32, then for each producer
@@ -6,7 +6,7 @@
 //!  coordinator epoch: i32, first offset of the open transaction: i64
 //! ```
 //!
-//! A snapshot only saves work: one that is damaged is passed over for an older one.
+//! Snapshots only speed up recovery, so a corrupt snapshot is skipped in favor of an older one.
 //!
 //! A snapshot is valid only while every batch after it is still in the log, so compaction removes the snapshots before
 //! the end of each segment that it rewrites. Each segment starts with a snapshot, which survives a truncation to any
@@ -14,25 +14,25 @@
 
 use bytes::{Buf, BufMut};
 
-use super::folder::Kind;
+use super::folder::FileKind;
 use super::segment::Segment;
 use super::{Log, LogError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 
 const VERSION: i16 = 1;
-const HEAD_LEN: usize = 2 + 4;
+const HEADER_LEN: usize = 2 + 4;
 const ENTRY_LEN: usize = 46;
 
-/// What is remembered of a producer: its last batch, and the transaction that it has open here.
+/// The state of one producer in a snapshot: its last batch and its open transaction in this partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProducerEntry {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,
-    /// -1 when only a marker is known.
+    /// The last sequence number, or -1 if only a transaction marker is known.
     pub last_sequence: i32,
     pub last_offset: Offset,
-    /// Of the last batch: last offset less first.
+    /// The last offset minus the base offset of the producer's last batch.
     pub offset_delta: i32,
     pub timestamp: WallMillis,
     pub coordinator_epoch: i32,
@@ -40,58 +40,58 @@ pub struct ProducerEntry {
 }
 
 impl Log {
-    /// Writes what is known of producers up to the end of the log, so that a recovery need not read what is before.
+    /// Writes the producer state as of the log end offset, so that recovery need not replay earlier batches.
     pub fn write_snapshot(&mut self, producers: &[ProducerEntry]) -> Result<(), LogError> {
         self.write_snapshot_at(self.log_end, producers)
     }
 
     /// Writes the producer state as of offset `at`, which must not be before the latest snapshot.
     pub fn write_snapshot_at(&mut self, at: Offset, producers: &[ProducerEntry]) -> Result<(), LogError> {
-        self.check()?;
-        // A recovery begins here, and would not come again to what is not in the transaction index yet.
-        self.guard(|log| {
-            let (active, folder) = log.active();
-            active.store_aborted(folder)
+        self.check_usable()?;
+        // Store the transaction index first, because recovery does not replay markers before the snapshot.
+        self.guard_write(|log| {
+            let (active, dir) = log.active();
+            active.store_aborted(dir)
         })?;
-        self.since_snapshot = 0; // if this one fails, the next one is written when it would be due anyway
-        let path = self.folder.file(at, Kind::Snapshot);
-        self.guard(|log| log.folder.replace(&path, &encode(producers)).map(drop))?;
+        self.since_snapshot = 0; // if this write fails, wait a full interval before the next attempt
+        let path = self.dir.file_path(at, FileKind::Snapshot);
+        self.guard_write(|log| log.dir.replace(&path, &encode(producers)).map(drop))?;
         if self.snapshots.last() != Some(&at) {
             self.snapshots.push(at);
         }
-        // The first in each segment is for truncations; of the others the last two will do.
+        // Keep the first snapshot of each segment, for truncation, and the two most recent snapshots.
         let recent = self.snapshots.iter().rev().nth(1).copied().unwrap_or(at);
         let in_segments = self.segments.iter().map(|segment| {
             let first = self.snapshots.partition_point(|at| *at < segment.base());
             self.snapshots.get(first).copied().unwrap_or(at)
         });
         let kept: Vec<Offset> = in_segments.collect();
-        self.guard(|log| log.remove_snapshots(|at| at < recent && kept.binary_search(&at).is_err()))
+        self.guard_write(|log| log.remove_snapshots(|at| at < recent && kept.binary_search(&at).is_err()))
     }
 
-    /// The newest snapshot that is whole, and where it was taken.
+    /// Returns the offset and contents of the newest valid snapshot.
     pub(super) fn latest_snapshot(&self) -> Result<Option<(Offset, Vec<ProducerEntry>)>, LogError> {
         for &at in self.snapshots.iter().rev() {
-            let path = self.folder.file(at, Kind::Snapshot);
-            if let Some(producers) = self.folder.read(&path)?.as_deref().and_then(decode) {
+            let path = self.dir.file_path(at, FileKind::Snapshot);
+            if let Some(producers) = self.dir.read(&path)?.as_deref().and_then(decode) {
                 return Ok(Some((at, producers)));
             }
         }
         Ok(None)
     }
 
-    /// Removes those that batches no longer lead on from: what they say of producers is out of date.
+    /// Deletes the snapshots outside the log's offset range, whose producer state is stale.
     pub(super) fn remove_snapshots_outside(&mut self) -> Result<(), LogError> {
         let (first, end) = (self.segments.first().map_or(self.log_start, Segment::base), self.log_end);
         self.remove_snapshots(|at| at < first || at > end)
     }
 
-    pub(super) fn remove_snapshots(&mut self, gone: impl Fn(Offset) -> bool) -> Result<(), LogError> {
-        for at in self.snapshots.iter().copied().filter(|at| gone(*at)) {
-            self.folder.remove(at, Kind::Snapshot)?;
-            self.names += 1;
+    pub(super) fn remove_snapshots(&mut self, is_stale: impl Fn(Offset) -> bool) -> Result<(), LogError> {
+        for at in self.snapshots.iter().copied().filter(|at| is_stale(*at)) {
+            self.dir.remove(at, FileKind::Snapshot)?;
+            self.dir_changes += 1;
         }
-        self.snapshots.retain(|at| !gone(*at));
+        self.snapshots.retain(|at| !is_stale(*at));
         Ok(())
     }
 }
@@ -109,16 +109,16 @@ fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
         body.put_i32(producer.coordinator_epoch);
         body.put_i64(producer.txn_start.map_or(-1, |offset| offset.0));
     }
-    let mut bytes = Vec::with_capacity(HEAD_LEN + body.len());
+    let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
     bytes.put_i16(VERSION);
     bytes.put_u32(crc32c::crc32c(&body));
     bytes.extend(body);
     bytes
 }
 
-/// The producers of a snapshot that is whole.
+/// Decodes a snapshot. Returns `None` if it is incomplete or corrupt.
 fn decode(bytes: &[u8]) -> Option<Vec<ProducerEntry>> {
-    let (mut head, mut body) = bytes.split_at_checked(HEAD_LEN)?;
+    let (mut head, mut body) = bytes.split_at_checked(HEADER_LEN)?;
     if head.get_i16() != VERSION || head.get_u32() != crc32c::crc32c(body) {
         return None;
     }
@@ -147,8 +147,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_survives_and_damage_to_it_is_seen() {
-        let one = ProducerEntry {
+    fn snapshot_round_trips_and_detects_corruption() {
+        let entry = ProducerEntry {
             id: ProducerId(7),
             epoch: ProducerEpoch(1),
             last_sequence: 41,
@@ -158,15 +158,15 @@ mod tests {
             coordinator_epoch: -1,
             txn_start: None,
         };
-        let producers = [one, ProducerEntry { id: ProducerId(8), txn_start: Some(Offset(3)), ..one }];
+        let producers = [entry, ProducerEntry { id: ProducerId(8), txn_start: Some(Offset(3)), ..entry }];
         let bytes = encode(&producers);
         assert_eq!(decode(&bytes).as_deref(), Some(&producers[..]));
         assert_eq!(decode(&encode(&[])), Some(vec![]));
         for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 4;
-            assert_eq!(decode(&damaged), None, "byte {at}");
-            assert_eq!(decode(&bytes[..at]), None, "cut at {at}");
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= 4;
+            assert_eq!(decode(&corrupted), None, "byte {at}");
+            assert_eq!(decode(&bytes[..at]), None, "truncated at {at}");
         }
     }
 }

@@ -1,20 +1,20 @@
-//! Stores replicas that were set aside because the metadata does not know their topic.
+//! Stores stray replicas, which were set aside because their topic is not in the cluster metadata.
 //!
-//! They are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are not changed, but some are added:
-//! the offsets from the log dir's checkpoints, a cache of the log's end, and the bootstrap that the replica belongs to.
+//! Strays are kept in `<log dir>/stray/<topic id>/<topic>-<partition>/`. Their files are unchanged. Extra files store
+//! the checkpointed offsets, the cached log end, and the cluster bootstrap that the replica belongs to.
 //!
-//! Records that must be truncated after a recovery of the metadata are first copied to
-//! `<log dir>/truncated/<random id>/<topic>-<partition>/`. A stray is moved to `truncated/` too if a later replica of
-//! the same partition is set aside.
+//! Records that must be truncated after a metadata recovery are first copied to `<log dir>/truncated/<random
+//! id>/<topic>-<partition>/`. A stray is also moved to `truncated/` if a later replica of the same partition is set
+//! aside.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::LogError;
-use super::dirs::{LogDir, PartitionFolder};
-use super::folder::{EPOCHS, METADATA};
-use super::scan::Scan;
-use crate::base::disk::{Disk, Open};
+use super::dirs::{LogDir, PartitionDirEntry};
+use super::folder::{EPOCHS_FILE, METADATA_FILE};
+use super::scan::BatchScanner;
+use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 
 const STRAY_DIR: &str = "stray";
@@ -31,11 +31,11 @@ pub struct StrayOffsets {
     pub recovery_point: Offset,
 }
 
-/// The cluster that a replica belonged to when its log dir joined a cluster from another bootstrap.
+/// The cluster that a replica belonged to before its log directory joined a separately bootstrapped cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StrayOrigin {
     pub bootstrap: BootstrapId,
-    /// The replica's high watermark in that cluster.
+    /// The replica's high watermark in its original cluster.
     pub high_watermark: Offset,
 }
 
@@ -55,24 +55,24 @@ impl LogDir {
         origin: Option<StrayOrigin>,
     ) -> Result<PathBuf, LogError> {
         let stray_dir = self.stray_dir(topic);
-        let target = Self::at(self.disk.clone(), &stray_dir).folder(name, partition);
-        let source = self.folder(name, partition);
+        let target = Self::new(self.disk.clone(), &stray_dir).partition_path(name, partition);
+        let source = self.partition_path(name, partition);
         let set_aside = || {
             let text = format!("{} {}", offsets.log_start, offsets.recovery_point);
-            // Files from an earlier time as a stray are out of date. The writes below make their removal durable.
+            // Remove stale files from an earlier time as a stray. The writes below make the removal durable.
             [END_FILE, ORIGIN_FILE].iter().for_each(|file| drop(self.disk.remove_file(&source.join(file))));
             if let Some(StrayOrigin { bootstrap, high_watermark }) = origin {
                 self.disk.replace(&source.join(ORIGIN_FILE), format!("{bootstrap} {high_watermark}").as_bytes())?;
             }
             self.disk.replace(&source.join(OFFSETS_FILE), text.as_bytes())?;
-            self.disk.create_folder(&stray_dir)?;
-            // Without its topic id, the target is the first part of an interrupted move.
-            if self.disk.read(&target.join(METADATA))?.is_some() {
+            self.disk.create_dir(&stray_dir)?;
+            // Archive an earlier stray. A target without a topic id is only an interrupted move, which is resumed.
+            if self.disk.read(&target.join(METADATA_FILE))?.is_some() {
                 self.archive(&target, name, partition)?;
             }
             // The destination must be durable before the source disappears.
-            self.disk.sync_folder(self.path())?;
-            self.disk.sync_folder(&self.path().join(STRAY_DIR))?;
+            self.disk.sync_dir(self.path())?;
+            self.disk.sync_dir(&self.path().join(STRAY_DIR))?;
             move_directory(&*self.disk, &source, &target)
         };
         set_aside().map_err(LogError::io(&target))?;
@@ -82,20 +82,21 @@ impl LogDir {
     /// Moves a stray replica to a new directory under `truncated/`.
     fn archive(&self, stray: &Path, name: &str, partition: PartitionIndex) -> io::Result<()> {
         let roots = (1..u32::MAX).map(|number| self.path().join(TRUNCATED_DIR).join(format!("stray-{number}")));
-        let mut targets = roots.map(|root| Self::at(self.disk.clone(), &root).folder(name, partition));
+        let mut targets = roots.map(|root| Self::new(self.disk.clone(), &root).partition_path(name, partition));
         let target = targets.find(|target| self.disk.list(target).is_err()).ok_or(ErrorKind::AlreadyExists)?;
-        target.parent().map_or(Ok(()), |root| self.disk.create_folder(root))?;
-        target.ancestors().skip(2).take(2).try_for_each(|directory| self.disk.sync_folder(directory))?;
+        target.parent().map_or(Ok(()), |root| self.disk.create_dir(root))?;
+        target.ancestors().skip(2).take(2).try_for_each(|directory| self.disk.sync_dir(directory))?;
         move_directory(&*self.disk, stray, &target)
     }
 
-    /// Moves a stray replica back, under the topic's current name.
-    pub fn restore_stray(&self, stray: &PartitionFolder, name: &str) -> Result<(), LogError> {
-        move_directory(&*self.disk, &stray.path, &self.folder(name, stray.partition)).map_err(LogError::io(&stray.path))
+    /// Moves a stray replica back into the log directory, under the topic's current name.
+    pub fn restore_stray(&self, stray: &PartitionDirEntry, name: &str) -> Result<(), LogError> {
+        move_directory(&*self.disk, &stray.path, &self.partition_path(name, stray.partition))
+            .map_err(LogError::io(&stray.path))
     }
 
-    /// Durably copies a replica's batches from offset `from` on, and returns the directory of the copy. `tag` makes
-    /// that directory unique.
+    /// Durably copies a replica's batches, starting at offset `from`, to a new directory and returns its path. `tag`
+    /// makes the directory name unique.
     pub fn save_records(
         &self,
         name: &str,
@@ -104,22 +105,22 @@ impl LogDir {
         tag: Uuid,
     ) -> Result<PathBuf, LogError> {
         let root = self.path().join(TRUNCATED_DIR).join(format!("{:032x}", u128::from_be_bytes(tag.0)));
-        let target = Self::at(self.disk.clone(), &root).folder(name, index);
+        let target = Self::new(self.disk.clone(), &root).partition_path(name, index);
         let save = || {
-            self.disk.create_folder(&target)?;
-            let segments = segments(&*self.disk, &self.folder(name, index))?;
+            self.disk.create_dir(&target)?;
+            let segments = list_segments(&*self.disk, &self.partition_path(name, index))?;
             let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
             segments[first..].iter().try_for_each(|(_, path)| copy_batches(&*self.disk, path, from, &target))?;
-            target.ancestors().take(4).try_for_each(|directory| self.disk.sync_folder(directory))
+            target.ancestors().take(4).try_for_each(|directory| self.disk.sync_dir(directory))
         };
-        // The caller retries, and incomplete copies must not fill the disk.
-        save().inspect_err(|_| drop(self.disk.remove_folder(&root))).map_err(LogError::io(&target))?;
+        // Delete an incomplete copy, so that retries do not fill the disk.
+        save().inspect_err(|_| drop(self.disk.remove_dir(&root))).map_err(LogError::io(&target))?;
         Ok(target)
     }
 
-    /// Returns the highest leader epoch in the epoch files of this directory's replicas, as far as they can be read.
+    /// Returns the highest leader epoch in the readable epoch checkpoints of this directory's replicas.
     pub fn highest_leader_epoch(&self) -> Option<LeaderEpoch> {
-        let epochs = |replica: PartitionFolder| stored_epochs(&*self.disk, &replica.path).unwrap_or_default();
+        let epochs = |replica: PartitionDirEntry| read_epochs(&*self.disk, &replica.path).unwrap_or_default();
         self.partitions().ok()?.into_iter().flat_map(epochs).map(|(epoch, _)| epoch).max()
     }
 
@@ -134,9 +135,9 @@ impl LogDir {
     }
 
     /// Lists the stray replicas of a topic.
-    pub fn strays(&self, topic: TopicId) -> Result<Vec<PartitionFolder>, LogError> {
+    pub fn strays(&self, topic: TopicId) -> Result<Vec<PartitionDirEntry>, LogError> {
         match self.stray_topics()?.contains(&topic) {
-            true => Self::at(self.disk.clone(), &self.stray_dir(topic)).partitions(),
+            true => Self::new(self.disk.clone(), &self.stray_dir(topic)).partitions(),
             false => Ok(Vec::new()),
         }
     }
@@ -144,13 +145,13 @@ impl LogDir {
     /// Deletes the stray replicas of a topic.
     pub fn delete_strays(&self, topic: TopicId) -> Result<(), LogError> {
         let path = self.stray_dir(topic);
-        self.disk.remove_folder(&path).map_err(LogError::io(path))
+        self.disk.remove_dir(&path).map_err(LogError::io(path))
     }
 
-    /// Returns the offsets from which a stray replica can be recovered. Its segments stand in for lost checkpoints.
+    /// Returns the offsets needed to recover a stray replica. Falls back to segment base offsets if none were saved.
     pub fn stray_offsets(&self, log: &Path) -> Result<StrayOffsets, LogError> {
         let read =
-            || io::Result::Ok((read_numbers(&*self.disk, &log.join(OFFSETS_FILE))?, segments(&*self.disk, log)?));
+            || io::Result::Ok((read_numbers(&*self.disk, &log.join(OFFSETS_FILE))?, list_segments(&*self.disk, log)?));
         let (saved, segments) = read().map_err(LogError::io(log))?;
         let [log_start, recovery_point] = saved.unwrap_or_default().map(Offset);
         let base = |segment: Option<&(Offset, PathBuf)>| segment.map_or(Offset(0), |(base, _)| *base);
@@ -160,7 +161,7 @@ impl LogDir {
         })
     }
 
-    /// Returns the origin of a stray replica, if it was set aside because its log dir joined another cluster.
+    /// Returns the origin of a stray replica, if it was set aside because its log directory joined another cluster.
     pub fn stray_origin(&self, log: &Path) -> Result<Option<StrayOrigin>, LogError> {
         let bytes = self.disk.read(&log.join(ORIGIN_FILE)).map_err(LogError::io(log))?.unwrap_or_default();
         let parse = |(bootstrap, offset): (&str, &str)| {
@@ -169,27 +170,27 @@ impl LogDir {
         Ok(String::from_utf8_lossy(&bytes).split_once(' ').and_then(parse))
     }
 
-    /// Returns the end and the size of a stray replica. The first call reads its last segment.
+    /// Returns the log end and size in bytes of a stray replica. The first call reads its last segment.
     pub fn inspect(&self, log: &Path) -> Result<(LogEnd, u64), LogError> {
         let cache = log.join(END_FILE);
-        // A restored replica still has the cache, although its log has changed.
+        // Trust the cache only inside the stray directory. A restored replica still has the file, but it is stale.
         if log.starts_with(self.path().join(STRAY_DIR))
             && let Ok(Some([epoch, offset, bytes])) = read_numbers(&*self.disk, &cache)
         {
             return Ok((LogEnd { epoch: LeaderEpoch(epoch as i32), offset: Offset(offset) }, bytes as u64));
         }
         let (end, bytes) = inspect(&*self.disk, log).map_err(LogError::io(log))?;
-        // Without the cache, the next call only takes longer.
+        // Ignore write errors, because a missing cache only slows down the next call.
         drop(self.disk.replace(&cache, format!("{} {} {bytes}", end.epoch, end.offset).as_bytes()));
         Ok((end, bytes))
     }
 }
 
-/// Copies the batches of a segment that reach beyond offset `from` to a new segment in `target`, if there are any.
+/// Copies the batches of a segment that end after offset `from`, if any, to a new segment in `target`.
 fn copy_batches(disk: &dyn Disk, segment: &Path, from: Offset, target: &Path) -> io::Result<()> {
-    let source = disk.open(segment, Open::Read)?;
+    let source = disk.open(segment, OpenMode::Read)?;
     let length = source.len()?;
-    let mut scan = Scan::new(source.clone(), 0, length);
+    let mut scan = BatchScanner::new(source.clone(), 0, length);
     let base = loop {
         match scan.header()? {
             Some(Ok(header)) if header.next_offset() <= from => scan.skip(&header),
@@ -201,7 +202,7 @@ fn copy_batches(disk: &dyn Disk, segment: &Path, from: Offset, target: &Path) ->
     if disk.space(target)?.free < length - start {
         return Err(ErrorKind::StorageFull.into());
     }
-    let copy = disk.open(&target.join(format!("{:020}.log", base.0)), Open::CreateNew)?;
+    let copy = disk.open(&target.join(format!("{:020}.log", base.0)), OpenMode::CreateNew)?;
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
     for position in (start..length).step_by(COPY_BUFFER_BYTES) {
         let read = source.read_at(&mut buffer, position)?;
@@ -213,44 +214,44 @@ fn copy_batches(disk: &dyn Disk, segment: &Path, from: Offset, target: &Path) ->
 /// Reads a file of `N` numbers. Returns `None` if it is missing or malformed.
 fn read_numbers<const N: usize>(disk: &dyn Disk, path: &Path) -> io::Result<Option<[i64; N]>> {
     let bytes = disk.read(path)?.unwrap_or_default();
-    let numbers: Option<Vec<i64>> = String::from_utf8_lossy(&bytes).split(' ').map(|it| it.parse().ok()).collect();
+    let numbers: Option<Vec<i64>> = String::from_utf8_lossy(&bytes).split(' ').map(|word| word.parse().ok()).collect();
     Ok(numbers.and_then(|numbers| numbers.try_into().ok()))
 }
 
 /// Lists the segment files of a log in the order of their base offsets.
-fn segments(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
+fn list_segments(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
     let segment = |name: &Path| Some((Offset(name.to_str()?.strip_suffix(".log")?.parse().ok()?), log.join(name)));
     Ok(disk.list(log)?.iter().filter_map(|entry| segment(&entry.name)).collect())
 }
 
 fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     match disk.rename(from, to) {
-        // An overlay file system cannot move a directory of the image, but it can move the files in it.
+        // An overlay file system cannot rename a directory from the container image, but it can move its files.
         Err(error) if error.kind() == ErrorKind::CrossesDevices => {
-            disk.create_folder(to)?;
+            disk.create_dir(to)?;
             // `partition.metadata` sorts last, so an interrupted move is recognised and repeated.
             for entry in disk.list(from)? {
                 disk.rename(&from.join(&entry.name), &to.join(&entry.name))?;
             }
-            disk.sync_folder(to)?;
-            disk.remove_folder(from)?;
+            disk.sync_dir(to)?;
+            disk.remove_dir(from)?;
         }
         result => result?,
     }
-    [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| disk.sync_folder(parent))
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| disk.sync_dir(parent))
 }
 
 fn inspect(disk: &dyn Disk, log: &Path) -> io::Result<(LogEnd, u64)> {
     let (mut end, mut bytes) = (None, 0);
-    for (base, path) in segments(disk, log)?.into_iter().rev() {
-        let file = disk.open(&path, Open::Read)?;
+    for (base, path) in list_segments(disk, log)?.into_iter().rev() {
+        let file = disk.open(&path, OpenMode::Read)?;
         let length = file.len()?;
         bytes += length;
         if end.is_some_and(|end: LogEnd| end.epoch != LogEnd::EMPTY.epoch) {
             continue;
         }
         let end = end.get_or_insert(LogEnd { offset: base, ..LogEnd::EMPTY });
-        let mut scan = Scan::new(file, 0, length);
+        let mut scan = BatchScanner::new(file, 0, length);
         while let Some(Ok(header)) = scan.header()?
             && scan.verify(&header)?.is_ok()
         {
@@ -260,15 +261,18 @@ fn inspect(disk: &dyn Disk, log: &Path) -> io::Result<(LogEnd, u64)> {
     }
     let end = end.unwrap_or(LogEnd::EMPTY);
     // A new leader epoch must also exceed the epochs in which this replica led without appending anything.
-    let begun = stored_epochs(disk, log)?.into_iter().filter(|(_, start)| *start <= end.offset);
+    let begun = read_epochs(disk, log)?.into_iter().filter(|(_, start)| *start <= end.offset);
     Ok((LogEnd { epoch: begun.map(|(epoch, _)| epoch).fold(end.epoch, Ord::max), ..end }, bytes))
 }
 
 /// Reads the epochs of a log that is not open, with their start offsets. Damaged lines are skipped.
-fn stored_epochs(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(LeaderEpoch, Offset)>> {
+fn read_epochs(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(LeaderEpoch, Offset)>> {
     let parse = |line: &str| {
         let (epoch, start) = line.split_once(' ')?;
         Some((LeaderEpoch(epoch.parse().ok()?), Offset(start.parse().ok()?)))
     };
-    Ok(String::from_utf8_lossy(&disk.read(&log.join(EPOCHS))?.unwrap_or_default()).lines().filter_map(parse).collect())
+    Ok(String::from_utf8_lossy(&disk.read(&log.join(EPOCHS_FILE))?.unwrap_or_default())
+        .lines()
+        .filter_map(parse)
+        .collect())
 }

@@ -1,31 +1,30 @@
-//! The tail cache: the batches that were appended last, so that followers and live consumers never touch the disk.
+//! Caches the most recently appended batches, so that caught-up followers and consumers never read from disk.
 //!
-//! Batches are copied: a slice would keep the whole request in memory that it came in, or the leader's whole message.
-//!
-//! Invariants: what it holds is a contiguous end of the log; it takes no more memory than its budget.
+//! Batches are copied, because a slice would keep the whole produce request or replication message in memory. The cache
+//! always holds a contiguous suffix of the log and never exceeds its budget.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use super::reader::{ReadRequest, Slice};
+use super::reader::{LogSlice, ReadRequest};
 use crate::base::ids::Offset;
 use crate::record::Batch;
 
 #[derive(Default)]
-pub(super) struct Tail {
-    batches: VecDeque<Cached>,
+pub(super) struct TailCache {
+    batches: VecDeque<CachedBatch>,
     bytes: usize,
     budget: usize,
 }
 
-struct Cached {
+struct CachedBatch {
     base: Offset,
     next: Offset,
     bytes: Bytes,
 }
 
-impl Tail {
+impl TailCache {
     pub(super) fn new(budget: usize) -> Self {
         Self { budget, ..Self::default() }
     }
@@ -37,27 +36,27 @@ impl Tail {
 
     pub(super) fn push(&mut self, batch: &Batch) {
         if batch.size() > self.budget {
-            return self.clear(); // a gap would break the end that is held
+            return self.clear(); // skipping the batch would leave a gap in the cache
         }
         let mut bytes = BytesMut::with_capacity(batch.size());
         batch.parts().into_iter().for_each(|part| bytes.extend_from_slice(part));
         let (base, next) = (batch.header().base_offset, batch.header().next_offset());
-        self.batches.push_back(Cached { base, next, bytes: bytes.freeze() });
+        self.batches.push_back(CachedBatch { base, next, bytes: bytes.freeze() });
         self.bytes += batch.size();
         self.shrink();
     }
 
-    /// Answers from memory, if what follows `from` is here.
-    pub(super) fn read(&self, request: &ReadRequest) -> Option<Slice> {
+    /// Serves a read from the cache. Returns `None` if the requested offset is not cached.
+    pub(super) fn read(&self, request: &ReadRequest) -> Option<LogSlice> {
         if self.batches.front()?.base > request.from {
             return None;
         }
         let first = self.batches.partition_point(|batch| batch.next <= request.from);
-        let mut slice = Slice::empty(request.from);
+        let mut slice = LogSlice::empty(request.from);
         for batch in self.batches.range(first..) {
-            let fits = slice.size + batch.bytes.len() <= request.bytes_max;
-            let alone = slice.size == 0 && request.at_least_one;
-            if batch.next > request.until || !(fits || alone) {
+            let fits = slice.size + batch.bytes.len() <= request.max_bytes;
+            let is_required = slice.size == 0 && request.at_least_one;
+            if batch.next > request.until || !(fits || is_required) {
                 break;
             }
             slice.parts.push(batch.bytes.clone());
@@ -67,7 +66,7 @@ impl Tail {
         Some(slice)
     }
 
-    /// Forgets the batches that end after this offset.
+    /// Drops the batches that extend past offset `end`.
     pub(super) fn truncate(&mut self, end: Offset) {
         while self.batches.back().is_some_and(|batch| batch.next > end) {
             self.bytes -= self.batches.pop_back().map_or(0, |batch| batch.bytes.len());

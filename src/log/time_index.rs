@@ -1,22 +1,22 @@
-//! The time index: `<base>.timeindex`. Beside each entry of the offset index, the largest timestamp so far if it grew.
+//! The time index (`<base>.timeindex`), which gets an entry with each offset index entry if the largest timestamp grew.
 
 use bytes::Buf;
 
-use super::folder::Kind;
-use super::index::Entry;
+use super::folder::FileKind;
+use super::index::IndexEntry;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 
-/// The largest timestamp up to and including a batch, which is the first that has it; by its last offset.
+/// The largest timestamp so far, and the last offset of the first batch that contains it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TimeEntry {
     pub timestamp: WallMillis,
     pub last_offset: Offset,
 }
 
-impl Entry for TimeEntry {
+impl IndexEntry for TimeEntry {
     const SIZE: usize = 12;
-    const KIND: Kind = Kind::TimeIndex;
+    const KIND: FileKind = FileKind::TimeIndex;
 
     fn encode(&self, base: Offset, out: &mut Vec<u8>) {
         out.extend(self.timestamp.0.to_be_bytes());

@@ -1,10 +1,10 @@
-//! Whether a read may wait for the device.
+//! Selects between blocking reads and reads that only use the page cache.
 
 use std::io;
 
 use crate::base::disk::File;
 
-/// Whether a read may wait for the device.
+/// Whether a read may block on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wait {
     No,
@@ -19,11 +19,11 @@ impl Wait {
         }
     }
 
-    /// What a read that ended too early means: more may come from the device, or the file is not what it was.
-    pub(super) fn short(self, what: &'static str) -> io::Error {
+    /// Returns the error for a short read: `WouldBlock` if the rest may just be uncached, otherwise `UnexpectedEof`.
+    pub(super) fn short_read_error(self, message: &'static str) -> io::Error {
         match self {
             Self::No => io::ErrorKind::WouldBlock.into(),
-            Self::Yes => io::Error::new(io::ErrorKind::UnexpectedEof, what),
+            Self::Yes => io::Error::new(io::ErrorKind::UnexpectedEof, message),
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Facts as protobuf: what `proto/metadata.proto` says, strictly.
+//! Encodes and decodes metadata records as protobuf, as defined in `proto/metadata.proto`.
 //!
-//! Partitions travel in columns (`columns.rs`): a change of one costs a few bytes.
+//! Partitions are stored in columns (`columns.rs`), so a partition change takes only a few bytes.
 //!
-//! Invariants: what cannot be understood is refused with its position, never skipped: an unknown kind of fact, a
-//! feature level above ours, an id of the wrong length, columns that do not fit each other.
+//! Decoding is strict and never skips data. An unknown record type, an unsupported feature level, an id of the wrong
+//! length or mismatched columns cause an error that includes the position in the log.
 
 use super::StateHash;
 use super::columns;
 use super::configs::ConfigScope;
 use super::features::Feature;
-use super::nodes::{Boot, Listener, Registration};
-use super::record::{Activation, Batch, Fact, FeatureLevel, Header, Origin};
+use super::nodes::{BootKind, BrokerEndpoint, Registration};
+use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
 use super::report_codec::{decode_log_ends, decode_strays, encode_log_ends, encode_strays};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
@@ -22,14 +22,14 @@ use crate::config::listener::Protocol;
 use crate::rpc::metadata as proto;
 use bytes::Bytes;
 use prost::Message;
-use proto::fact::Fact as Kind;
+use proto::metadata_record::MetadataRecord as Kind;
 
-/// What is wrong with an entry of the metadata log.
+/// An error from decoding or applying an entry of the metadata log.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
     #[error(
-        "entry {at} of the metadata log needs feature level {level}, this program knows up to {max}: \
-         start a newer version",
+        "metadata log entry {at} requires feature level {level}, but this version supports only up to {max}\nhint: \
+         start a newer version of Dohle",
         max = FeatureLevel::MAX
     )]
     TooNew { at: MetadataIndex, level: FeatureLevel },
@@ -39,166 +39,178 @@ pub enum MetadataError {
          of a data directory\" in docs/recovery.md. If only this node is affected, start it with an empty directory"
     )]
     Diverged { at: MetadataIndex, expected: StateHash, found: StateHash },
-    #[error("entry {at} of the metadata log cannot be read at fact {place}: {why}")]
-    Malformed { at: MetadataIndex, place: usize, why: Malformed },
-    #[error("entry {at} of the metadata log cannot be true: {why}: {fact}")]
-    Impossible { at: MetadataIndex, why: &'static str, fact: String },
-    #[error("the snapshot of entry {at} makes state {found}, it says {expected}: it is damaged")]
+    #[error("failed to decode record {position} of metadata log entry {at}: {reason}")]
+    Malformed { at: MetadataIndex, position: usize, reason: MalformedRecord },
+    #[error("metadata log entry {at} contains an invalid record: {reason}: {record}")]
+    InvalidRecord { at: MetadataIndex, reason: &'static str, record: String },
+    #[error("the metadata snapshot at entry {at} is corrupt: expected state hash {expected}, but found {found}")]
     DamagedSnapshot { at: MetadataIndex, expected: StateHash, found: StateHash },
 }
 
-/// Why a fact cannot be read.
+/// The reason why a metadata record could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
-    #[error("it is not protobuf of our kind")]
+pub enum MalformedRecord {
+    #[error("invalid protobuf message")]
     Protobuf,
-    #[error("it is of a kind this program does not know")]
+    #[error("unknown record type")]
     UnknownKind,
-    #[error("{0} has a value this program does not know")]
+    #[error("{0} has an unknown value")]
     UnknownValue(&'static str),
     #[error("{0} is missing")]
     Missing(&'static str),
     #[error("{0} is not 16 bytes long")]
-    NotAnId(&'static str),
+    InvalidId(&'static str),
     #[error("{0} does not have one entry for each partition")]
     Column(&'static str),
     #[error("{0} is out of range")]
     OutOfRange(&'static str),
 }
 
-/// A batch as it stands in the log.
-pub fn encode(batch: &Batch) -> Bytes {
-    let Header { controller_epoch, sequence, wall, state_hash, feature_level, origins } = &batch.header;
+/// Encodes a batch for the metadata log.
+pub fn encode(batch: &MetadataBatch) -> Bytes {
+    let MetadataHeader { controller_epoch, sequence, wall, state_hash, feature_level, origins } = &batch.header;
     let origins = origins.iter().map(|origin| proto::Origin {
         principal: origin.principal.clone(),
         api: origin.api.clone(),
         client_id: origin.client_id.clone(),
-        facts: origin.facts,
+        records: origin.record_count,
     });
     let message = proto::Batch {
         controller_epoch: controller_epoch.0,
         sequence: *sequence,
-        wall_millis: wall.0,
+        timestamp_ms: wall.0,
         state_hash: state_hash.0,
         feature_level: feature_level.0,
         origins: origins.collect(),
-        facts: batch.facts.iter().map(encode_fact).collect(),
+        records: batch.records.iter().map(encode_record).collect(),
     };
     message.encode_to_vec().into()
 }
 
-/// Reads what [`encode`] wrote. `at` is only for the error.
-pub fn decode(at: MetadataIndex, bytes: Bytes) -> Result<Batch, MetadataError> {
-    let malformed = |_| MetadataError::Malformed { at, place: 0, why: Malformed::Protobuf };
+/// Decodes the output of [`encode`]. `at` is used only in errors.
+pub fn decode(at: MetadataIndex, bytes: Bytes) -> Result<MetadataBatch, MetadataError> {
+    let malformed = |_| MetadataError::Malformed { at, position: 0, reason: MalformedRecord::Protobuf };
     let message = proto::Batch::decode(bytes).map_err(malformed)?;
     let feature_level = FeatureLevel(message.feature_level);
     if feature_level > FeatureLevel::MAX {
         return Err(MetadataError::TooNew { at, level: feature_level });
     }
-    let origins = message.origins.into_iter().map(|origin| Origin {
+    let origins = message.origins.into_iter().map(|origin| RecordOrigin {
         principal: origin.principal,
         api: origin.api,
         client_id: origin.client_id,
-        facts: origin.facts,
+        record_count: origin.records,
     });
-    let header = Header {
+    let header = MetadataHeader {
         controller_epoch: ControllerEpoch(message.controller_epoch),
         sequence: message.sequence,
-        wall: WallMillis(message.wall_millis),
+        wall: WallMillis(message.timestamp_ms),
         state_hash: StateHash(message.state_hash),
         feature_level,
         origins: origins.collect(),
     };
-    Ok(Batch { header, facts: decode_facts(at, message.facts)? })
+    Ok(MetadataBatch { header, records: decode_records(at, message.records)? })
 }
 
-/// A part of an image's facts, as they are stored and sent.
-pub fn encode_chunk(facts: &[Fact]) -> Bytes {
-    proto::ImageChunk { facts: facts.iter().map(encode_fact).collect() }.encode_to_vec().into()
+/// Encodes one chunk of a snapshot's records, for storage or transfer.
+pub fn encode_chunk(records: &[MetadataRecord]) -> Bytes {
+    proto::ImageChunk { records: records.iter().map(encode_record).collect() }.encode_to_vec().into()
 }
 
-/// Reads what [`encode_chunk`] wrote. `at` is only for the error.
-pub fn decode_chunk(at: MetadataIndex, bytes: Bytes) -> Result<Vec<Fact>, MetadataError> {
-    let malformed = |_| MetadataError::Malformed { at, place: 0, why: Malformed::Protobuf };
-    decode_facts(at, proto::ImageChunk::decode(bytes).map_err(malformed)?.facts)
+/// Decodes the output of [`encode_chunk`]. `at` is used only in errors.
+pub fn decode_chunk(at: MetadataIndex, bytes: Bytes) -> Result<Vec<MetadataRecord>, MetadataError> {
+    let malformed = |_| MetadataError::Malformed { at, position: 0, reason: MalformedRecord::Protobuf };
+    decode_records(at, proto::ImageChunk::decode(bytes).map_err(malformed)?.records)
 }
 
-fn decode_facts(at: MetadataIndex, facts: Vec<proto::Fact>) -> Result<Vec<Fact>, MetadataError> {
-    let read = |(place, fact)| decode_fact(fact).map_err(|why| MetadataError::Malformed { at, place, why });
-    facts.into_iter().enumerate().map(read).collect()
+fn decode_records(
+    at: MetadataIndex,
+    records: Vec<proto::MetadataRecord>,
+) -> Result<Vec<MetadataRecord>, MetadataError> {
+    let read =
+        |(position, record)| decode_record(record).map_err(|reason| MetadataError::Malformed { at, position, reason });
+    records.into_iter().enumerate().map(read).collect()
 }
 
-fn encode_fact(fact: &Fact) -> proto::Fact {
-    let kind = match fact {
-        Fact::ClusterFounded { cluster } => Kind::ClusterFounded(proto::ClusterFounded { cluster_id: id(cluster.0) }),
-        Fact::FeatureLevelSet { level } => Kind::FeatureLevelSet(proto::FeatureLevelSet { level: level.0 }),
-        Fact::FeatureSet { feature, level } => {
+fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
+    let kind = match record {
+        MetadataRecord::ClusterCreated { cluster } => {
+            Kind::ClusterBootstrapped(proto::ClusterBootstrapped { cluster_id: id(cluster.0) })
+        }
+        MetadataRecord::FeatureLevelSet { level } => Kind::FeatureLevelSet(proto::FeatureLevelSet { level: level.0 }),
+        MetadataRecord::FeatureSet { feature, level } => {
             Kind::FeatureSet(proto::FeatureSet { feature: (*feature).to_owned(), level: (*level).into() })
         }
-        Fact::ControllerActivated { node, epoch, activation } => {
+        MetadataRecord::ControllerActivated { node, epoch, activation } => {
             Kind::ControllerActivated(proto::ControllerActivated {
                 node_id: node.0,
                 controller_epoch: epoch.0,
-                activation: activation.0,
+                activation_count: activation.0,
             })
         }
-        Fact::NodeIdAllocated { node, directory } => {
+        MetadataRecord::NodeIdAllocated { node, directory } => {
             Kind::NodeIdAllocated(proto::NodeIdAllocated { node_id: node.0, directory_id: id(directory.0) })
         }
-        Fact::NodeRegistered { node, epoch, at, registration } => {
+        MetadataRecord::NodeRegistered { node, epoch, at, registration } => {
             let registration = encode_registration(*node, *epoch, registration);
             Kind::NodeRegistered(proto::NodeRegistered { registered_ms: at.0, ..registration })
         }
-        Fact::NodeFenced { node, epoch } => {
+        MetadataRecord::NodeFenced { node, epoch } => {
             Kind::NodeFenced(proto::NodeFenced { node_id: node.0, broker_epoch: epoch.0 })
         }
-        Fact::NodeUnfenced { node, epoch } => {
+        MetadataRecord::NodeUnfenced { node, epoch } => {
             Kind::NodeUnfenced(proto::NodeUnfenced { node_id: node.0, broker_epoch: epoch.0 })
         }
-        Fact::NodeShuttingDown { node, epoch } => {
+        MetadataRecord::NodeShuttingDown { node, epoch } => {
             Kind::NodeShuttingDown(proto::NodeShuttingDown { node_id: node.0, broker_epoch: epoch.0 })
         }
-        Fact::NodeDraining { node, draining } => {
+        MetadataRecord::NodeDraining { node, draining } => {
             Kind::NodeDraining(proto::NodeDraining { node_id: node.0, draining: *draining })
         }
-        Fact::NodeFull { node, epoch, log_dirs } => {
-            Kind::NodeFull(proto::NodeFull { node_id: node.0, broker_epoch: epoch.0, log_dirs: log_dirs.clone() })
-        }
-        Fact::NodeDiskSize { node, bytes } => {
+        MetadataRecord::NodeFull { node, epoch, log_dirs } => Kind::NodeLogDirsFull(proto::NodeLogDirsFull {
+            node_id: node.0,
+            broker_epoch: epoch.0,
+            log_dirs: log_dirs.clone(),
+        }),
+        MetadataRecord::NodeDiskSize { node, bytes } => {
             Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes })
         }
-        Fact::NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
-        Fact::NodeLogEnds { node, log_ends } => Kind::NodeLogEnds(node_logs(*node, encode_log_ends(log_ends))),
-        Fact::TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
-        Fact::NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
-        Fact::TopicCreated { topic, name } => {
+        MetadataRecord::NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
+        MetadataRecord::NodeLogEnds { node, log_ends } => {
+            Kind::NodeLogEnds(node_logs(*node, encode_log_ends(log_ends)))
+        }
+        MetadataRecord::TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
+        MetadataRecord::NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
+        MetadataRecord::TopicCreated { topic, name } => {
             Kind::TopicCreated(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
         }
-        Fact::TopicDeleted { topic } => Kind::TopicDeleted(proto::TopicDeleted { topic_id: id(topic.0) }),
-        Fact::PartitionsCreated { topic, first, partitions } => {
+        MetadataRecord::TopicDeleted { topic } => Kind::TopicDeleted(proto::TopicDeleted { topic_id: id(topic.0) }),
+        MetadataRecord::PartitionsCreated { topic, first, partitions } => {
             Kind::PartitionsCreated(columns::encode_created(id(topic.0), *first, partitions))
         }
-        Fact::PartitionsChanged { topic, changes } => {
+        MetadataRecord::PartitionsChanged { topic, changes } => {
             Kind::PartitionsChanged(columns::encode_changed(id(topic.0), changes))
         }
-        Fact::PartitionsReassigned { topic, partitions } => {
+        MetadataRecord::PartitionsReassigned { topic, partitions } => {
             Kind::PartitionsReassigned(columns::encode_reassigned(id(topic.0), partitions))
         }
-        Fact::ConfigSet { scope, key, value } => Kind::ConfigSet(proto::ConfigSet {
+        MetadataRecord::ConfigSet { scope, key, value } => Kind::ConfigSet(proto::ConfigSet {
             scope: Some(encode_scope(scope)),
             key: key.clone(),
             value: value.clone(),
         }),
-        Fact::ConfigUnset { scope, key } => {
+        MetadataRecord::ConfigUnset { scope, key } => {
             Kind::ConfigUnset(proto::ConfigUnset { scope: Some(encode_scope(scope)), key: key.clone() })
         }
-        Fact::ProducerIdsAllocated { node, epoch, next } => Kind::ProducerIdsAllocated(proto::ProducerIdsAllocated {
-            node_id: node.0,
-            broker_epoch: epoch.0,
-            next: next.0,
-        }),
+        MetadataRecord::ProducerIdsAllocated { node, epoch, next } => {
+            Kind::ProducerIdsAllocated(proto::ProducerIdsAllocated {
+                node_id: node.0,
+                broker_epoch: epoch.0,
+                next_producer_id: next.0,
+            })
+        }
     };
-    proto::Fact { fact: Some(kind) }
+    proto::MetadataRecord { metadata_record: Some(kind) }
 }
 
 fn node_logs(node: NodeId, topics: Vec<proto::TopicLogs>) -> proto::NodeLogs {
@@ -209,76 +221,89 @@ fn encode_tombstones(topics: &[TopicId]) -> proto::TopicTombstones {
     proto::TopicTombstones { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() }
 }
 
-fn decode_fact(fact: proto::Fact) -> Result<Fact, Malformed> {
-    Ok(match fact.fact.ok_or(Malformed::UnknownKind)? {
-        Kind::ClusterFounded(it) => Fact::ClusterFounded { cluster: ClusterId(uuid(&it.cluster_id, "cluster_id")?) },
-        Kind::FeatureLevelSet(it) => Fact::FeatureLevelSet { level: FeatureLevel(it.level) },
-        Kind::FeatureSet(it) => Fact::FeatureSet {
-            feature: Feature::named(&it.feature).ok_or(Malformed::UnknownValue("feature"))?.name,
-            level: it.level.try_into().map_err(|_| Malformed::OutOfRange("level"))?,
+fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, MalformedRecord> {
+    Ok(match record.metadata_record.ok_or(MalformedRecord::UnknownKind)? {
+        Kind::ClusterBootstrapped(it) => {
+            MetadataRecord::ClusterCreated { cluster: ClusterId(uuid(&it.cluster_id, "cluster_id")?) }
+        }
+        Kind::FeatureLevelSet(it) => MetadataRecord::FeatureLevelSet { level: FeatureLevel(it.level) },
+        Kind::FeatureSet(it) => MetadataRecord::FeatureSet {
+            feature: Feature::named(&it.feature).ok_or(MalformedRecord::UnknownValue("feature"))?.name,
+            level: it.level.try_into().map_err(|_| MalformedRecord::OutOfRange("level"))?,
         },
-        Kind::ControllerActivated(it) => Fact::ControllerActivated {
+        Kind::ControllerActivated(it) => MetadataRecord::ControllerActivated {
             node: NodeId(it.node_id),
             epoch: ControllerEpoch(it.controller_epoch),
-            activation: Activation(it.activation),
+            activation: Activation(it.activation_count),
         },
-        Kind::NodeIdAllocated(it) => Fact::NodeIdAllocated {
+        Kind::NodeIdAllocated(it) => MetadataRecord::NodeIdAllocated {
             node: NodeId(it.node_id),
             directory: DirectoryId(uuid(&it.directory_id, "directory_id")?),
         },
-        Kind::NodeRegistered(it) => Fact::NodeRegistered {
+        Kind::NodeRegistered(it) => MetadataRecord::NodeRegistered {
             node: NodeId(it.node_id),
             epoch: BrokerEpoch(it.broker_epoch),
             at: WallMillis(it.registered_ms),
             registration: Box::new(decode_registration(it)?),
         },
-        Kind::NodeFenced(it) => Fact::NodeFenced { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
-        Kind::NodeUnfenced(it) => Fact::NodeUnfenced { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
+        Kind::NodeFenced(it) => {
+            MetadataRecord::NodeFenced { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
+        }
+        Kind::NodeUnfenced(it) => {
+            MetadataRecord::NodeUnfenced { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
+        }
         Kind::NodeShuttingDown(it) => {
-            Fact::NodeShuttingDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
+            MetadataRecord::NodeShuttingDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
         }
-        Kind::NodeDraining(it) => Fact::NodeDraining { node: NodeId(it.node_id), draining: it.draining },
-        Kind::NodeFull(it) => {
-            Fact::NodeFull { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), log_dirs: it.log_dirs }
+        Kind::NodeDraining(it) => MetadataRecord::NodeDraining { node: NodeId(it.node_id), draining: it.draining },
+        Kind::NodeLogDirsFull(it) => MetadataRecord::NodeFull {
+            node: NodeId(it.node_id),
+            epoch: BrokerEpoch(it.broker_epoch),
+            log_dirs: it.log_dirs,
+        },
+        Kind::NodeDiskSize(it) => MetadataRecord::NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
+        Kind::NodeStrays(it) => {
+            MetadataRecord::NodeStrays { node: NodeId(it.node_id), strays: decode_strays(it.topics)?.into() }
         }
-        Kind::NodeDiskSize(it) => Fact::NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
-        Kind::NodeStrays(it) => Fact::NodeStrays { node: NodeId(it.node_id), strays: decode_strays(it.topics)?.into() },
         Kind::NodeLogEnds(it) => {
-            Fact::NodeLogEnds { node: NodeId(it.node_id), log_ends: decode_log_ends(&it.topics)?.into() }
+            MetadataRecord::NodeLogEnds { node: NodeId(it.node_id), log_ends: decode_log_ends(&it.topics)?.into() }
         }
         Kind::TopicTombstones(it) => {
-            Fact::TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
+            MetadataRecord::TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
         }
-        Kind::NodeRemoved(it) => Fact::NodeRemoved { node: NodeId(it.node_id) },
-        Kind::TopicCreated(it) => Fact::TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
-        Kind::TopicDeleted(it) => Fact::TopicDeleted { topic: topic(&it.topic_id)? },
-        Kind::PartitionsCreated(it) => Fact::PartitionsCreated {
+        Kind::NodeRemoved(it) => MetadataRecord::NodeRemoved { node: NodeId(it.node_id) },
+        Kind::TopicCreated(it) => MetadataRecord::TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
+        Kind::TopicDeleted(it) => MetadataRecord::TopicDeleted { topic: topic(&it.topic_id)? },
+        Kind::PartitionsCreated(it) => MetadataRecord::PartitionsCreated {
             topic: topic(&it.topic_id)?,
-            first: PartitionIndex(it.first),
+            first: PartitionIndex(it.first_partition),
             partitions: columns::decode_created(it)?,
         },
         Kind::PartitionsChanged(it) => {
-            Fact::PartitionsChanged { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? }
+            MetadataRecord::PartitionsChanged { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? }
         }
-        Kind::PartitionsReassigned(it) => {
-            Fact::PartitionsReassigned { topic: topic(&it.topic_id)?, partitions: columns::decode_reassigned(it)? }
+        Kind::PartitionsReassigned(it) => MetadataRecord::PartitionsReassigned {
+            topic: topic(&it.topic_id)?,
+            partitions: columns::decode_reassigned(it)?,
+        },
+        Kind::ConfigSet(it) => {
+            MetadataRecord::ConfigSet { scope: decode_scope(it.scope)?, key: it.key, value: it.value }
         }
-        Kind::ConfigSet(it) => Fact::ConfigSet { scope: decode_scope(it.scope)?, key: it.key, value: it.value },
-        Kind::ConfigUnset(it) => Fact::ConfigUnset { scope: decode_scope(it.scope)?, key: it.key },
-        Kind::ProducerIdsAllocated(it) => Fact::ProducerIdsAllocated {
+        Kind::ConfigUnset(it) => MetadataRecord::ConfigUnset { scope: decode_scope(it.scope)?, key: it.key },
+        Kind::ProducerIdsAllocated(it) => MetadataRecord::ProducerIdsAllocated {
             node: NodeId(it.node_id),
             epoch: BrokerEpoch(it.broker_epoch),
-            next: ProducerId(it.next),
+            next: ProducerId(it.next_producer_id),
         },
     })
 }
 
-/// A registration as it stands in the log, and as a node asks for it.
+/// Encodes a registration, either for the metadata log or for a node's registration request.
 pub fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registration) -> proto::NodeRegistered {
     let boot = match it.boot {
-        Boot::Clean => proto::Boot::Clean,
-        Boot::ProcessCrash => proto::Boot::ProcessCrash,
-        Boot::MachineCrash => proto::Boot::MachineCrash,
+        BootKind::Clean => proto::LastShutdown::Clean,
+        BootKind::ProcessCrash => proto::LastShutdown::ProcessCrash,
+        BootKind::MachineCrash => proto::LastShutdown::MachineCrash,
     };
     let controller = it.roles.controller.then_some(proto::Role::Controller.into());
     let broker = it.roles.broker.then_some(proto::Role::Broker.into());
@@ -287,32 +312,32 @@ pub fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registration) 
         broker_epoch: epoch.0,
         incarnation_id: id(it.incarnation.0),
         directory_ids: it.directories.iter().map(|directory| id(directory.0)).collect(),
-        boot: boot.into(),
+        last_shutdown: boot.into(),
         roles: [controller, broker].into_iter().flatten().collect(),
         listeners: it.listeners.iter().map(encode_listener).collect(),
         peer_address: it.peer_address.clone(),
         admin_address: it.admin_address.clone(),
         rack: it.rack.clone(),
         version: it.version.clone(),
-        feature_level_max: it.feature_level_max.0,
-        registered_ms: 0, // known once it is a fact
+        max_feature_level: it.max_feature_level.0,
+        registered_ms: 0, // set only when encoding a `NodeRegistered` record
     }
 }
 
-/// Reads what [`encode_registration`] wrote.
-pub fn decode_registration(it: proto::NodeRegistered) -> Result<Registration, Malformed> {
-    let boot = match it.boot() {
-        proto::Boot::Unspecified => return Err(Malformed::UnknownValue("boot")),
-        proto::Boot::Clean => Boot::Clean,
-        proto::Boot::ProcessCrash => Boot::ProcessCrash,
-        proto::Boot::MachineCrash => Boot::MachineCrash,
+/// Decodes the output of [`encode_registration`].
+pub fn decode_registration(it: proto::NodeRegistered) -> Result<Registration, MalformedRecord> {
+    let boot = match it.last_shutdown() {
+        proto::LastShutdown::Unspecified => return Err(MalformedRecord::UnknownValue("boot")),
+        proto::LastShutdown::Clean => BootKind::Clean,
+        proto::LastShutdown::ProcessCrash => BootKind::ProcessCrash,
+        proto::LastShutdown::MachineCrash => BootKind::MachineCrash,
     };
     let mut roles = Roles { controller: false, broker: false };
     for role in &it.roles {
         match proto::Role::try_from(*role) {
             Ok(proto::Role::Controller) => roles.controller = true,
             Ok(proto::Role::Broker) => roles.broker = true,
-            Ok(proto::Role::Unspecified) | Err(_) => return Err(Malformed::UnknownValue("roles")),
+            Ok(proto::Role::Unspecified) | Err(_) => return Err(MalformedRecord::UnknownValue("roles")),
         }
     }
     let directory = |bytes: &Bytes| uuid(bytes, "directory_ids").map(DirectoryId);
@@ -326,11 +351,11 @@ pub fn decode_registration(it: proto::NodeRegistered) -> Result<Registration, Ma
         admin_address: it.admin_address,
         rack: it.rack,
         version: it.version,
-        feature_level_max: FeatureLevel(it.feature_level_max),
+        max_feature_level: FeatureLevel(it.max_feature_level),
     })
 }
 
-fn encode_listener(it: &Listener) -> proto::Listener {
+fn encode_listener(it: &BrokerEndpoint) -> proto::Listener {
     let protocol = match it.protocol {
         Protocol::Plaintext => proto::SecurityProtocol::Plaintext,
         Protocol::Ssl => proto::SecurityProtocol::Ssl,
@@ -345,22 +370,22 @@ fn encode_listener(it: &Listener) -> proto::Listener {
     }
 }
 
-fn decode_listener(it: proto::Listener) -> Result<Listener, Malformed> {
+fn decode_listener(it: proto::Listener) -> Result<BrokerEndpoint, MalformedRecord> {
     let protocol = match it.protocol() {
-        proto::SecurityProtocol::Unspecified => return Err(Malformed::UnknownValue("listeners.protocol")),
+        proto::SecurityProtocol::Unspecified => return Err(MalformedRecord::UnknownValue("listeners.protocol")),
         proto::SecurityProtocol::Plaintext => Protocol::Plaintext,
         proto::SecurityProtocol::Ssl => Protocol::Ssl,
         proto::SecurityProtocol::SaslPlaintext => Protocol::SaslPlaintext,
         proto::SecurityProtocol::SaslSsl => Protocol::SaslSsl,
     };
-    let port = u16::try_from(it.port).map_err(|_| Malformed::OutOfRange("listeners.port"))?;
-    Ok(Listener { name: it.name, host: it.host, port, protocol })
+    let port = u16::try_from(it.port).map_err(|_| MalformedRecord::OutOfRange("listeners.port"))?;
+    Ok(BrokerEndpoint { name: it.name, host: it.host, port, protocol })
 }
 
 fn encode_scope(scope: &ConfigScope) -> proto::ConfigScope {
     use proto::config_scope::Scope;
     let scope = match scope {
-        ConfigScope::Cluster => Scope::Cluster(proto::Everything {}),
+        ConfigScope::Cluster => Scope::Cluster(proto::Empty {}),
         ConfigScope::Node(node) => Scope::NodeId(node.0),
         ConfigScope::Topic(topic) => Scope::TopicId(id(topic.0)),
         ConfigScope::Group(group) => Scope::Group(group.to_string()),
@@ -368,10 +393,10 @@ fn encode_scope(scope: &ConfigScope) -> proto::ConfigScope {
     proto::ConfigScope { scope: Some(scope) }
 }
 
-fn decode_scope(scope: Option<proto::ConfigScope>) -> Result<ConfigScope, Malformed> {
+fn decode_scope(scope: Option<proto::ConfigScope>) -> Result<ConfigScope, MalformedRecord> {
     use proto::config_scope::Scope;
-    Ok(match scope.and_then(|it| it.scope).ok_or(Malformed::Missing("scope"))? {
-        Scope::Cluster(proto::Everything {}) => ConfigScope::Cluster,
+    Ok(match scope.and_then(|it| it.scope).ok_or(MalformedRecord::Missing("scope"))? {
+        Scope::Cluster(proto::Empty {}) => ConfigScope::Cluster,
         Scope::NodeId(node) => ConfigScope::Node(NodeId(node)),
         Scope::TopicId(bytes) => ConfigScope::Topic(topic(&bytes)?),
         Scope::Group(group) => ConfigScope::Group(group.into()),
@@ -382,10 +407,10 @@ pub(super) fn id(id: Uuid) -> Bytes {
     Bytes::copy_from_slice(&id.0)
 }
 
-fn topic(bytes: &Bytes) -> Result<TopicId, Malformed> {
+fn topic(bytes: &Bytes) -> Result<TopicId, MalformedRecord> {
     uuid(bytes, "topic_id").map(TopicId)
 }
 
-fn uuid(bytes: &Bytes, field: &'static str) -> Result<Uuid, Malformed> {
-    bytes.as_ref().try_into().map(Uuid).map_err(|_| Malformed::NotAnId(field))
+fn uuid(bytes: &Bytes, field: &'static str) -> Result<Uuid, MalformedRecord> {
+    bytes.as_ref().try_into().map(Uuid).map_err(|_| MalformedRecord::InvalidId(field))
 }

@@ -1,47 +1,47 @@
-//! Configurations that were set while the cluster runs: for all, for one node, for one topic, for one group.
+//! Dynamic configuration, set at runtime for the cluster, a node, a topic or a group.
 //!
-//! Invariants: keys and values were checked before they became facts; what cannot be read counts as not set.
-//! Absent on purpose: defaults and the meaning of most keys (`config`). Only what decides about replicas is read here,
-//! so that the controller and every leader read it alike (R7).
+//! Keys and values are validated before they reach the log. A value that cannot be parsed is treated as unset. This
+//! module interprets only the keys that affect replication, so that the controller and all leaders agree on them (R7).
+//! Defaults and all other keys are handled in `config`.
 
-use super::hash::{Digest, Noun};
+use super::hash::{Digest, DigestKind};
 use crate::base::ids::{NodeId, TopicId};
 use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// How many replicas must be in sync for anything to be committed.
+/// The key for the minimum ISR size that is required to commit records.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
-/// Whether a replica that may lack committed records can lead when no other can.
+/// The key that allows a replica that may lack committed records to lead when no other replica can.
 pub const UNCLEAN_LEADER_ELECTION: &str = "unclean.leader.election.enable";
-/// What an acknowledged record has survived: a topic's key, and the key for topics that have none.
+/// The topic key for the durability of acknowledged records. `CLUSTER_DURABILITY` sets the default.
 pub const DURABILITY: &str = "durability";
 pub const CLUSTER_DURABILITY: &str = "dohle.durability";
-/// The durability that flushes before it commits.
+/// The durability value that requires records to be flushed before they are committed.
 pub const FSYNC: &str = "fsync";
 
-/// How many controllers vote.
+/// The key for the number of voters in the controller quorum.
 pub const QUORUM_VOTERS: &str = "dohle.quorum.voters";
-/// Whether a node does: if there is a place, always or never.
+/// The key that controls whether a node is a voter: always, never, or when the quorum has a vacancy.
 pub const QUORUM_MEMBER: &str = "dohle.quorum.member";
 
-/// The rates at which a node may send copies of reassigned partitions, and receive them.
+/// The keys that limit how fast a node sends and receives the data of reassigned partitions.
 pub const LEADER_THROTTLED_RATE: &str = "leader.replication.throttled.rate";
 pub const FOLLOWER_THROTTLED_RATE: &str = "follower.replication.throttled.rate";
 
-/// What a configuration applies to.
+/// The resource that a dynamic configuration applies to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ConfigScope {
-    /// Every node, and every topic without a value of its own.
+    /// All nodes, and all topics that do not override the key.
     Cluster,
     Node(NodeId),
     Topic(TopicId),
-    /// A group of this name, whether or not there is one: it has what was set for it when it comes.
+    /// A group, by name. The group need not exist yet; the configuration applies once it is created.
     Group(Arc<str>),
 }
 
-/// All configurations.
+/// The dynamic configuration of all scopes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Configs {
     scopes: OrdMap<ConfigScope, Arc<BTreeMap<String, String>>>,
@@ -52,46 +52,46 @@ impl Configs {
         self.scopes.get(scope)?.get(key).map(String::as_str)
     }
 
-    /// What is set for a scope, by key.
-    pub fn of<'a>(&'a self, scope: &ConfigScope) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
+    /// Returns the keys and values that are set for `scope`, ordered by key.
+    pub fn entries<'a>(&'a self, scope: &ConfigScope) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         let values = self.scopes.get(scope).into_iter().flat_map(|values| values.iter());
         values.map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
-    /// The scopes that have something set.
+    /// Returns the scopes that have at least one key set.
     pub fn scopes(&self) -> impl Iterator<Item = ConfigScope> {
         self.scopes.keys().cloned()
     }
 
     pub fn min_insync_replicas(&self, topic: TopicId) -> usize {
-        self.of_topic(topic, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS).unwrap_or(1).max(1)
+        self.topic_value(topic, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS).unwrap_or(1).max(1)
     }
 
     pub fn unclean_leader_election(&self, topic: TopicId) -> bool {
-        self.of_topic(topic, UNCLEAN_LEADER_ELECTION, UNCLEAN_LEADER_ELECTION).unwrap_or(false)
+        self.topic_value(topic, UNCLEAN_LEADER_ELECTION, UNCLEAN_LEADER_ELECTION).unwrap_or(false)
     }
 
-    /// Whether what is committed from now on is on the disk before, on every replica that counts. What was committed
-    /// before that was set may not be: see `PartitionState::flushed`.
+    /// Returns whether new records are committed only after all required replicas have flushed them. Records committed
+    /// before this was enabled may be unflushed; see `PartitionState::flushed`.
     pub fn commits_are_flushed(&self, topic: TopicId) -> bool {
-        self.of_topic::<String>(topic, DURABILITY, CLUSTER_DURABILITY).is_some_and(|value| value == FSYNC)
+        self.topic_value::<String>(topic, DURABILITY, CLUSTER_DURABILITY).is_some_and(|value| value == FSYNC)
     }
 
-    /// One of the two throttled rates of a node in bytes per second, if it is limited.
-    pub fn copy_rate(&self, node: NodeId, key: &str) -> Option<u64> {
+    /// Returns the node's leader or follower throttle in bytes per second, or `None` if it is unlimited.
+    pub fn throttle_rate(&self, node: NodeId, key: &str) -> Option<u64> {
         let own = self.value(&ConfigScope::Node(node), key);
         let rate = own.or_else(|| self.value(&ConfigScope::Cluster, key))?.trim().parse().ok();
         rate.filter(|rate| *rate < i64::MAX as u64)
     }
 
-    /// The topic's own value, else the cluster's.
-    fn of_topic<T: FromStr>(&self, topic: TopicId, own_key: &str, cluster_key: &str) -> Option<T> {
-        let own = self.value(&ConfigScope::Topic(topic), own_key);
+    /// Returns the topic's value for a setting, falling back to the cluster's value.
+    fn topic_value<T: FromStr>(&self, topic: TopicId, topic_key: &str, cluster_key: &str) -> Option<T> {
+        let own = self.value(&ConfigScope::Topic(topic), topic_key);
         let value = own.or_else(|| self.value(&ConfigScope::Cluster, cluster_key))?;
-        value.trim().to_ascii_lowercase().parse().ok() // as `config` reads it
+        value.trim().to_ascii_lowercase().parse().ok() // normalised as in the `config` module
     }
 
-    /// Sets or unsets a value; returns what was there.
+    /// Sets or unsets a value, and returns the previous one.
     pub(super) fn replace(&mut self, scope: ConfigScope, key: &str, value: Option<&str>) -> Option<String> {
         let mut values = self.scopes.get(&scope).cloned().unwrap_or_default();
         let before = match value {
@@ -106,15 +106,15 @@ impl Configs {
         before
     }
 
-    /// Forgets everything that is set for a scope, and returns it.
+    /// Removes and returns all values of `scope`.
     pub(super) fn remove(&mut self, scope: &ConfigScope) -> Arc<BTreeMap<String, String>> {
         self.scopes.remove(scope).unwrap_or_default()
     }
 }
 
-/// The digest of one value.
+/// Returns the digest of one configuration entry.
 pub(super) fn digest(scope: &ConfigScope, key: &str, value: &str) -> Digest {
-    let digest = Digest::of(Noun::Config);
+    let digest = Digest::new(DigestKind::Config);
     let digest = match scope {
         ConfigScope::Cluster => digest.word(0),
         ConfigScope::Node(node) => digest.word(1).word(node.0 as u64),

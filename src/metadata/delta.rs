@@ -1,34 +1,34 @@
-//! What changed between two images, so that a broker does work for what changed and not for all there is.
+//! The differences between two images, which let a broker process only what has changed.
 //!
-//! Absent on purpose: how it was before and how it is now; both images are at hand where a delta is read.
+//! A delta lists what changed, but not the old or new values, because its readers have both images.
 
 use super::configs::ConfigScope;
 use super::topics::Topic;
-use super::{Fact, Image};
+use super::{Image, MetadataRecord};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What differs between two images.
+/// The parts of the metadata that differ between two images.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Delta {
-    /// The feature level, the active controller, the producer ids or the features for clients.
+    /// Whether the feature level, active controller, producer ids or client features changed.
     pub cluster: bool,
     pub nodes: BTreeSet<NodeId>,
     pub topics: BTreeMap<TopicId, TopicDelta>,
     pub configs: BTreeSet<ConfigScope>,
 }
 
-/// What differs in a topic.
+/// The changes to one topic.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TopicDelta {
-    /// It was there and is no more; what it had is in the older image.
+    /// Whether the topic was deleted. Its last state is in the older image.
     pub deleted: bool,
-    /// New or changed.
+    /// The partitions that were created or changed.
     pub partitions: BTreeSet<PartitionIndex>,
 }
 
 impl Delta {
-    /// Compares two images, for a node that was sent a whole image instead of the batches that lead to it.
+    /// Compares two images. Used when a node receives a snapshot instead of individual batches.
     pub fn between(old: &Image, new: &Image) -> Self {
         let scopes = old.configs().scopes().chain(new.configs().scopes());
         let node_ids = old.nodes().iter().chain(new.nodes().iter()).map(|node| node.id);
@@ -36,13 +36,13 @@ impl Delta {
             cluster: old.cluster() != new.cluster(),
             nodes: node_ids.filter(|id| old.nodes().get(*id) != new.nodes().get(*id)).collect(),
             topics: BTreeMap::new(),
-            configs: scopes.filter(|scope| !old.configs().of(scope).eq(new.configs().of(scope))).collect(),
+            configs: scopes.filter(|scope| !old.configs().entries(scope).eq(new.configs().entries(scope))).collect(),
         };
         for topic in old.topics().iter().filter(|topic| new.topics().get(topic.id).is_none()) {
             delta.topics.entry(topic.id).or_default().deleted = true;
         }
         for topic in new.topics().iter() {
-            let partitions = differing_partitions(old.topics().get(topic.id), topic);
+            let partitions = changed_partitions(old.topics().get(topic.id), topic);
             if !partitions.is_empty() {
                 delta.topics.entry(topic.id).or_default().partitions = partitions;
             }
@@ -50,53 +50,53 @@ impl Delta {
         delta
     }
 
-    pub(super) fn note(&mut self, fact: &Fact) {
-        match fact {
-            Fact::ClusterFounded { .. }
-            | Fact::FeatureLevelSet { .. }
-            | Fact::FeatureSet { .. }
-            | Fact::ControllerActivated { .. }
-            | Fact::TopicTombstones { .. }
-            | Fact::ProducerIdsAllocated { .. } => self.cluster = true,
-            Fact::NodeIdAllocated { node, .. }
-            | Fact::NodeRegistered { node, .. }
-            | Fact::NodeFenced { node, .. }
-            | Fact::NodeUnfenced { node, .. }
-            | Fact::NodeShuttingDown { node, .. }
-            | Fact::NodeDraining { node, .. }
-            | Fact::NodeFull { node, .. }
-            | Fact::NodeDiskSize { node, .. }
-            | Fact::NodeStrays { node, .. }
-            | Fact::NodeLogEnds { node, .. }
-            | Fact::NodeRemoved { node } => {
+    pub(super) fn add(&mut self, record: &MetadataRecord) {
+        match record {
+            MetadataRecord::ClusterCreated { .. }
+            | MetadataRecord::FeatureLevelSet { .. }
+            | MetadataRecord::FeatureSet { .. }
+            | MetadataRecord::ControllerActivated { .. }
+            | MetadataRecord::TopicTombstones { .. }
+            | MetadataRecord::ProducerIdsAllocated { .. } => self.cluster = true,
+            MetadataRecord::NodeIdAllocated { node, .. }
+            | MetadataRecord::NodeRegistered { node, .. }
+            | MetadataRecord::NodeFenced { node, .. }
+            | MetadataRecord::NodeUnfenced { node, .. }
+            | MetadataRecord::NodeShuttingDown { node, .. }
+            | MetadataRecord::NodeDraining { node, .. }
+            | MetadataRecord::NodeFull { node, .. }
+            | MetadataRecord::NodeDiskSize { node, .. }
+            | MetadataRecord::NodeStrays { node, .. }
+            | MetadataRecord::NodeLogEnds { node, .. }
+            | MetadataRecord::NodeRemoved { node } => {
                 self.nodes.insert(*node);
             }
-            Fact::TopicCreated { topic, .. } => {
+            MetadataRecord::TopicCreated { topic, .. } => {
                 self.topics.entry(*topic).or_default();
             }
-            Fact::TopicDeleted { topic } => self.topics.entry(*topic).or_default().deleted = true,
-            Fact::PartitionsCreated { topic, first, partitions } => {
+            MetadataRecord::TopicDeleted { topic } => self.topics.entry(*topic).or_default().deleted = true,
+            MetadataRecord::PartitionsCreated { topic, first, partitions } => {
                 let new = (first.0..).map(PartitionIndex).take(partitions.len());
                 self.topics.entry(*topic).or_default().partitions.extend(new);
             }
-            Fact::PartitionsChanged { topic, changes } => {
+            MetadataRecord::PartitionsChanged { topic, changes } => {
                 let changed = changes.iter().map(|change| change.partition);
                 self.topics.entry(*topic).or_default().partitions.extend(changed);
             }
-            Fact::PartitionsReassigned { topic, partitions } => {
+            MetadataRecord::PartitionsReassigned { topic, partitions } => {
                 let reassigned = partitions.iter().map(|(index, _)| *index);
                 self.topics.entry(*topic).or_default().partitions.extend(reassigned);
             }
-            Fact::ConfigSet { scope, .. } | Fact::ConfigUnset { scope, .. } => {
+            MetadataRecord::ConfigSet { scope, .. } | MetadataRecord::ConfigUnset { scope, .. } => {
                 self.configs.insert(scope.clone());
             }
         }
     }
 }
 
-fn differing_partitions(old: Option<&Topic>, new: &Topic) -> BTreeSet<PartitionIndex> {
+fn changed_partitions(old: Option<&Topic>, new: &Topic) -> BTreeSet<PartitionIndex> {
     if old.is_some_and(|old| std::ptr::eq(old, new)) {
-        return BTreeSet::new(); // images share the topics that did not change
+        return BTreeSet::new(); // unchanged topics are shared between images
     }
     let before = |index| old.and_then(|topic| topic.partition(index));
     new.partitions().filter(|(index, now)| before(*index) != Some(*now)).map(|(index, _)| index).collect()

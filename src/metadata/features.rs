@@ -1,19 +1,19 @@
-//! The features by which Kafka's clients decide how they talk to a cluster, and which level of each is in force.
+//! Kafka's feature flags, which clients use to choose protocols, and their finalized levels.
 //!
-//! All levels are understood at any time: what is in force only tells clients what to use. Not to be confused with the
-//! feature level of this log (`record.rs`), which says what nodes must understand; to Kafka's tools that is one more
+//! Brokers always support every level; the finalized level only tells clients what to use. By contrast, the feature
+//! level of the metadata log (`record.rs`) defines what nodes must support. Kafka's tools see that level as one more
 //! feature, [`DOHLE_VERSION`].
 //!
-//! Invariants: a feature that nobody has lowered is at its highest level, and is not stored.
+//! A feature defaults to its highest level, and only lower levels are stored.
 
 use std::collections::BTreeMap;
 
 use super::hash::Digest;
 
-/// What the feature level of the metadata log is called among features.
+/// The feature name under which Kafka's tools see the feature level of the metadata log.
 pub const DOHLE_VERSION: &str = "dohle.version";
 
-/// A feature, with the lowest and the highest level there is.
+/// A Kafka feature and its range of supported levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Feature {
     pub name: &'static str,
@@ -21,8 +21,8 @@ pub struct Feature {
     pub highest: i16,
 }
 
-/// `metadata.version` is as Kafka 4.3 counts. `share.version` and `streams.version` are not here, so clients avoid what
-/// needs them.
+/// The supported features. `metadata.version` uses the numbering of Kafka 4.3. `share.version` and `streams.version`
+/// are omitted, so that clients do not use APIs that need them.
 pub const FEATURES: [Feature; 4] = [
     Feature { name: "metadata.version", lowest: 7, highest: 30 },
     Feature { name: "eligible.leader.replicas.version", lowest: 0, highest: 1 },
@@ -35,12 +35,12 @@ impl Feature {
         FEATURES.iter().find(|feature| feature.name == name)
     }
 
-    pub fn has(&self, level: i16) -> bool {
+    pub fn supports(&self, level: i16) -> bool {
         (self.lowest..=self.highest).contains(&level)
     }
 }
 
-/// The levels in force.
+/// The finalized level of each Kafka feature.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Features {
     lowered: BTreeMap<&'static str, i16>,

@@ -1,11 +1,11 @@
-//! The state hash: 64 bits that are equal on two nodes exactly when their images are, up to chance.
+//! The state hash: a 64-bit checksum of an image that detects diverged metadata.
 //!
-//! It is the XOR of one digest for each key and its value, so it does not depend on the order in which things came to
-//! be, and a change costs two digests: the old value's goes out, the new one's comes in. Every batch carries the hash
-//! it was decided on, so a node whose memory, disk or program went astray stops at the first batch that shows it.
+//! The hash is the XOR of one digest per key-value pair, so it does not depend on the order of changes. An update costs
+//! two digests: one removes the old value and one adds the new value. Every batch carries the hash of the image that it
+//! was built on, so a node with corrupt state stops at the first mismatch.
 //!
-//! A digest feeds 64-bit words through the finaliser of splitmix64 (a bijection in which every input bit reaches every
-//! output bit). It guards against accidents, not against an attacker, and its values are part of the log's format.
+//! A digest feeds 64-bit words through the splitmix64 finaliser, a bijection in which every input bit affects every
+//! output bit. It detects accidents, not attacks. Its values are part of the log format.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use std::fmt;
 pub struct StateHash(pub u64);
 
 impl StateHash {
-    /// Takes a digest in, or out again.
+    /// Adds a digest to the hash, or removes it if it was added before.
     pub(super) fn toggle(&mut self, digest: Digest) {
         self.0 ^= digest.0;
     }
@@ -32,9 +32,10 @@ impl fmt::Debug for StateHash {
     }
 }
 
-/// What a key belongs to; keeps equal bytes of different nouns apart. The numbers are part of the format.
+/// The type of a hashed entry, so that equal bytes of different types hash differently. The numbers are part of the log
+/// format.
 #[derive(Clone, Copy)]
-pub(super) enum Noun {
+pub(super) enum DigestKind {
     Cluster = 1,
     NodeId = 2,
     Node = 3,
@@ -44,25 +45,25 @@ pub(super) enum Noun {
     Tombstone = 7,
 }
 
-/// The digest of one key and its value, under construction.
+/// The running digest of one key-value pair.
 #[derive(Clone, Copy)]
 pub(super) struct Digest(u64);
 
 impl Digest {
-    pub(super) fn of(noun: Noun) -> Self {
-        Self(splitmix(noun as u64))
+    pub(super) fn new(kind: DigestKind) -> Self {
+        Self(splitmix(kind as u64))
     }
 
     pub(super) fn word(self, word: u64) -> Self {
         Self(splitmix(self.0 ^ splitmix(word)))
     }
 
-    /// Two halves of a word.
+    /// Mixes in two 32-bit values as one word.
     pub(super) fn pair(self, high: u32, low: u32) -> Self {
         self.word(u64::from(high) << 32 | u64::from(low))
     }
 
-    /// The length first, so that «ab», «c» and «a», «bc» differ.
+    /// Mixes in `bytes`, prefixed with their length so that ("ab", "c") and ("a", "bc") differ.
     pub(super) fn bytes(self, bytes: &[u8]) -> Self {
         bytes.chunks(8).fold(self.word(bytes.len() as u64), |digest, chunk| {
             let mut word = [0; 8];
@@ -72,7 +73,7 @@ impl Digest {
     }
 }
 
-/// The output function of splitmix64 (Steele, Lea, Flood 2014) on the next state after `word`.
+/// Returns the output of splitmix64 (Steele, Lea, Flood 2014) for the state that follows `word`.
 fn splitmix(word: u64) -> u64 {
     let mut z = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -85,15 +86,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mixing_is_the_published_one() {
-        // splitmix64 seeded with 0 gives this first; another value would make every old log look diverged.
+    fn splitmix_matches_the_reference_output() {
+        // This is the first output for seed 0. Changing it would make all existing logs fail the hash check.
         assert_eq!(splitmix(0), 0xe220_a839_7b1d_cdaf);
     }
 
     #[test]
-    fn order_of_keys_does_not_matter_but_borders_of_texts_do() {
-        let digest =
-            |first: &str, second: &str| Digest::of(Noun::Config).bytes(first.as_bytes()).bytes(second.as_bytes());
+    fn hash_ignores_key_order_but_not_string_boundaries() {
+        let digest = |first: &str, second: &str| {
+            Digest::new(DigestKind::Config).bytes(first.as_bytes()).bytes(second.as_bytes())
+        };
         let mut forwards = StateHash::default();
         let mut backwards = StateHash::default();
         for (first, second) in [("a", "1"), ("b", "2")] {

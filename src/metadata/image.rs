@@ -1,6 +1,6 @@
-//! The image: all metadata at one place of the log, as a value that is cheap to clone.
+//! The metadata image: all cluster metadata as of one log index, in a value that is cheap to clone.
 //!
-//! Invariants: only `apply.rs` changes it, so its hash always fits its content.
+//! Only `apply.rs` modifies an image, so the hash always matches the contents.
 
 use super::StateHash;
 use super::cluster::Cluster;
@@ -9,10 +9,10 @@ use super::nodes::Nodes;
 use super::topics::Topics;
 use crate::base::ids::MetadataIndex;
 
-/// All metadata.
+/// An immutable view of all cluster metadata as of one log index.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Image {
-    /// The last entry of the log that is in it.
+    /// The index of the last log entry that was applied to this image.
     pub(super) applied: MetadataIndex,
     pub(super) cluster: Cluster,
     pub(super) nodes: Nodes,

@@ -1,23 +1,22 @@
-//! The cluster's metadata, the same on every node: an image, and the facts that change it.
+//! Cluster metadata: the [`Image`] that every node keeps, and the records that change it.
 //!
-//! The active controller decides facts, Raft keeps them in order, every node applies them to its own [`Image`]. So a
-//! broker and a controller look at the same value, and equal hashes prove it.
+//! The active controller writes metadata records, Raft orders them, and every node applies them to its own image.
+//! Brokers and controllers therefore see the same state, which the state hash verifies.
 //!
 //! ```text
-//!  Batch ──codec──► bytes ──Raft, feed──► bytes ──codec──► Batch ──► image.apply_batch() ──► Delta
-//!  Image ──snapshot::facts()──► facts ──► the same Image, the same hash
+//!  MetadataBatch ─codec─► bytes ─Raft, feed─► bytes ─codec─► MetadataBatch ─► image.apply_batch() ─► Delta
+//!  Image ─snapshot::records()─► records ─► the same Image, with the same hash
 //! ```
 //!
-//! An image is a persistent value: a clone is a few pointers, and a change copies the path to what it changes.
-//! Partitions sit in chunks of 64 behind an `Arc`. With 100,000 partitions, a clone and one change cost 1.8 µs when
-//! every partition is a topic of its own; a plain `BTreeMap` behind an `Arc` took 8.8 ms there.
+//! An image is a persistent data structure: a clone copies a few pointers, and an update copies only the path to the
+//! changed value. Partitions are stored in shared chunks of 64. With 100,000 single-partition topics, a clone and one
+//! update take 1.8 µs, compared with 8.8 ms for a `BTreeMap` behind an `Arc`.
 //!
-//! Reading order: what can happen (`record`), what is (`image` and its nouns), how one becomes the other (`apply`),
-//! what to do about it (`delta`), and their forms on disk and on the wire (`codec`, `snapshot`).
+//! Start reading at `record` and `image`, then `apply` and `delta`. `codec` and `snapshot` define the formats.
 //!
-//! To add a fact, for ACLs, quotas or SCRAM credentials, say, follow `NodeDiskSize`: `Fact` and the feature level that
-//! it needs (`record.rs`), `proto/metadata.proto` and `codec.rs`, its place in the image and the hash (`apply.rs`),
-//! `delta.rs`, and `snapshot.rs`, which the compiler does not ask for; `tests.rs` tries them together.
+//! To add a record type (for ACLs or quotas, for example), follow `NodeDiskSize` through `record.rs` (the variant and
+//! its feature level), `proto/metadata.proto`, `codec.rs`, `apply.rs` (the image and the hash), `delta.rs`,
+//! `snapshot.rs` and `tests.rs`. The compiler does not catch an omission in `snapshot.rs`.
 
 pub mod record;
 
@@ -43,7 +42,7 @@ pub mod snapshot;
 pub use delta::Delta;
 pub use hash::StateHash;
 pub use image::Image;
-pub use record::{Batch, Fact};
+pub use record::{MetadataBatch, MetadataRecord};
 
 #[cfg(test)]
 mod tests;

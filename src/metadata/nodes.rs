@@ -1,4 +1,4 @@
-//! Nodes: which ids are given out, which runs are registered, and what they may do.
+//! Node metadata: allocated node ids, registrations and node states.
 //!
 //! ```text
 //!              registered           unfenced                 shutting down
@@ -8,13 +8,12 @@
 //!                            └─ removed                                   fenced
 //! ```
 //!
-//! The replicas of a removed node stay assigned to it. Should it come back after all, they are judged by its last
-//! registration, as after any other absence.
+//! A removed node keeps its replica assignments. If the node returns, the controller evaluates those replicas against
+//! its last registration, as after any other restart.
 //!
-//! Invariants: an id that was given out stays given out, also when its node is removed; only an active node leads
-//! or joins an ISR anew.
+//! A node id stays allocated even after its node is removed. Only an active node can become a leader or join an ISR.
 
-use super::hash::{Digest, Noun};
+use super::hash::{Digest, DigestKind};
 use super::record::FeatureLevel;
 use super::reports::{self, LogEnds, Strays};
 use crate::base::clock::WallMillis;
@@ -28,18 +27,19 @@ use std::sync::Arc;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
     pub id: NodeId,
-    /// Of this registration.
+    /// The broker epoch of this registration.
     pub epoch: BrokerEpoch,
-    /// When it was registered, by the wall clock of the controller that decided it; 0 if that is not known any more.
-    /// Not a part of the hash: only a preference among equals depends on it.
+    /// The controller's wall-clock time at registration, or 0 if unknown. It is excluded from the state hash because it
+    /// is used only to break ties.
     pub registered_at: WallMillis,
     pub registration: Registration,
     pub state: NodeState,
-    /// Leads only what no other node can, and gets no new partitions. Stays when the node registers again.
+    /// Whether the node is being drained. A draining node gets no new partitions, and leads only if no other replica
+    /// can. The flag survives re-registration.
     pub draining: bool,
-    /// Full log dirs, of this registration. As long as there are any, the node leads only what no other node can.
+    /// The log directories that are full in this registration. If any is, the node leads only as a last resort.
     pub full_log_dirs: Vec<String>,
-    /// How large the disks of its log dirs are together, if it has said so. Stays when the node registers again.
+    /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,
     /// The replicas that the node has set aside. They are kept when it registers again.
     pub strays: Arc<Strays>,
@@ -47,50 +47,50 @@ pub struct Node {
     pub log_ends: Arc<LogEnds>,
 }
 
-/// What a run of a node says about itself when it joins.
+/// The information that a node sends to the controller when it registers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Registration {
     pub incarnation: IncarnationId,
     pub directories: Vec<DirectoryId>,
-    pub boot: Boot,
+    pub boot: BootKind,
     pub roles: Roles,
-    pub listeners: Vec<Listener>,
-    /// host:port for other nodes.
+    pub listeners: Vec<BrokerEndpoint>,
+    /// The `host:port` that other nodes connect to.
     pub peer_address: String,
-    /// host:port for people and their tools.
+    /// The `host:port` that operators and admin tools connect to.
     pub admin_address: String,
     pub rack: Option<String>,
     pub version: String,
-    pub feature_level_max: FeatureLevel,
+    pub max_feature_level: FeatureLevel,
 }
 
-/// How the run before this one ended.
+/// The way in which a node's previous process run ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Boot {
-    /// Everything was flushed.
+pub enum BootKind {
+    /// A clean shutdown, with all data flushed.
     Clean,
-    /// The process died; what it had written is still in the page cache.
+    /// The process crashed, but its unflushed writes are still in the page cache.
     ProcessCrash,
-    /// The page cache is gone, or there is no proof that it is not.
+    /// The page cache was lost, or may have been lost.
     MachineCrash,
 }
 
-/// Where Kafka's clients reach a node.
+/// An advertised address at which Kafka clients can reach a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Listener {
+pub struct BrokerEndpoint {
     pub name: String,
     pub host: String,
     pub port: u16,
     pub protocol: Protocol,
 }
 
-/// Where in its life a node is.
+/// The lifecycle state of a registered node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NodeState {
-    /// Leads nothing and is in no ISR.
+    /// The node leads no partitions and is in no ISR.
     Fenced,
     Active,
-    /// Leads only what no other node can, and gets no new partitions.
+    /// The node gets no new partitions, and leads a partition only if no other replica can.
     ShuttingDown,
 }
 
@@ -103,28 +103,28 @@ impl Node {
         self.state == NodeState::Fenced
     }
 
-    /// Whether a disk of it has no room left.
+    /// Returns whether any of the node's log directories is full.
     pub fn is_full(&self) -> bool {
         !self.full_log_dirs.is_empty()
     }
 
-    /// Whether it should lead, where it can.
-    pub fn is_willing(&self) -> bool {
+    /// Returns whether the node is active and neither draining nor full, which makes it a preferred leader.
+    pub fn accepts_load(&self) -> bool {
         self.is_active() && !self.draining && !self.is_full()
     }
 
-    /// Whether replicas can be put here.
+    /// Returns whether the node has the broker role, and can therefore host replicas.
     pub fn is_broker(&self) -> bool {
         self.registration.roles.broker
     }
 
-    pub fn listener(&self, name: &str) -> Option<&Listener> {
+    pub fn listener(&self, name: &str) -> Option<&BrokerEndpoint> {
         self.registration.listeners.iter().find(|listener| listener.name == name)
     }
 
     pub(super) fn digest(&self) -> Digest {
         let state = (self.state as u32) << 1 | u32::from(self.draining);
-        let digest = Digest::of(Noun::Node).pair(self.id.0 as u32, state).word(self.epoch.0 as u64);
+        let digest = Digest::new(DigestKind::Node).pair(self.id.0 as u32, state).word(self.epoch.0 as u64);
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
         self.registration.digest(reports::digest(digest, &self.strays, &self.log_ends))
@@ -133,14 +133,14 @@ impl Node {
 
 #[cfg(test)]
 impl Registration {
-    /// An example registration of the node with this number, for the tests of any module.
+    /// Returns a registration for node `number`, for use in tests.
     pub fn example(number: u8) -> Self {
         Self {
             incarnation: IncarnationId(crate::base::ids::Uuid([100 + number; 16])),
             directories: vec![DirectoryId(crate::base::ids::Uuid([number; 16]))],
-            boot: Boot::Clean,
+            boot: BootKind::Clean,
             roles: Roles { controller: number == 1, broker: true },
-            listeners: vec![Listener {
+            listeners: vec![BrokerEndpoint {
                 name: "PLAINTEXT".to_owned(),
                 host: format!("node-{number}"),
                 port: 9092,
@@ -150,7 +150,7 @@ impl Registration {
             admin_address: format!("node-{number}:9094"),
             rack: None,
             version: "0.1.0".to_owned(),
-            feature_level_max: FeatureLevel(1),
+            max_feature_level: FeatureLevel(1),
         }
     }
 }
@@ -167,17 +167,17 @@ impl Registration {
         });
         let digest = digest.bytes(self.peer_address.as_bytes()).bytes(self.admin_address.as_bytes());
         let digest = self.rack.iter().fold(digest, |digest, rack| digest.bytes(rack.as_bytes()));
-        digest.bytes(self.version.as_bytes()).word(u64::from(self.feature_level_max.0))
+        digest.bytes(self.version.as_bytes()).word(u64::from(self.max_feature_level.0))
     }
 }
 
-/// All nodes.
+/// The allocated node ids and the registrations of all nodes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Nodes {
-    /// Every id ever given out, and the directory it belongs to.
+    /// Every node id that was ever allocated, with the data directory that owns it.
     ids: OrdMap<NodeId, DirectoryId>,
     registered: OrdMap<NodeId, Arc<Node>>,
-    /// The last registrations of those that were removed. Not a part of the hash, which says what is so now.
+    /// The last registrations of removed nodes. The state hash covers only current state, so it excludes them.
     removed: OrdMap<NodeId, Arc<Node>>,
 }
 
@@ -186,17 +186,17 @@ impl Nodes {
         self.registered.get(&id).map(Arc::as_ref)
     }
 
-    /// The last registration of this node, also if it was removed since.
+    /// Returns the node's last registration, even if the node has since been removed.
     pub fn last_registration(&self, id: NodeId) -> Option<&Node> {
         self.get(id).or_else(|| self.removed.get(&id).map(Arc::as_ref))
     }
 
-    /// The last registrations of removed nodes, by id.
+    /// Returns the last registrations of removed nodes, ordered by id.
     pub(super) fn removed(&self) -> impl Iterator<Item = &Node> {
         self.removed.values().map(Arc::as_ref)
     }
 
-    /// The registered nodes, by id.
+    /// Returns the registered nodes, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = &Node> {
         self.registered.values().map(Arc::as_ref)
     }
@@ -205,7 +205,7 @@ impl Nodes {
         self.get(id).is_some_and(Node::is_active)
     }
 
-    /// Every id ever given out, and the directory it belongs to.
+    /// Returns every node id that was ever allocated, with the data directory that owns it.
     pub fn ids(&self) -> impl Iterator<Item = (NodeId, DirectoryId)> {
         self.ids.iter().map(|(node, directory)| (*node, *directory))
     }
@@ -214,22 +214,22 @@ impl Nodes {
         self.ids.get(&id).copied()
     }
 
-    /// Whether a node has an id and has never registered, as controllers do that are no brokers.
-    pub fn has_only_id(&self, id: NodeId) -> bool {
+    /// Returns whether the node has an id but has never registered, as is the case for controller-only nodes.
+    pub fn is_allocated_only(&self, id: NodeId) -> bool {
         self.ids.contains_key(&id) && self.last_registration(id).is_none()
     }
 
-    /// The id that was given to this directory.
+    /// Returns the node id that was allocated to `directory`.
     pub fn id_of(&self, directory: DirectoryId) -> Option<NodeId> {
         self.ids().find(|(_, owner)| *owner == directory).map(|(node, _)| node)
     }
 
-    /// An id that was never given out. The first node is 1.
+    /// Returns the next unallocated node id. Ids start at 1.
     pub fn next_id(&self) -> NodeId {
         NodeId(self.ids.keys().next_back().map_or(1, |last| (last.0 + 1).max(1)))
     }
 
-    pub(super) fn give_id(&mut self, node: NodeId, directory: DirectoryId) -> Option<DirectoryId> {
+    pub(super) fn allocate_id(&mut self, node: NodeId, directory: DirectoryId) -> Option<DirectoryId> {
         self.ids.insert(node, directory)
     }
 
@@ -245,7 +245,7 @@ impl Nodes {
     }
 }
 
-/// The digest of an id that was given out.
-pub(super) fn digest_of_id(node: NodeId, directory: DirectoryId) -> Digest {
-    Digest::of(Noun::NodeId).word(node.0 as u64).bytes(&directory.0.0)
+/// Returns the digest of a node id allocation.
+pub(super) fn node_id_digest(node: NodeId, directory: DirectoryId) -> Digest {
+    Digest::new(DigestKind::NodeId).word(node.0 as u64).bytes(&directory.0.0)
 }

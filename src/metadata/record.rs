@@ -1,7 +1,7 @@
-//! Facts: everything that can become so in the metadata log, and the batch that carries them.
+//! The record types of the metadata log, and the batch that groups them into one log entry.
 //!
-//! Invariants: a fact holds results, never intentions; epochs are written out, so that `apply` can check them.
-//! Absent on purpose: heartbeats, sessions and load, which are not replicated.
+//! A record holds the result of a decision, never a request. Epochs are explicit so that `apply` can validate them.
+//! Heartbeats, sessions and load are not replicated, so they have no records.
 
 use super::StateHash;
 use super::configs::ConfigScope;
@@ -12,14 +12,14 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, NodeId, PartitionIndex, ProducerId, TopicId,
 };
-use crate::config::Resolved;
+use crate::config::ResolvedConfig;
 use std::fmt;
 use std::sync::Arc;
 
-/// Something that is now so.
+/// A single change to the cluster metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Fact {
-    ClusterFounded { cluster: ClusterId },
+pub enum MetadataRecord {
+    ClusterCreated { cluster: ClusterId },
     FeatureLevelSet { level: FeatureLevel },
     FeatureSet { feature: &'static str, level: i16 },
     ControllerActivated { node: NodeId, epoch: ControllerEpoch, activation: Activation },
@@ -49,16 +49,16 @@ pub enum Fact {
     ProducerIdsAllocated { node: NodeId, epoch: BrokerEpoch, next: ProducerId },
 }
 
-impl Fact {
-    /// The feature level that has to be in force before this may be written; none if every release knows it.
-    pub fn needs(&self) -> Option<FeatureLevel> {
-        // All are named, so that a new fact does not compile without its level.
+impl MetadataRecord {
+    /// Returns the feature level that is required to write this record, or `None` if all releases support it.
+    pub fn required_level(&self) -> Option<FeatureLevel> {
+        // There is no wildcard arm, so that every new record type must declare its level.
         match self {
             Self::NodeDiskSize { .. } => Some(FeatureLevel::DISK_SIZES),
             Self::NodeStrays { .. } | Self::NodeLogEnds { .. } | Self::TopicTombstones { .. } => {
                 Some(FeatureLevel::DATA_PROTECTION)
             }
-            Self::ClusterFounded { .. }
+            Self::ClusterCreated { .. }
             | Self::FeatureLevelSet { .. }
             | Self::FeatureSet { .. }
             | Self::ControllerActivated { .. }
@@ -82,63 +82,64 @@ impl Fact {
     }
 }
 
-/// The whole new state of a partition; its replicas stay.
+/// The complete new state of a partition whose replica list is unchanged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionChange {
     pub partition: PartitionIndex,
     pub state: PartitionState,
 }
 
-/// One entry of the log: facts that hold together or not at all.
+/// One entry of the metadata log, whose records are applied atomically.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Batch {
-    pub header: Header,
-    pub facts: Vec<Fact>,
+pub struct MetadataBatch {
+    pub header: MetadataHeader,
+    pub records: Vec<MetadataRecord>,
 }
 
-/// What a batch says about itself.
+/// The header of a batch of metadata records.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct MetadataHeader {
     pub controller_epoch: ControllerEpoch,
-    /// Counts the batches of one active controller's term, from 0.
+    /// The position of this batch in the active controller's term, starting at 0.
     pub sequence: u64,
     pub wall: WallMillis,
-    /// The hash of the image before the first fact.
+    /// The hash of the image before this batch is applied.
     pub state_hash: StateHash,
     pub feature_level: FeatureLevel,
-    /// Who asked for the facts, in their order.
-    pub origins: Vec<Origin>,
+    /// The requests that produced the batch's records, in record order.
+    pub origins: Vec<RecordOrigin>,
 }
 
-/// Who asked for the next `facts` facts of a batch.
+/// The request that produced the next `record_count` records of a batch.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Origin {
+pub struct RecordOrigin {
     pub principal: String,
     pub api: String,
     pub client_id: String,
-    pub facts: u32,
+    pub record_count: u32,
 }
 
-/// Which facts and fields a reader must understand. Raised by the operator once every node can.
+/// The version that defines which records and fields a node must understand. The operator raises it once all nodes
+/// support the new level.
 ///
-/// Whatever an earlier release could not read gets a new level here, is named in [`Fact::needs`] or asks for the level
-/// before it is written, and comes with a data directory in `tests/releases`.
+/// A format change that older releases cannot read needs a new level here, a check in
+/// [`MetadataRecord::required_level`] or in the code that writes it, and a sample data directory in `tests/releases`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// What every release understands.
+    /// The initial level, which every release supports.
     pub const FIRST: Self = Self(1);
-    /// Brokers tell how large their disks are, and get their shares accordingly.
+    /// Brokers report their disk sizes, and are assigned replicas in proportion.
     pub const DISK_SIZES: Self = Self(2);
     /// Bootstrap ids, tombstones of deleted topics, stray replicas, and elections that compare log ends.
     pub const DATA_PROTECTION: Self = Self(3);
 
-    /// The highest level this program understands.
+    /// The highest level that this release supports.
     pub const MAX: Self = Self::DATA_PROTECTION;
 
-    /// The highest level that a node with these settings owns up to.
-    pub fn max_with(settings: &Resolved) -> Self {
+    /// Returns the highest level that the node advertises, capped by `dohle.feature.level.max`.
+    pub fn max_supported(settings: &ResolvedConfig) -> Self {
         u32::try_from(settings.number("dohle.feature.level.max")).map_or(Self::MAX, Self).min(Self::MAX)
     }
 }
@@ -149,7 +150,7 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-/// How many active controllers there have been: the controller epoch in Kafka's own 32 bits.
+/// The number of controller activations so far, which serves as Kafka's 32-bit controller epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Activation(pub i32);
 

@@ -5,8 +5,8 @@
 //! (`controller/recovery.rs`).
 
 use super::Image;
-use super::partitions::{Partition, PartitionState, Recovery, ReplicaSet};
-use super::record::{Fact, FeatureLevel};
+use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
+use super::record::{FeatureLevel, MetadataRecord};
 use super::snapshot;
 use super::topics::Topic;
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, ProducerId, RecoveryId};
@@ -27,28 +27,28 @@ pub fn highest_leader_epoch(image: &Image) -> LeaderEpoch {
 /// # Panics
 /// If `next` is not later than `previous`.
 pub fn recovered_image(image: &Image, previous: RecoveryId, next: RecoveryId, lost: &[NodeId]) -> Image {
-    let steps = u64::try_from(next.epoch().0 - previous.epoch().0).expect("a recovery raises the epoch");
+    let steps = u64::try_from(next.epoch().0 - previous.epoch().0).expect("the recovery epoch must increase");
     let jump = steps * COUNTER_STRIDE;
-    let kept = snapshot::facts(image).filter_map(|mut fact| {
-        match &mut fact {
-            Fact::NodeUnfenced { .. } | Fact::NodeShuttingDown { .. } => return None,
+    let kept = snapshot::records(image).filter_map(|mut record| {
+        match &mut record {
+            MetadataRecord::NodeUnfenced { .. } | MetadataRecord::NodeShuttingDown { .. } => return None,
             // The elections after a recovery compare log ends.
-            Fact::FeatureLevelSet { level } => *level = FeatureLevel::DATA_PROTECTION.max(*level),
-            Fact::PartitionsCreated { partitions, .. } => {
+            MetadataRecord::FeatureLevelSet { level } => *level = FeatureLevel::DATA_PROTECTION.max(*level),
+            MetadataRecord::PartitionsCreated { partitions, .. } => {
                 partitions.iter_mut().for_each(|partition| await_recovery(partition, next.epoch()));
             }
             _ => {}
         }
-        Some(fact)
+        Some(record)
     });
     let removed = lost.iter().filter(|node| image.nodes().get(**node).is_some());
     let next = ProducerId(image.cluster().next_producer_id.0 + jump.cast_signed());
-    let producer_ids = Fact::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next };
+    let producer_ids = MetadataRecord::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next };
 
     let applied = MetadataIndex(image.applied().0 + jump);
     let mut recovered = Image { applied, ..Image::default() };
-    for fact in kept.chain(removed.map(|node| Fact::NodeRemoved { node: *node })).chain([producer_ids]) {
-        recovered.apply(applied, &fact);
+    for record in kept.chain(removed.map(|node| MetadataRecord::NodeRemoved { node: *node })).chain([producer_ids]) {
+        recovered.apply(applied, &record);
     }
     recovered
 }
@@ -64,7 +64,7 @@ fn await_recovery(partition: &mut Partition, epoch: LeaderEpoch) {
         last_known_leader: old.leader.or(old.last_known_leader),
         leader_epoch: epoch,
         unclean_epoch: Some(epoch),
-        recovery: Recovery::Recovered,
+        recovery: LeaderRecovery::Recovered,
         ..old
     };
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::codec::{self, Malformed};
+use super::codec::{self, MalformedRecord};
 use super::reports::{LogEnds, StrayTopic, Strays};
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 use crate::rpc::metadata as proto;
@@ -17,7 +17,7 @@ pub fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
     strays.iter().map(encode).collect()
 }
 
-pub fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, Malformed> {
+pub fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, MalformedRecord> {
     let decode = |topic: proto::TopicLogs| {
         let partitions = topic.logs.iter().map(decode_log).collect();
         Ok((topic_id(&topic)?, StrayTopic { name: topic.name, bytes: topic.bytes, partitions }))
@@ -34,7 +34,7 @@ pub fn encode_log_ends(log_ends: &LogEnds) -> Vec<proto::TopicLogs> {
     topics.into_iter().map(encode).collect()
 }
 
-pub fn decode_log_ends(topics: &[proto::TopicLogs]) -> Result<LogEnds, Malformed> {
+pub fn decode_log_ends(topics: &[proto::TopicLogs]) -> Result<LogEnds, MalformedRecord> {
     let mut log_ends = LogEnds::new();
     for topic in topics {
         let id = topic_id(topic)?;
@@ -59,6 +59,6 @@ fn decode_log(log: &proto::PartitionLog) -> (PartitionIndex, LogEnd) {
     (PartitionIndex(log.partition), LogEnd { epoch: LeaderEpoch(log.last_epoch), offset: Offset(log.end_offset) })
 }
 
-fn topic_id(topic: &proto::TopicLogs) -> Result<TopicId, Malformed> {
-    topic.topic_id.as_ref().try_into().map(Uuid).map(TopicId).map_err(|_| Malformed::NotAnId("topic_id"))
+fn topic_id(topic: &proto::TopicLogs) -> Result<TopicId, MalformedRecord> {
+    topic.topic_id.as_ref().try_into().map(Uuid).map(TopicId).map_err(|_| MalformedRecord::InvalidId("topic_id"))
 }

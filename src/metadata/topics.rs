@@ -1,50 +1,50 @@
-//! Topics: found by id and by name, and which partitions a node has replicas of.
+//! Topic metadata, indexed by id, by name and by the nodes that host replicas.
 //!
-//! Invariants: no two names that differ only in `.` and `_` (Kafka's metric names cannot tell them apart), so one
-//! entry per name with dots as underscores finds both a topic and its collision; partitions are numbered from 0
-//! without gaps.
+//! Two topic names cannot differ only in `.` and `_`, because Kafka's metric names would collide. The name index
+//! replaces dots with underscores, so one lookup finds either the topic or a colliding one. Partitions are numbered
+//! from 0 without gaps.
 
-use super::hash::{Digest, Noun};
+use super::hash::{Digest, DigestKind};
 use super::partitions::Partition;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId, Uuid};
-use crate::base::limits::TOPIC_TOMBSTONES_MAX;
+use crate::base::limits::MAX_TOPIC_TOMBSTONES;
 use imbl::OrdMap;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The topics that clients may read but not make or delete.
+/// The internal topics, which clients may read but not create or delete.
 pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
 
-/// Kafka's bound: a folder's name has to hold it, with the partition's number.
-pub const NAME_LEN_MAX: usize = 249;
+/// Kafka's maximum topic name length, so that the name and a partition index fit in a directory name.
+pub const MAX_NAME_LEN: usize = 249;
 
-/// How many partitions are copied when one of them changes.
+/// The number of partitions per copy-on-write chunk. Changing one partition copies its whole chunk.
 const CHUNK_PARTITIONS: usize = 64;
 
-/// Whether a topic may have this name; if not, Kafka's sentence for the reason.
+/// Validates a topic name. Fails with Kafka's error message.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let why = if name.is_empty() {
+    let reason = if name.is_empty() {
         "the empty string is not allowed".to_owned()
     } else if name == "." || name == ".." {
         format!("'{name}' is not allowed")
-    } else if name.len() > NAME_LEN_MAX {
-        format!("the length of '{name}' is longer than the max allowed length {NAME_LEN_MAX}")
+    } else if name.len() > MAX_NAME_LEN {
+        format!("the length of '{name}' is longer than the max allowed length {MAX_NAME_LEN}")
     } else if !name.bytes().all(is_allowed) {
         format!("'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'")
     } else {
         return Ok(());
     };
-    Err(format!("Topic name is invalid: {why}"))
+    Err(format!("Topic name is invalid: {reason}"))
 }
 
-/// A topic.
+/// A topic and its partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topic {
     pub id: TopicId,
     pub name: Arc<str>,
-    /// All but the last are full.
+    /// The partitions in chunks of `CHUNK_PARTITIONS`. Only the last chunk may be shorter.
     chunks: Vec<Arc<Vec<Partition>>>,
 }
 
@@ -59,25 +59,25 @@ impl Topic {
     }
 
     pub fn partition(&self, index: PartitionIndex) -> Option<&Partition> {
-        let place = usize::try_from(index.0).ok()?;
-        self.chunks.get(place / CHUNK_PARTITIONS)?.get(place % CHUNK_PARTITIONS)
+        let position = usize::try_from(index.0).ok()?;
+        self.chunks.get(position / CHUNK_PARTITIONS)?.get(position % CHUNK_PARTITIONS)
     }
 
-    /// Every partition, in order.
+    /// Returns all partitions in index order.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionIndex, &Partition)> {
         let all = self.chunks.iter().flat_map(|chunk| chunk.iter());
-        all.enumerate().map(|(place, partition)| (PartitionIndex(place as i32), partition))
+        all.enumerate().map(|(position, partition)| (PartitionIndex(position as i32), partition))
     }
 
     pub fn is_internal(&self) -> bool {
         INTERNAL_TOPICS.contains(&self.name.as_ref())
     }
 
-    /// Where a partition can be changed.
+    /// Returns a mutable reference to a partition, first copying its chunk if that is shared.
     pub(super) fn partition_mut(&mut self, index: PartitionIndex) -> Option<&mut Partition> {
-        let place = usize::try_from(index.0).ok()?;
-        let chunk = self.chunks.get_mut(place / CHUNK_PARTITIONS)?;
-        Arc::make_mut(chunk).get_mut(place % CHUNK_PARTITIONS)
+        let position = usize::try_from(index.0).ok()?;
+        let chunk = self.chunks.get_mut(position / CHUNK_PARTITIONS)?;
+        Arc::make_mut(chunk).get_mut(position % CHUNK_PARTITIONS)
     }
 
     fn push(&mut self, partition: Partition) {
@@ -88,40 +88,39 @@ impl Topic {
     }
 
     pub(super) fn digest(&self) -> Digest {
-        Digest::of(Noun::Topic).bytes(&self.id.0.0).bytes(self.name.as_bytes())
+        Digest::new(DigestKind::Topic).bytes(&self.id.0.0).bytes(self.name.as_bytes())
     }
 }
 
-/// The digest of one partition.
 pub(super) fn partition_digest(topic: TopicId, index: PartitionIndex, partition: &Partition) -> Digest {
     let state = &partition.state;
-    let nobody = NodeId(-1);
-    let leaders = (state.leader.unwrap_or(nobody), state.last_known_leader.unwrap_or(nobody));
+    let no_node = NodeId(-1);
+    let leaders = (state.leader.unwrap_or(no_node), state.last_known_leader.unwrap_or(no_node));
     let (high, low) = topic.0.0.split_at(8);
     let word = |half: &[u8]| half.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
-    let digest = Digest::of(Noun::Partition).word(word(high)).word(word(low));
+    let digest = Digest::new(DigestKind::Partition).word(word(high)).word(word(low));
     let digest = digest.pair(index.0 as u32, state.recovery as u32).pair(state.isr.0, state.elr.0);
     let digest = digest.pair(leaders.0.0 as u32, leaders.1.0 as u32);
     let digest = digest.pair(state.leader_epoch.0 as u32, state.partition_epoch.0 as u32);
     let digest = partition.replicas.iter().fold(digest, |digest, replica| digest.word(replica.0 as u64));
-    // Left out as long as they say nothing: logs that were written before there were such things keep their hashes.
+    // The following fields are hashed only when set, so that logs from before they existed keep their hashes.
     let digest = if state.offline.is_empty() { digest } else { digest.word(u64::from(state.offline.0)) };
     let digest = state.unclean_epoch.map_or(digest, |epoch| digest.pair(1, epoch.0 as u32));
     let digest = if state.flushed.is_empty() { digest } else { digest.pair(2, state.flushed.0) };
-    if partition.is_reassigned() { digest.word(3).pair(state.adding.0, state.removing.0) } else { digest }
+    if partition.is_reassigning() { digest.word(3).pair(state.adding.0, state.removing.0) } else { digest }
 }
 
 pub(super) fn tombstone_digest(topic: TopicId) -> Digest {
-    Digest::of(Noun::Tombstone).bytes(&topic.0.0)
+    Digest::new(DigestKind::Tombstone).bytes(&topic.0.0)
 }
 
-/// All topics.
+/// All topics of the cluster, with their lookup indexes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Topics {
     by_id: OrdMap<TopicId, Arc<Topic>>,
-    /// By name with dots as underscores.
+    /// Topic ids, keyed by the topic name with dots replaced by underscores.
     by_name: OrdMap<String, TopicId>,
-    /// Which partitions of a topic have a replica on a node: what fencing it must look at.
+    /// The partitions that each node hosts, per topic. Used to find the affected partitions when fencing a node.
     hosted: OrdMap<(NodeId, TopicId), Arc<[PartitionIndex]>>,
     /// The ids of deleted topics. A broker that missed the deletion needs this evidence to delete its replicas.
     tombstones: OrdMap<TopicId, ()>,
@@ -133,20 +132,20 @@ impl Topics {
     }
 
     pub fn named(&self, name: &str) -> Option<&Topic> {
-        self.similarly_named(name).filter(|topic| topic.name.as_ref() == name)
+        self.find_colliding(name).filter(|topic| topic.name.as_ref() == name)
     }
 
-    /// The topic of this name, or of one that Kafka's metrics cannot tell from it.
-    pub fn similarly_named(&self, name: &str) -> Option<&Topic> {
-        self.get(*self.by_name.get(undotted(name).as_ref())?)
+    /// Returns the topic whose name equals `name` or collides with it in Kafka's metric names.
+    pub fn find_colliding(&self, name: &str) -> Option<&Topic> {
+        self.get(*self.by_name.get(collision_key(name).as_ref())?)
     }
 
-    /// Every topic, by id.
+    /// Returns all topics, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.by_id.values().map(Arc::as_ref)
     }
 
-    /// Every topic, by name.
+    /// Returns all topics, ordered by name.
     pub fn iter_by_name(&self) -> impl Iterator<Item = &Topic> {
         self.by_name.values().filter_map(|id| self.get(*id))
     }
@@ -155,7 +154,7 @@ impl Topics {
         self.by_id.len()
     }
 
-    /// The partitions that have a replica on this node.
+    /// Returns the partitions that have a replica on `node`.
     pub fn hosted_by(&self, node: NodeId) -> impl Iterator<Item = (&Topic, PartitionIndex, &Partition)> {
         let keys = (node, TopicId(Uuid::ZERO))..=(node, TopicId(Uuid([0xff; 16])));
         self.hosted.range(keys).filter_map(|((_, id), indexes)| Some((self.get(*id)?, indexes))).flat_map(
@@ -174,7 +173,7 @@ impl Topics {
 
     /// Adds a tombstone. If there are too many, evicts the next one in id order, which is a random one, and returns it.
     pub(super) fn add_tombstone(&mut self, id: TopicId) -> Option<TopicId> {
-        let is_full = self.tombstones.len() >= TOPIC_TOMBSTONES_MAX;
+        let is_full = self.tombstones.len() >= MAX_TOPIC_TOMBSTONES;
         let next = self.tombstones.get_next(&id).map(|(next, ())| *next).or_else(|| self.tombstones().next());
         let evicted = next.filter(|_| is_full).inspect(|evicted| {
             self.tombstones.remove(evicted);
@@ -184,7 +183,7 @@ impl Topics {
     }
 
     pub(super) fn insert(&mut self, topic: Topic) {
-        self.by_name.insert(undotted(&topic.name).into_owned(), topic.id);
+        self.by_name.insert(collision_key(&topic.name).into_owned(), topic.id);
         self.by_id.insert(topic.id, Arc::new(topic));
     }
 
@@ -192,9 +191,9 @@ impl Topics {
         self.by_id.get_mut(&id).map(Arc::make_mut)
     }
 
-    /// Adds partitions behind the last one of a topic that exists.
-    pub(super) fn grow(&mut self, id: TopicId, partitions: &[Partition]) {
-        let topic = self.get_mut(id).expect("the caller has looked the topic up");
+    /// Appends partitions to an existing topic.
+    pub(super) fn add_partitions(&mut self, id: TopicId, partitions: &[Partition]) {
+        let topic = self.get_mut(id).expect("the caller checked that the topic exists");
         let mut hosted: BTreeMap<NodeId, Vec<PartitionIndex>> = BTreeMap::new();
         for (index, partition) in (topic.partition_count()..).zip(partitions) {
             for replica in partition.replicas.iter() {
@@ -203,25 +202,25 @@ impl Topics {
             topic.push(partition.clone());
         }
         for (node, new) in hosted {
-            self.host(node, id, |indexes| indexes.extend(new));
+            self.update_hosted(node, id, |indexes| indexes.extend(new));
         }
     }
 
-    /// Notes that a partition's replicas are others than before.
-    pub(super) fn rehost(&mut self, id: TopicId, index: PartitionIndex, before: &[NodeId], now: &[NodeId]) {
+    /// Updates the per-node index after a partition's replica list has changed.
+    pub(super) fn update_hosts(&mut self, id: TopicId, index: PartitionIndex, before: &[NodeId], now: &[NodeId]) {
         for node in before.iter().filter(|node| !now.contains(node)) {
-            self.host(*node, id, |indexes| indexes.retain(|hosted| *hosted != index));
+            self.update_hosted(*node, id, |indexes| indexes.retain(|hosted| *hosted != index));
         }
         for node in now.iter().filter(|node| !before.contains(node)) {
-            self.host(*node, id, |indexes| {
-                let place = indexes.partition_point(|hosted| *hosted < index);
-                indexes.insert(place, index);
+            self.update_hosted(*node, id, |indexes| {
+                let position = indexes.partition_point(|hosted| *hosted < index);
+                indexes.insert(position, index);
             });
         }
     }
 
-    /// Changes which partitions of a topic a node hosts; they stay in order.
-    fn host(&mut self, node: NodeId, id: TopicId, change: impl FnOnce(&mut Vec<PartitionIndex>)) {
+    /// Applies `change` to the sorted list of a topic's partitions on `node`. `change` must keep the order.
+    fn update_hosted(&mut self, node: NodeId, id: TopicId, change: impl FnOnce(&mut Vec<PartitionIndex>)) {
         let mut indexes = self.hosted.get(&(node, id)).map_or_else(Vec::new, |old| old.to_vec());
         change(&mut indexes);
         if indexes.is_empty() {
@@ -233,7 +232,7 @@ impl Topics {
 
     pub(super) fn remove(&mut self, id: TopicId) -> Option<Arc<Topic>> {
         let topic = self.by_id.remove(&id)?;
-        self.by_name.remove(undotted(&topic.name).as_ref());
+        self.by_name.remove(collision_key(&topic.name).as_ref());
         let nodes: BTreeSet<NodeId> = topic.partitions().flat_map(|(_, it)| it.replicas.iter().copied()).collect();
         for node in nodes {
             self.hosted.remove(&(node, id));
@@ -242,7 +241,7 @@ impl Topics {
     }
 }
 
-/// A name as Kafka's metrics see it.
-fn undotted(name: &str) -> Cow<'_, str> {
+/// Replaces dots with underscores, as Kafka does in metric names.
+fn collision_key(name: &str) -> Cow<'_, str> {
     if name.contains('.') { Cow::Owned(name.replace('.', "_")) } else { Cow::Borrowed(name) }
 }

@@ -1,8 +1,8 @@
 //! A gRPC channel to one peer, over the connections of `base::network`.
 //!
-//! Absent on purpose: waiting and retrying. A call that fails drops the connection, unless that is only slow, and the
-//! next call dials again: a connection that has lost bytes to a partition would otherwise stay wedged, and the caller
-//! knows best when to retry.
+//! This module does not retry, because the caller knows best when to do so. A failed call drops the connection unless
+//! the peer is merely slow, and the next call reconnects. Otherwise a connection that lost data in a network partition
+//! would stay stuck.
 
 use std::future::Future;
 use std::io;
@@ -20,143 +20,146 @@ use tonic::transport::Channel;
 use tower::service_fn;
 
 use super::Lane;
-use crate::base::limits::PEER_SLOW_MS_MAX;
+use crate::base::limits::SLOW_PEER_GRACE_MS;
 use crate::base::network::{Connection, Network};
 
-/// Another node's peer port, and the connection to it while there is one.
+/// A client for another node's peer port, which connects on demand.
 pub struct Peer {
     network: Arc<dyn Network>,
     address: String,
     lane: Lane,
-    present: Mutex<Option<Present>>,
+    current: Mutex<Option<PeerConnection>>,
 }
 
-/// A connection that was made, and whether it still stands.
+/// An established gRPC connection and its liveness.
 #[derive(Clone)]
-struct Present {
+struct PeerConnection {
     channel: Channel,
-    /// Closed when the connection has ended, from either side.
-    stands: watch::Receiver<()>,
-    /// When it was made, or has last brought an answer.
-    heard_at: Instant,
+    /// A channel that closes when either side closes the connection.
+    open: watch::Receiver<()>,
+    /// The time of the last response, or of connecting if there was none.
+    last_response: Instant,
 }
 
-impl Present {
-    fn has_ended(&self) -> bool {
-        self.stands.has_changed().is_err()
+impl PeerConnection {
+    fn is_closed(&self) -> bool {
+        self.open.has_changed().is_err()
     }
 
-    fn was_heard_lately(&self) -> bool {
-        self.heard_at.elapsed() < Duration::from_millis(PEER_SLOW_MS_MAX)
+    fn responded_recently(&self) -> bool {
+        self.last_response.elapsed() < Duration::from_millis(SLOW_PEER_GRACE_MS)
     }
 }
 
-/// Why a peer did not answer.
+/// The reason why a call to a peer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     #[error("{address} cannot be reached: {cause}")]
     Unreachable { address: String, cause: io::Error },
-    #[error("{address} did not answer within {} ms", .after.as_millis())]
-    Silent { address: String, after: Duration },
-    #[error("{address} refused: {status}")]
-    Refused { address: String, status: Box<tonic::Status> },
+    #[error("{address} did not respond within {} ms", .after.as_millis())]
+    Timeout { address: String, after: Duration },
+    #[error("{address} rejected the request: {status}")]
+    Rejected { address: String, status: Box<tonic::Status> },
 }
 
 impl Peer {
     pub fn new(network: Arc<dyn Network>, address: impl Into<String>, lane: Lane) -> Self {
-        Self { network, address: address.into(), lane, present: Mutex::new(None) }
+        Self { network, address: address.into(), lane, current: Mutex::new(None) }
     }
 
-    /// Makes one call within `patience`, dialling first if there is no connection.
-    pub async fn call<T, F>(&self, patience: Duration, call: impl FnOnce(Channel) -> F) -> Result<T, PeerError>
+    /// Makes one call with a timeout, connecting first if necessary.
+    pub async fn call<T, F>(&self, time_limit: Duration, call: impl FnOnce(Channel) -> F) -> Result<T, PeerError>
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
         let attempt = async {
-            let present = self.connected().await?;
-            call(present.channel).await.map(tonic::Response::into_inner).map_err(|status| self.refused(status))
+            let current = self.ensure_connected().await?;
+            call(current.channel).await.map(tonic::Response::into_inner).map_err(|status| self.rejected_error(status))
         };
-        let answer = timeout(patience, attempt).await.unwrap_or_else(|_| Err(self.silent(patience)));
-        let mut present = self.present();
-        match (&answer, present.as_mut()) {
-            (Ok(_), Some(present)) => present.heard_at = Instant::now(),
-            // A peer that is only slow would be slower still on a new connection, and so would never be in time again.
-            (Err(PeerError::Silent { .. }), Some(present)) if present.was_heard_lately() => {}
+        let result = timeout(time_limit, attempt).await.unwrap_or_else(|_| Err(self.timeout_error(time_limit)));
+        let mut current = self.current();
+        match (&result, current.as_mut()) {
+            (Ok(_), Some(current)) => current.last_response = Instant::now(),
+            // Keep the connection to a slow peer. Reconnecting would add latency, so every later call would time out
+            // too.
+            (Err(PeerError::Timeout { .. }), Some(current)) if current.responded_recently() => {}
             (Ok(_), None) => {}
-            (Err(_), _) => *present = None,
+            (Err(_), _) => *current = None,
         }
-        answer
+        result
     }
 
-    /// Calls from now on make a new connection; the present one ends with the last call on it.
-    pub fn give_up(&self) {
-        *self.present() = None;
+    /// Makes later calls use a new connection. The current connection closes when its last call finishes.
+    pub fn disconnect(&self) {
+        *self.current() = None;
     }
 
-    /// Whether there is a connection, without dialling.
+    /// Returns whether a connection is open, without trying to connect.
     pub fn is_connected(&self) -> bool {
-        self.present().as_ref().is_some_and(|present| !present.has_ended())
+        self.current().as_ref().is_some_and(|current| !current.is_closed())
     }
 
-    /// Holds a connection, dialling first if there is none, and returns when it has ended: however the process at the
-    /// other end dies, the operating system closes what it had open.
-    pub async fn hold(&self, patience: Duration) -> Result<(), PeerError> {
-        let connected = timeout(patience, self.connected()).await;
-        let Present { mut stands, channel, .. } = connected.unwrap_or_else(|_| Err(self.silent(patience)))?;
-        // Only the peer's own keeps it up, so that a call that fails still ends it.
+    /// Connects if necessary, then waits until the connection closes. This detects any death of the peer process,
+    /// because the operating system closes its sockets.
+    pub async fn wait_for_close(&self, time_limit: Duration) -> Result<(), PeerError> {
+        let connected = timeout(time_limit, self.ensure_connected()).await;
+        let PeerConnection { mut open, channel, .. } =
+            connected.unwrap_or_else(|_| Err(self.timeout_error(time_limit)))?;
+        // Only `self` may keep the connection open, so that a failed call still closes it.
         drop(channel);
-        // Nothing is ever sent: it ends with the connection.
-        let _ = stands.changed().await;
+        // No value is ever sent, so this returns only when the connection closes.
+        let _ = open.changed().await;
         Ok(())
     }
 
-    async fn connected(&self) -> Result<Present, PeerError> {
-        let known = self.present().clone();
-        if let Some(present) = known.filter(|present| !present.has_ended()) {
-            return Ok(present);
+    async fn ensure_connected(&self) -> Result<PeerConnection, PeerError> {
+        let cached = self.current().clone();
+        if let Some(current) = cached.filter(|current| !current.is_closed()) {
+            return Ok(current);
         }
         let unreachable = |cause| PeerError::Unreachable { address: self.address.clone(), cause };
         let connection = self.dial().await.map_err(unreachable)?;
-        let (ended, stands) = watch::channel(());
-        let connection = Told { connection, _ended: ended };
-        let channel = over(connection, self.lane).await.map_err(|error| unreachable(io::Error::other(error)))?;
-        let present = Present { channel, stands, heard_at: Instant::now() };
-        *self.present() = Some(present.clone());
-        Ok(present)
+        let (sender, open) = watch::channel(());
+        let connection = WatchedConnection { connection, _open: sender };
+        let channel =
+            channel_over(connection, self.lane).await.map_err(|error| unreachable(io::Error::other(error)))?;
+        let current = PeerConnection { channel, open, last_response: Instant::now() };
+        *self.current() = Some(current.clone());
+        Ok(current)
     }
 
-    fn present(&self) -> MutexGuard<'_, Option<Present>> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+    fn current(&self) -> MutexGuard<'_, Option<PeerConnection>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn dial(&self) -> io::Result<Connection> {
         let mut connection = self.network.connect(&self.address).await?;
-        self.lane.greet(&mut connection).await?;
+        self.lane.send_handshake(&mut connection).await?;
         Ok(connection)
     }
 
-    fn silent(&self, after: Duration) -> PeerError {
-        PeerError::Silent { address: self.address.clone(), after }
+    fn timeout_error(&self, after: Duration) -> PeerError {
+        PeerError::Timeout { address: self.address.clone(), after }
     }
 
-    fn refused(&self, status: tonic::Status) -> PeerError {
-        PeerError::Refused { address: self.address.clone(), status: Box::new(status) }
+    fn rejected_error(&self, status: tonic::Status) -> PeerError {
+        PeerError::Rejected { address: self.address.clone(), status: Box::new(status) }
     }
 }
 
-/// A connection that tells when it is dropped, as HTTP/2 does as soon as it has ended.
-struct Told {
+/// A connection that signals when it is dropped, which HTTP/2 does as soon as the connection closes.
+struct WatchedConnection {
     connection: Connection,
-    _ended: watch::Sender<()>,
+    _open: watch::Sender<()>,
 }
 
-impl AsyncRead for Told {
+impl AsyncRead for WatchedConnection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.connection).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Told {
+impl AsyncWrite for WatchedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.connection).poll_write(cx, bytes)
     }
@@ -182,8 +185,8 @@ impl AsyncWrite for Told {
     }
 }
 
-/// A channel over a connection that exists already; it does not outlive it.
-pub async fn over<C>(connection: C, lane: Lane) -> Result<Channel, tonic::transport::Error>
+/// Creates a gRPC channel over an existing connection. The channel never reconnects.
+pub async fn channel_over<C>(connection: C, lane: Lane) -> Result<Channel, tonic::transport::Error>
 where
     C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {

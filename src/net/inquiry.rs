@@ -1,12 +1,11 @@
-//! Whether the process at the other end runs: it is asked for one byte, which only the process itself can send.
+//! Liveness probes, which check that a peer process is running by asking it to echo one byte.
 //!
-//! That its port takes a connection proves nothing. The kernel does that, also for a process that is stopped, hangs or
-//! is being dumped.
+//! A successful connect proves nothing, because the kernel also accepts connections for a process that is stopped, hung
+//! or dumping core.
 //!
-//! Patience is counted in ticks of the process that asks: while it gets no processor time itself, no tick passes. So on
-//! a machine where everything is slow all wait longer, and only a process that stands still while others run is found
-//! silent. After a refused connection the ticks are waited for, too: so the node is not asked again at once, and a
-//! process that restarts is not hurried.
+//! The timeout is counted in ticks of the probing process, and no ticks pass while that process gets no CPU. An
+//! overloaded machine therefore waits longer, and only a process that stalls while others run is reported as
+//! unresponsive. A refused connection also waits out the timeout, which spaces out probes and allows for a restart.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -23,85 +22,87 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::lane;
 use crate::base::executor::BoxFuture;
 use crate::base::ids::NodeId;
-use crate::base::limits::{INQUIRY_TICK_MS, INQUIRY_TICKS};
+use crate::base::limits::{PROBE_TICK_MS, PROBE_TICKS};
 use crate::base::network::Network;
 
-/// What came of an inquiry.
+/// The result of a liveness probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Inquiry {
-    /// The process runs.
-    Answered,
-    /// It did not answer, although we waited, or it is not there at all.
-    Unanswered,
-    /// It could not be asked, for a reason on our side.
-    Unasked,
+pub enum LivenessResult {
+    /// The process responded.
+    Alive,
+    /// The process did not respond in time, or does not exist.
+    Unresponsive,
+    /// The probe failed because of a local error.
+    Unknown,
 }
 
-/// Asks the process behind a peer port whether it runs.
-async fn inquire(network: &dyn Network, address: &str) -> Inquiry {
-    patiently(ask(network, address)).await
+/// Probes the process that listens on a peer port.
+async fn probe(network: &dyn Network, address: &str) -> LivenessResult {
+    await_response(ping(network, address)).await
 }
 
-/// Inquiries that are under way, one after a node at a time.
-pub struct Inquiring {
+/// The liveness probes in flight, at most one per node.
+pub struct Prober {
     network: Arc<dyn Network>,
-    asked: BTreeSet<NodeId>,
-    under_way: FuturesUnordered<BoxFuture<'static, (NodeId, Inquiry)>>,
+    nodes: BTreeSet<NodeId>,
+    in_flight: FuturesUnordered<BoxFuture<'static, (NodeId, LivenessResult)>>,
 }
 
-impl Inquiring {
+impl Prober {
     pub fn new(network: Arc<dyn Network>) -> Self {
-        Self { network, asked: BTreeSet::new(), under_way: FuturesUnordered::new() }
+        Self { network, nodes: BTreeSet::new(), in_flight: FuturesUnordered::new() }
     }
 
-    /// Inquires after a node that is found at this address, unless that is being done.
-    pub fn begin(&mut self, node: NodeId, address: String) {
-        if self.asked.insert(node) {
+    /// Starts probing the node at `address`, unless a probe of that node is already in flight.
+    pub fn start(&mut self, node: NodeId, address: String) {
+        if self.nodes.insert(node) {
             let network = Arc::clone(&self.network);
-            self.under_way.push(Box::pin(async move { (node, inquire(&*network, &address).await) }));
+            self.in_flight.push(Box::pin(async move { (node, probe(&*network, &address).await) }));
         }
     }
 
-    /// What came of the next one; waits for ever while there is none.
-    pub async fn next(&mut self) -> (NodeId, Inquiry) {
-        let Some((node, inquiry)) = self.under_way.next().await else { return std::future::pending().await };
-        self.asked.remove(&node);
-        (node, inquiry)
+    /// Waits for the next probe result. Never returns while no probe is in flight.
+    pub async fn next(&mut self) -> (NodeId, LivenessResult) {
+        let Some((node, result)) = self.in_flight.next().await else { return std::future::pending().await };
+        self.nodes.remove(&node);
+        (node, result)
     }
 }
 
-/// Waits for an answer, for `INQUIRY_TICKS` ticks in which this process did run.
-async fn patiently(answer: impl Future<Output = io::Result<u8>>) -> Inquiry {
-    let mut answer = pin!(answer);
-    let mut refused = None;
-    let mut ticks = interval(Duration::from_millis(INQUIRY_TICK_MS));
+/// Waits for a response for up to `PROBE_TICKS` ticks, counting only ticks in which this process ran.
+async fn await_response(response: impl Future<Output = io::Result<u8>>) -> LivenessResult {
+    let mut response = pin!(response);
+    let mut failure = None;
+    let mut ticks = interval(Duration::from_millis(PROBE_TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for _ in 0..=INQUIRY_TICKS {
+    for _ in 0..=PROBE_TICKS {
         tokio::select! {
             biased;
-            // However late it is, an answer that is there counts.
-            answer = &mut answer, if refused.is_none() => match answer {
-                Ok(_) => return Inquiry::Answered,
-                Err(error) => refused = Some(judged(error.kind())),
+            // A response that has already arrived takes priority over the timeout.
+            response = &mut response, if failure.is_none() => match response {
+                Ok(_) => return LivenessResult::Alive,
+                Err(error) => failure = Some(classify_error(error.kind())),
             },
             _ = ticks.tick() => {}
         }
     }
-    refused.unwrap_or(Inquiry::Unanswered)
+    failure.unwrap_or(LivenessResult::Unresponsive)
 }
 
-async fn ask(network: &dyn Network, address: &str) -> io::Result<u8> {
+async fn ping(network: &dyn Network, address: &str) -> io::Result<u8> {
     let mut connection = network.connect(address).await?;
-    lane::ask_for_life(&mut connection).await?;
+    lane::send_probe(&mut connection).await?;
     connection.read_u8().await
 }
 
-/// What it says about a process that asking it has failed.
-fn judged(error: ErrorKind) -> Inquiry {
+/// Maps an I/O error to a probe result, depending on whether the cause is remote or local.
+fn classify_error(error: ErrorKind) -> LivenessResult {
     use ErrorKind::{ConnectionRefused, ConnectionReset, HostUnreachable, TimedOut, UnexpectedEof};
     match error {
-        ConnectionRefused | ConnectionReset | HostUnreachable | TimedOut | UnexpectedEof => Inquiry::Unanswered,
-        _ => Inquiry::Unasked,
+        ConnectionRefused | ConnectionReset | HostUnreachable | TimedOut | UnexpectedEof => {
+            LivenessResult::Unresponsive
+        }
+        _ => LivenessResult::Unknown,
     }
 }
 
@@ -113,44 +114,44 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_millis(INQUIRY_TICK_MS * INQUIRY_TICKS as u64);
+    const TIMEOUT: Duration = Duration::from_millis(PROBE_TICK_MS * PROBE_TICKS as u64);
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_waited_for_longer_than_patience_lasts() {
-        let begun = Instant::now();
-        assert_eq!(patiently(pending()).await, Inquiry::Unanswered);
-        assert_eq!(begun.elapsed(), PATIENCE);
+    async fn probe_times_out() {
+        let start = Instant::now();
+        assert_eq!(await_response(pending()).await, LivenessResult::Unresponsive);
+        assert_eq!(start.elapsed(), TIMEOUT);
     }
 
-    /// An answer that comes after so many of our ticks.
-    async fn answer_after(ticks: u32) -> io::Result<u8> {
+    /// Returns a response after the given number of ticks.
+    async fn respond_after(ticks: u32) -> io::Result<u8> {
         for _ in 0..ticks {
-            advance(Duration::from_millis(INQUIRY_TICK_MS)).await;
+            advance(Duration::from_millis(PROBE_TICK_MS)).await;
         }
         Ok(0)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_in_time_is_a_sign_of_life() {
-        assert_eq!(patiently(answer_after(INQUIRY_TICKS - 1)).await, Inquiry::Answered);
+    async fn timely_response_means_alive() {
+        assert_eq!(await_response(respond_after(PROBE_TICKS - 1)).await, LivenessResult::Alive);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_does_not_get_to_run_has_not_waited() {
+    async fn local_stall_does_not_count_towards_timeout() {
         let stalled = async {
-            advance(PATIENCE * 10).await; // nothing of ours ran, the timers neither
-            answer_after(INQUIRY_TICKS / 2).await
+            advance(TIMEOUT * 10).await; // simulates a stall in which not even timers run
+            respond_after(PROBE_TICKS / 2).await
         };
-        assert_eq!(patiently(stalled).await, Inquiry::Answered);
+        assert_eq!(await_response(stalled).await, LivenessResult::Alive);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_fails_on_our_side_says_nothing_about_others() {
+    async fn local_errors_leave_liveness_unknown() {
         let failed = |kind: ErrorKind| async move { Err(io::Error::from(kind)) };
-        assert_eq!(patiently(failed(ErrorKind::ConnectionRefused)).await, Inquiry::Unanswered);
-        assert_eq!(patiently(failed(ErrorKind::UnexpectedEof)).await, Inquiry::Unanswered);
-        assert_eq!(patiently(failed(ErrorKind::AddrNotAvailable)).await, Inquiry::Unasked);
+        assert_eq!(await_response(failed(ErrorKind::ConnectionRefused)).await, LivenessResult::Unresponsive);
+        assert_eq!(await_response(failed(ErrorKind::UnexpectedEof)).await, LivenessResult::Unresponsive);
+        assert_eq!(await_response(failed(ErrorKind::AddrNotAvailable)).await, LivenessResult::Unknown);
         let too_many_files = async { Err(io::Error::from_raw_os_error(24)) };
-        assert_eq!(patiently(too_many_files).await, Inquiry::Unasked);
+        assert_eq!(await_response(too_many_files).await, LivenessResult::Unknown);
     }
 }

@@ -1,7 +1,6 @@
-//! Lanes: what a connection to the peer port is for, said in its first byte.
+//! Lanes, the kinds of connections to the peer port. The first byte of a connection selects its lane.
 //!
-//! One more first byte opens no lane but asks whether the process runs; it is answered with the same byte
-//! (`inquiry.rs`).
+//! One further byte value marks a liveness probe, to which the node replies with the same byte (`inquiry.rs`).
 
 use std::io;
 use std::time::Duration;
@@ -9,29 +8,29 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::base::limits::LANE_GREETING_MS_MAX;
+use crate::base::limits::LANE_HANDSHAKE_TIMEOUT_MS;
 use crate::base::network::Connection;
 
-/// What a connection between nodes carries.
+/// The kind of traffic on a connection between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Lane {
     /// Raft, sessions, the metadata feed: small messages that must never wait behind data.
     Control,
-    /// Replication to the replicas that a partition has.
+    /// Replication to a partition's regular replicas.
     Live,
-    /// Replication to replicas that a reassignment brings, until they are in sync.
+    /// Replication to replicas added by a reassignment, until they are in sync.
     CatchUp,
 }
 
-/// The lanes' first bytes. None of them begins a Kafka frame of a sane size, HTTP, TLS or SSH.
+/// The first byte of each lane. None of them can start a plausible Kafka frame, HTTP, TLS or SSH.
 const CONTROL: u8 = 0xd0;
 const LIVE: u8 = 0xd1;
 const CATCH_UP: u8 = 0xd2;
-const INQUIRY: u8 = 0xd3;
+const PROBE: u8 = 0xd3;
 
-/// What a stranger is told.
-const STRANGER: &[u8] = b"This is the peer port of a Dohle node, where only its fellow nodes talk. \
-Kafka clients connect to the port in `listeners` (default 9092), people and tools to the admin port (default 9094).\n";
+/// The message sent to a client that connects to the peer port by mistake.
+const WRONG_PORT_MESSAGE: &[u8] = b"This is the peer port of a Dohle node, which is only for other nodes. \
+Kafka clients use the port in `listeners` (default 9092), and admin tools use the admin port (default 9094).\n";
 
 impl Lane {
     fn byte(self) -> u8 {
@@ -42,31 +41,30 @@ impl Lane {
         }
     }
 
-    /// Opens a lane on a fresh connection.
-    pub async fn greet(self, connection: &mut Connection) -> io::Result<()> {
+    /// Sends the byte that selects this lane on a new connection.
+    pub async fn send_handshake(self, connection: &mut Connection) -> io::Result<()> {
         connection.write_u8(self.byte()).await
     }
 
-    /// Reads which lane a fresh connection is, and sends a stranger away. None: it was to learn whether this process
-    /// runs, and has been told.
-    pub async fn of(connection: &mut Connection) -> io::Result<Option<Self>> {
-        let patience = Duration::from_millis(LANE_GREETING_MS_MAX);
-        match timeout(patience, connection.read_u8()).await?? {
+    /// Reads the lane of a new connection, and rejects unknown clients. Returns `None` after replying to a probe.
+    pub async fn read_handshake(connection: &mut Connection) -> io::Result<Option<Self>> {
+        let time_limit = Duration::from_millis(LANE_HANDSHAKE_TIMEOUT_MS);
+        match timeout(time_limit, connection.read_u8()).await?? {
             CONTROL => Ok(Some(Self::Control)),
             LIVE => Ok(Some(Self::Live)),
             CATCH_UP => Ok(Some(Self::CatchUp)),
-            INQUIRY => connection.write_u8(INQUIRY).await.map(|()| None),
+            PROBE => connection.write_u8(PROBE).await.map(|()| None),
             byte => {
                 // The connection is refused either way, so an error here does not matter.
-                let _ = timeout(patience, connection.write_all(STRANGER)).await;
-                let said = format!("the connection began with byte {byte:#04x}, which opens no lane");
-                Err(io::Error::new(io::ErrorKind::InvalidData, said))
+                let _ = timeout(time_limit, connection.write_all(WRONG_PORT_MESSAGE)).await;
+                let message = format!("the connection started with the unknown lane byte {byte:#04x}");
+                Err(io::Error::new(io::ErrorKind::InvalidData, message))
             }
         }
     }
 }
 
-/// Asks, on a fresh connection, for a byte from the process at the other end.
-pub(super) async fn ask_for_life(connection: &mut Connection) -> io::Result<()> {
-    connection.write_u8(INQUIRY).await
+/// Sends a liveness probe on a new connection.
+pub(super) async fn send_probe(connection: &mut Connection) -> io::Result<()> {
+    connection.write_u8(PROBE).await
 }

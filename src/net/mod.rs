@@ -1,8 +1,8 @@
-//! Connections between nodes: lanes on the one peer port, and gRPC over them.
+//! gRPC connections between nodes, which share a single peer port.
 //!
-//! A connection to the peer port says in its first byte which lane it is ([`Lane`]); then HTTP/2 begins. The byte lets
-//! the acceptor hand the socket to the right runtime before anything of it is parsed, and tell a stranger (a Kafka
-//! client, a browser) in plain words where it has arrived.
+//! The first byte of a connection selects its [`Lane`], and HTTP/2 follows. That byte lets the acceptor move the socket
+//! to the right runtime before parsing anything, and send a readable error to a Kafka client or browser that connects
+//! by mistake.
 
 mod channel;
 mod inquiry;
@@ -10,7 +10,7 @@ mod lane;
 mod serve;
 mod tuning;
 
-pub use channel::{Peer, PeerError, over};
-pub use inquiry::{Inquiring, Inquiry};
+pub use channel::{Peer, PeerError, channel_over};
+pub use inquiry::{LivenessResult, Prober};
 pub use lane::Lane;
-pub use serve::{Incoming, Served};
+pub use serve::{Incoming, ServerConnection};

@@ -1,4 +1,4 @@
-//! Serving gRPC on connections that have been accepted elsewhere.
+//! Adapters for serving gRPC on connections that have already been accepted.
 
 use std::io;
 use std::pin::Pin;
@@ -9,21 +9,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tonic::transport::server::Connected;
 
-use crate::base::limits::ACCEPTED_CONNECTIONS_QUEUE_MAX;
+use crate::base::limits::MAX_QUEUED_CONNECTIONS;
 use crate::base::network::Connection;
 
-/// The connections of one server: what an acceptor puts in comes out on tonic's side.
+/// A stream of accepted connections for a tonic server.
 pub struct Incoming(mpsc::Receiver<Connection>);
 
 impl Incoming {
-    /// A queue of accepted connections, and the server's end of it.
+    /// Creates a queue of accepted connections, and returns the acceptor's end and the server's end.
     pub fn queue() -> (mpsc::Sender<Connection>, Self) {
-        let (accepted, incoming) = mpsc::channel(ACCEPTED_CONNECTIONS_QUEUE_MAX);
+        let (accepted, incoming) = mpsc::channel(MAX_QUEUED_CONNECTIONS);
         (accepted, Self(incoming))
     }
 
-    /// One connection, and no more.
-    pub fn one(connection: Connection) -> Self {
+    /// Creates a stream that yields a single connection.
+    pub fn once(connection: Connection) -> Self {
         let (accepted, incoming) = mpsc::channel(1);
         // Cannot fail: the queue is empty and open.
         drop(accepted.try_send(connection));
@@ -32,35 +32,35 @@ impl Incoming {
 }
 
 impl Stream for Incoming {
-    type Item = io::Result<Served>;
+    type Item = io::Result<ServerConnection>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_recv(cx).map(|connection| connection.map(|connection| Ok(Served(connection))))
+        self.0.poll_recv(cx).map(|connection| connection.map(|connection| Ok(ServerConnection(connection))))
     }
 }
 
-/// A connection in the form tonic serves.
-pub struct Served(Connection);
+/// A connection that implements the traits that a tonic server requires.
+pub struct ServerConnection(Connection);
 
-impl Served {
+impl ServerConnection {
     pub fn new(connection: Connection) -> Self {
         Self(connection)
     }
 }
 
-impl Connected for Served {
+impl Connected for ServerConnection {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-impl AsyncRead for Served {
+impl AsyncRead for ServerConnection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Served {
+impl AsyncWrite for ServerConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

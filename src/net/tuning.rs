@@ -1,7 +1,7 @@
-//! HTTP/2 as each lane wants it.
+//! The HTTP/2 settings of each lane.
 //!
-//! Replication moves bulk under its own credit: windows at least as wide as that, and large frames. The window that
-//! adapts itself stays off, because it overrides both sizes. Control lanes keep the defaults.
+//! Replication has its own credit-based flow control, so it uses large frames and windows that cover the credit. The
+//! adaptive window is disabled because it overrides both window sizes. The control lane uses the defaults.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use tonic::transport::{Endpoint, Server};
 use super::Lane;
 use crate::base::limits::{
     REPLICATION_CONNECTION_WINDOW_BYTES, REPLICATION_HTTP2_FRAME_BYTES, REPLICATION_KEEPALIVE_MS,
-    REPLICATION_KEEPALIVE_PATIENCE_MS, REPLICATION_STREAM_WINDOW_BYTES,
+    REPLICATION_KEEPALIVE_TIMEOUT_MS, REPLICATION_STREAM_WINDOW_BYTES,
 };
 
 const KEEPALIVE: Duration = Duration::from_millis(REPLICATION_KEEPALIVE_MS);
-const PATIENCE: Duration = Duration::from_millis(REPLICATION_KEEPALIVE_PATIENCE_MS);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(REPLICATION_KEEPALIVE_TIMEOUT_MS);
 
 impl Lane {
-    /// The dialling end.
+    /// Returns the client settings for this lane.
     pub(super) fn endpoint(self) -> Endpoint {
-        // The address is the connection's own; HTTP/2 only wants some authority to name.
+        // The URI is a placeholder: the connection already exists, but HTTP/2 requires an authority.
         let endpoint = Endpoint::from_static("http://peer");
         match self {
             Self::Control => endpoint,
@@ -29,12 +29,12 @@ impl Lane {
                 .http2_adaptive_window(false)
                 .max_frame_size(REPLICATION_HTTP2_FRAME_BYTES)
                 .http2_keep_alive_interval(KEEPALIVE)
-                .keep_alive_timeout(PATIENCE)
+                .keep_alive_timeout(KEEPALIVE_TIMEOUT)
                 .keep_alive_while_idle(true),
         }
     }
 
-    /// The end that was dialled.
+    /// Returns the server settings for this lane.
     pub fn server(self) -> Server {
         match self {
             Self::Control => Server::builder(),
@@ -44,7 +44,7 @@ impl Lane {
                 .http2_adaptive_window(Some(false))
                 .max_frame_size(REPLICATION_HTTP2_FRAME_BYTES)
                 .http2_keepalive_interval(Some(KEEPALIVE))
-                .http2_keepalive_timeout(Some(PATIENCE)),
+                .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT)),
         }
     }
 }

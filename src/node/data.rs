@@ -1,4 +1,4 @@
-//! A node's part in the data plane: its broker, and the Kafka port in front of it.
+//! Starts and stops a node's data plane: the broker and its Kafka listeners.
 
 use std::io;
 use std::path::Path;
@@ -17,38 +17,38 @@ use crate::base::World;
 use crate::base::disk::Disk;
 use crate::base::executor::{Reactor, Task, Worker};
 use crate::base::ids::{BrokerEpoch, IncarnationId};
-use crate::base::limits::FAREWELL_MS;
-use crate::broker::{Broker, Identity, Joining, Note, Running};
+use crate::base::limits::SHUTDOWN_LINGER_MS;
+use crate::broker::{Broker, BrokerIdentity, EpochWriter, JoinInfo, RunningBroker};
 use crate::config::NodeConfig;
 use crate::config::listener::Listener;
 use crate::log::{DirMeta, LastShutdown};
-use crate::metadata::nodes::{Boot, Listener as Advertised, Registration};
+use crate::metadata::nodes::{BootKind, BrokerEndpoint as AdvertisedListener, Registration};
 use crate::metadata::record::FeatureLevel;
-use crate::server::kafka::listener::{Bound, KafkaPort};
-use crate::server::kafka::{AllowAll, PeerAnswerer, PortFigures};
+use crate::server::kafka::listener::{BoundListener, KafkaPort};
+use crate::server::kafka::{AllowAll, PeerRequestHandler, PortMetrics};
 use crate::telemetry::{Condition, Health};
 
-/// The health that a broker has its part in.
+/// The node's health state, which the data plane updates.
 pub(super) struct NodeHealth<'a> {
     pub health: &'a Health,
-    /// The node's own controller says whether one is active.
+    /// Whether the node runs a controller, which then reports whether the quorum has a leader.
     pub is_controller: bool,
 }
 
 /// The running data plane. Fields are dropped in this order: the Kafka port before the broker that it serves.
 pub(super) struct DataPlane {
     port: KafkaPort,
-    running: Running,
+    running: RunningBroker,
     addresses: String,
     _health: (Task, Option<Task>),
 }
 
 impl DataPlane {
-    /// Joins the cluster as a broker, and opens the ports of the Kafka listeners.
+    /// Starts the broker, which registers with the cluster, and opens the Kafka listeners.
     pub(super) fn start(
         world: &World,
         config: &NodeConfig,
-        place: &Membership,
+        membership: &Membership,
         admin_address: &str,
         NodeHealth { health, is_controller }: NodeHealth<'_>,
         (reactors, ports): (&[Arc<dyn Reactor>], Vec<Port>),
@@ -56,93 +56,101 @@ impl DataPlane {
         let mut bound = Vec::new();
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for (listener, Port { listener: socket, address }) in config.listeners.iter().zip(ports) {
-            listeners.push(advertised(listener, address.port(), config.hostname.as_deref()));
+            listeners.push(advertised_listener(listener, address.port(), config.hostname.as_deref()));
             addresses.push(address.to_string());
             let is_guessed = is_guessed(listener);
-            bound.push(Bound { name: listener.name.clone(), is_guessed, listener: socket });
+            bound.push(BoundListener { name: listener.name.clone(), is_address_guessed: is_guessed, listener: socket });
         }
-        let notes = Notes::of(world, config, place);
-        let identity = identity(config, place, listeners, admin_address, &notes);
-        let running = Running::start(world, identity, &config.settings, reactors)
+        let writers = SessionWriters::new(world, config, membership);
+        let identity = broker_identity(config, membership, listeners, admin_address, &writers);
+        let running = RunningBroker::start(world, identity, &config.settings, reactors)
             .map_err(|cause| StartError::LogDirs { cause: cause.to_string() })?;
         let port = KafkaPort::open(&running.broker, reactors, bound, Arc::new(AllowAll));
-        let recovered = (notes.recovered, world.executor.worker("note"));
-        let watching = watch_standing(running.broker.clone(), place.incarnation, health.clone(), recovered);
-        let watching = world.executor.spawn_essential("broker.health", Box::pin(watching));
+        let recovered = (writers.recovered, world.executor.worker("note"));
+        let watcher = watch_broker_state(running.broker.clone(), membership.incarnation, health.clone(), recovered);
+        let watcher = world.executor.spawn_essential("broker.health", Box::pin(watcher));
         let controllers = (!is_controller).then(|| {
-            let watching = watch_controllers(running.broker.clone(), health.clone());
-            world.executor.spawn_essential("node.health", Box::pin(watching))
+            let watcher = watch_controllers(running.broker.clone(), health.clone());
+            world.executor.spawn_essential("node.health", Box::pin(watcher))
         });
-        Ok(Self { port, running, addresses: addresses.join(","), _health: (watching, controllers) })
+        Ok(Self { port, running, addresses: addresses.join(","), _health: (watcher, controllers) })
     }
 
     pub(super) fn broker(&self) -> &Broker {
         &self.running.broker
     }
 
-    /// What answers other brokers in Kafka's messages.
-    pub(super) fn peer_answerer(&self) -> &PeerAnswerer {
-        self.port.peer_answerer()
+    /// Returns the handler for Kafka protocol requests from other brokers.
+    pub(super) fn peer_handler(&self) -> &PeerRequestHandler {
+        self.port.peer_handler()
     }
 
-    /// What the Kafka port counts.
-    pub(super) fn figures(&self) -> &PortFigures {
-        self.port.figures()
+    /// Returns the metrics of the Kafka listeners.
+    pub(super) fn metrics(&self) -> &PortMetrics {
+        self.port.metrics()
     }
 
-    /// Where Kafka clients are really waited for.
+    /// Returns the bound addresses of the Kafka listeners, separated by commas.
     pub(super) fn addresses(&self) -> &str {
         &self.addresses
     }
 
-    /// Has other brokers lead, and tells the clients so for a while.
-    pub(super) async fn hand_over(&self) {
-        let is_wanted = self.running.broker.settings().boolean("controlled.shutdown.enable");
-        if is_wanted && self.running.broker.hand_over().await {
-            sleep(Duration::from_millis(FAREWELL_MS)).await;
+    /// Transfers leadership to other brokers, then keeps serving briefly so that clients learn the new leaders.
+    pub(super) async fn transfer_leadership(&self) {
+        let is_enabled = self.running.broker.settings().boolean("controlled.shutdown.enable");
+        if is_enabled && self.running.broker.controlled_shutdown().await {
+            sleep(Duration::from_millis(SHUTDOWN_LINGER_MS)).await;
         }
     }
 
-    /// Takes no more requests, says goodbye and closes the logs.
+    /// Closes the Kafka listeners, stops the broker and its logs, and records a clean shutdown.
     pub(super) async fn stop(self, world: &World, config: &NodeConfig, incarnation: IncarnationId) {
         self.port.close().await;
         let Some(epoch) = self.running.stop().await else { return };
-        if let Err(error) = session::note_clean(&*world.disk, &config.data_dir, epoch, incarnation) {
-            warn!(event = "node.not_noted", %error, "the next start will take this stop for a crash");
+        if let Err(error) = session::mark_clean(&*world.disk, &config.data_dir, epoch, incarnation) {
+            warn!(
+                event = "node.state_write_failed",
+                %error,
+                "failed to record the clean shutdown. The next start will treat it as a crash"
+            );
         }
     }
 }
 
-/// Keeps the node's health informed of whether the cluster has let its broker in.
-async fn watch_standing(
+/// Updates the node's health as the broker is fenced or unfenced, and records when log recovery is complete.
+async fn watch_broker_state(
     broker: Broker,
-    ours: IncarnationId,
+    incarnation: IncarnationId,
     health: Health,
-    (recovered, worker): (Note, Arc<dyn Worker>),
+    (recovered, worker): (EpochWriter, Arc<dyn Worker>),
 ) {
     let mut image = broker.image();
     let mut recovered = Some(recovered);
     loop {
         let me = image.nodes().get(broker.node());
-        let is_in = me.is_some_and(|me| me.is_active() && me.registration.incarnation == ours);
-        health.set(Condition::Broker, is_in);
-        // An image with this run in it is seen once every log that it gives this broker has been opened, or is offline.
-        if let Some(epoch) = broker.epoch().filter(|_| is_in && broker.offline().is_empty())
-            && let Some(note) = recovered.take()
-            && let Err(error) = worker.call(move || note(epoch)).await
+        let is_unfenced = me.is_some_and(|me| me.is_active() && me.registration.incarnation == incarnation);
+        health.set(Condition::Broker, is_unfenced);
+        // The broker publishes an image with this registration only after all assigned logs are open or offline.
+        if let Some(epoch) = broker.epoch().filter(|_| is_unfenced && broker.offline_replicas().is_empty())
+            && let Some(writer) = recovered.take()
+            && let Err(error) = worker.call(move || writer(epoch)).await
         {
-            warn!(event = "node.not_noted", %error, "the next start will take a crash for one of the machine");
+            warn!(
+                event = "node.state_write_failed",
+                %error,
+                "failed to record that log recovery finished. A process crash will be treated as a machine crash"
+            );
         }
         image = broker.image_after(image.applied()).await;
     }
 }
 
-/// The reactors of a node, for its Kafka connections and its replication.
-pub(super) fn reactors(world: &World) -> Vec<Arc<dyn Reactor>> {
+/// Creates the reactors that run Kafka connections and replication.
+pub(super) fn create_reactors(world: &World) -> Vec<Arc<dyn Reactor>> {
     REACTORS.iter().take(world.executor.cores()).map(|name| world.executor.reactor(name)).collect()
 }
 
-/// The names of the reactors' threads; as many run as there are cores, and no more than there are names.
+/// The reactor thread names. A node runs one reactor per core, up to the length of this list.
 const REACTORS: [&str; 16] = [
     "reactor-0",
     "reactor-1",
@@ -162,112 +170,115 @@ const REACTORS: [&str; 16] = [
     "reactor-15",
 ];
 
-fn identity(
+fn broker_identity(
     config: &NodeConfig,
-    place: &Membership,
-    listeners: Vec<Advertised>,
+    membership: &Membership,
+    listeners: Vec<AdvertisedListener>,
     admin_address: &str,
-    notes: &Notes,
-) -> Identity {
+    writers: &SessionWriters,
+) -> BrokerIdentity {
     let registration = Registration {
-        incarnation: place.incarnation,
-        directories: vec![place.directory],
-        boot: place.before.boot,
+        incarnation: membership.incarnation,
+        directories: vec![membership.directory],
+        boot: membership.previous_run.boot,
         roles: config.roles,
         listeners,
-        peer_address: place.peer_address.clone(),
+        peer_address: membership.peer_address.clone(),
         admin_address: admin_address.to_owned(),
         rack: config.settings.optional_text("broker.rack").map(str::to_owned),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        feature_level_max: FeatureLevel::max_with(&config.settings),
+        max_feature_level: FeatureLevel::max_supported(&config.settings),
     };
-    Identity {
-        node: place.node,
-        cluster: place.cluster,
+    BrokerIdentity {
+        node: membership.node,
+        cluster: membership.cluster,
         directory: DirMeta {
-            cluster: place.cluster.id.to_string(),
-            node: place.node,
-            directory: place.directory,
-            bootstrap: place.cluster.bootstrap,
+            cluster: membership.cluster.id.to_string(),
+            node: membership.node,
+            directory: membership.directory,
+            bootstrap: membership.cluster.bootstrap,
         },
         data_dir: config.data_dir.clone(),
         log_dirs: config.log_dirs.clone(),
-        last_run: match place.before.boot {
-            Boot::ProcessCrash => LastShutdown::ProcessCrash,
-            // A clean stop also leaves a mark in each log dir. If one is missing, a later run may have been unable to
-            // update the session file, and nothing is known about how that run ended.
-            Boot::Clean | Boot::MachineCrash => LastShutdown::MachineCrash,
+        last_run: match membership.previous_run.boot {
+            BootKind::ProcessCrash => LastShutdown::ProcessCrash,
+            // A clean shutdown also leaves a marker in each log directory. If one is missing, a later run may have
+            // failed to update the session file, so it is unknown how that run ended.
+            BootKind::Clean | BootKind::MachineCrash => LastShutdown::MachineCrash,
         },
-        run_in_log_dirs: (place.before.epoch.filter(|_| place.before.is_in_log_dirs))
-            .map(|epoch| (epoch, place.before.boot == Boot::Clean)),
-        controllers: place.controllers.iter().map(|member| member.address.clone()).collect(),
-        joining: Joining {
+        expected_last_run: (membership.previous_run.epoch.filter(|_| membership.previous_run.is_in_log_dirs))
+            .map(|epoch| (epoch, membership.previous_run.boot == BootKind::Clean)),
+        controllers: membership.controllers.iter().map(|member| member.address.clone()).collect(),
+        join_info: JoinInfo {
             registration,
-            previous_epoch: place.before.epoch,
-            note: Arc::clone(&notes.recovered),
-            note_unrecovered: Arc::clone(&notes.unrecovered),
-            disown: Arc::clone(&notes.doubtful),
+            previous_epoch: membership.previous_run.epoch,
+            save_epoch: Arc::clone(&writers.recovered),
+            save_unrecovered: Arc::clone(&writers.unrecovered),
+            mark_untrusted: Arc::clone(&writers.disk_failed),
         },
     }
 }
 
-/// What a run leaves for the next one to know. After a crash of the machine the page cache cannot be trusted before
-/// every log has been recovered: if the process dies earlier, the next one must not trust what the first crash tore.
-struct Notes {
-    unrecovered: Note,
-    recovered: Note,
-    /// The disk failed. Nothing that is noted later takes that back.
-    doubtful: Note,
+/// Callbacks that record the state of this process run in `session.toml`.
+///
+/// After a machine crash, the page cache is not trusted until all logs are recovered. Otherwise a process crash during
+/// recovery would make the next run trust writes that the first crash had torn.
+struct SessionWriters {
+    unrecovered: EpochWriter,
+    recovered: EpochWriter,
+    /// Records a disk failure. Later writes of the session file cannot undo it.
+    disk_failed: EpochWriter,
 }
 
-type WriteNote = fn(&dyn Disk, &Path, BrokerEpoch, IncarnationId) -> io::Result<()>;
+type WriteSession = fn(&dyn Disk, &Path, BrokerEpoch, IncarnationId) -> io::Result<()>;
 
-impl Notes {
-    fn of(world: &World, config: &NodeConfig, place: &Membership) -> Self {
+impl SessionWriters {
+    fn new(world: &World, config: &NodeConfig, membership: &Membership) -> Self {
         let has_failed = Arc::new(Mutex::new(false));
-        let note = |fails: bool, write: WriteNote| -> Note {
-            let (disk, folder): (Arc<dyn Disk>, _) = (Arc::clone(&world.disk), config.data_dir.clone());
-            let (incarnation, has_failed) = (place.incarnation, Arc::clone(&has_failed));
+        let writer = |is_failure: bool, write: WriteSession| -> EpochWriter {
+            let (disk, dir): (Arc<dyn Disk>, _) = (Arc::clone(&world.disk), config.data_dir.clone());
+            let (incarnation, has_failed) = (membership.incarnation, Arc::clone(&has_failed));
             Arc::new(move |epoch| {
                 let mut has_failed = has_failed.lock().unwrap_or_else(PoisonError::into_inner);
-                *has_failed |= fails;
-                let write = if *has_failed { session::note_doubtful } else { write };
-                write(&*disk, &folder, epoch, incarnation)
+                *has_failed |= is_failure;
+                let write = if *has_failed { session::mark_unreliable } else { write };
+                write(&*disk, &dir, epoch, incarnation)
             })
         };
         Self {
-            unrecovered: note(false, session::note_doubtful),
-            recovered: note(false, session::note_registered),
-            doubtful: note(true, session::note_doubtful),
+            unrecovered: writer(false, session::mark_unreliable),
+            recovered: writer(false, session::mark_registered),
+            disk_failed: writer(true, session::mark_unreliable),
         }
     }
 }
 
-/// What clients are told of a listener: what was set, where it listens, or what the machine is called.
-fn advertised(listener: &Listener, port: u16, hostname: Option<&str>) -> Advertised {
+/// Returns a listener's advertised address: the configured one, else the bind address, else the hostname.
+fn advertised_listener(listener: &Listener, port: u16, hostname: Option<&str>) -> AdvertisedListener {
     let host = match &listener.advertised {
-        Some(set) => &set.host,
+        Some(configured) => &configured.host,
         None if is_guessed(listener) => hostname.unwrap_or(LOCALHOST),
         None => &listener.bind.host,
     };
-    let set_port = listener.advertised.as_ref().map_or(0, |set| set.port);
+    let configured_port = listener.advertised.as_ref().map_or(0, |configured| configured.port);
     if is_guessed(listener) {
         warn!(
-            event = "kafka.advertises_guess",
+            event = "kafka.advertised_host_guessed",
             listener = %listener.name,
             host,
-            "other brokers will tell clients to find this one there; set advertised.listeners or --advertise"
+            "no advertised address is configured, so other brokers will direct clients to this host. Set \
+             advertised.listeners or --advertise"
         );
     }
-    Advertised {
+    AdvertisedListener {
         name: listener.name.clone(),
         host: host.to_owned(),
-        port: if set_port == 0 { port } else { set_port },
+        port: if configured_port == 0 { port } else { configured_port },
         protocol: listener.protocol,
     }
 }
 
-/// Whether no setting says where clients find a listener.
+/// Returns whether the listener binds a wildcard address and has no advertised address configured.
 fn is_guessed(listener: &Listener) -> bool {
     listener.advertised.is_none() && listener.bind.is_wildcard()
 }

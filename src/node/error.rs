@@ -1,4 +1,4 @@
-//! Why a node does not start: what, where, and what to do about it.
+//! Startup errors, with advice for the operator.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,19 +9,19 @@ use crate::broker::MissingLogDir;
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::QuorumError;
 
-/// Why a node does not start.
+/// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("the data directory {} cannot be used: {cause}", .path.display())]
+    #[error("failed to access the data directory {}: {cause}", .path.display())]
     DataDirectory { path: PathBuf, cause: io::Error },
     #[error(
         "the data directory {} belongs to a node that is running; stop it, or choose another with --data-dir",
         .path.display()
     )]
     InUse { path: PathBuf },
-    #[error("{what} cannot listen on {address}: {cause}")]
-    Listen { what: &'static str, address: String, cause: io::Error },
-    #[error("the log directories cannot be opened: {cause}")]
+    #[error("{port_name} cannot listen on {address}: {cause}")]
+    Listen { port_name: &'static str, address: String, cause: io::Error },
+    #[error("failed to open the log directories: {cause}")]
     LogDirs { cause: String },
     #[error(
         "the data directory {} has no node.toml, but the log dir {found} has one\n\
@@ -33,47 +33,57 @@ pub enum StartError {
     #[error(transparent)]
     MissingLogDir(#[from] MissingLogDir),
     #[error(
-        "{} belongs to node {node} of cluster {cluster}, and nothing says that this node is that one: name the folder \
-         with its node.toml by --data-dir, or choose an empty log.dirs for a new cluster",
+        "the log directory {} belongs to node {node} of cluster {cluster}, but no node.toml was found\nhint: set \
+         --data-dir to the directory with that node's node.toml, or use empty log.dirs for a new cluster",
         .path.display()
     )]
     ForeignLogDir { path: PathBuf, node: NodeId, cluster: String },
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("this node has no cluster yet and no way to one: name the peer address of a node of it with --seeds")]
+    #[error(
+        "this node has not joined a cluster, and cannot bootstrap one without the controller role\nhint: set --seeds \
+         to the peer address of a node in the cluster"
+    )]
     NoSeeds,
-    #[error("the metadata in {} cannot be opened: {cause}", .path.display())]
+    #[error("failed to open the metadata store in {}: {cause}", .path.display())]
     Metadata { path: PathBuf, cause: io::Error },
     #[error(transparent)]
     Quorum(#[from] QuorumError),
-    #[error("the controller ended: {why}")]
-    Ended { why: String },
-    #[error("{why}")]
-    Failed { why: String },
+    #[error("the controller stopped: {reason}")]
+    ControllerStopped { reason: String },
+    #[error("{reason}")]
+    Failed { reason: String },
     #[error(
-        "this directory belongs to cluster {ours}, its metadata to {found}: was a folder copied from another node?"
+        "node.toml belongs to cluster {ours}, but the metadata store belongs to cluster {found}\nhint: check whether a \
+         directory was copied from another node"
     )]
-    OtherCluster { ours: ClusterId, found: ClusterId },
+    ClusterMismatch { ours: ClusterId, found: ClusterId },
     #[error(
-        "{} belongs to cluster {ours}, but the seed {seed} to cluster {theirs}: to join that one, start with an empty \
-         directory (--data-dir); to go on in cluster {ours}, name nodes of it with --seeds",
+        "the data directory {} belongs to cluster {ours}, but the seed {seed} belongs to cluster {theirs}\nhint: to \
+         join the seed's cluster, use an empty --data-dir. To stay in cluster {ours}, set --seeds to its nodes",
         .path.display()
     )]
-    SeedsOfOthers { path: PathBuf, ours: ClusterIdentity, seed: String, theirs: Box<ClusterIdentity> },
+    ForeignSeed { path: PathBuf, ours: ClusterIdentity, seed: String, theirs: Box<ClusterIdentity> },
     #[error(
-        "{} is a copy: node {node} runs at {address} with the same directory. Start another node with an empty \
-         directory (--data-dir)",
+        "the data directory {} is a copy: node {node} runs at {address} with the same directory id\nhint: use an empty \
+         --data-dir for each new node",
         .path.display()
     )]
-    Copied { path: PathBuf, node: NodeId, address: String },
+    CopiedDirectory { path: PathBuf, node: NodeId, address: String },
     #[error(
         "the metadata was recovered twice independently: this node has recovery {ours}, but node {node} has recovery \
          {theirs}. Stop all controllers, run `dohle quorum recover` on the one whose metadata you want to keep, and \
          start that node first. See docs/recovery.md"
     )]
     ConflictingRecovery { ours: RecoveryId, theirs: RecoveryId, node: NodeId },
-    #[error("the cluster is at feature level {in_force}, which cannot be taken back: unset dohle.feature.level.max")]
-    HeldBelow { in_force: FeatureLevel },
-    #[error("this directory holds a controller of its cluster: --roles has to name controller")]
-    IsController,
+    #[error(
+        "the cluster's feature level {level} is above this node's maximum, and cannot be lowered\nhint: unset \
+         dohle.feature.level.max"
+    )]
+    FeatureLevelTooHigh { level: FeatureLevel },
+    #[error(
+        "the data directory belongs to a controller, but this node lacks the controller role\nhint: add controller to \
+         --roles"
+    )]
+    MissingControllerRole,
 }

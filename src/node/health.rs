@@ -1,85 +1,83 @@
-//! Whether a controller is active, as this node sees it: a condition of its health, and once in its log.
+//! Tracks whether this node can reach an active controller, updates its health, and logs each outage once.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::base::limits::{HEALTH_MISSED_WATCH_MS, HEALTH_WATCH_MS, NO_CONTROLLER_WARNED_MS};
+use crate::base::limits::{HEALTH_POLL_MS, NO_CONTROLLER_POLL_MS, NO_CONTROLLER_WARNING_MS};
 use crate::broker::Broker;
 use crate::quorum::Controller;
 use crate::telemetry::{Condition, Health};
 
-/// Keeps the conditions of the control plane up to date, on a controller.
+/// Keeps the control-plane health conditions up to date on a controller.
 pub(super) async fn watch_quorum(controller: Controller, health: Health) {
-    let mut active = Active::new(health.clone());
+    let mut tracker = OutageTracker::new(health.clone());
     loop {
-        let seen = (controller.image().applied(), controller.leader_term());
-        let takes_part = controller.takes_part();
-        active.note(takes_part, || controller.unreached());
+        let last = (controller.image().applied(), controller.leader_term());
+        let is_active = controller.is_participating();
+        tracker.update(is_active, || controller.unreachable_voters());
         health.set(Condition::Metadata, controller.is_current());
-        if controller.votes() {
+        if controller.is_voter() {
             health.set(Condition::Vote, true);
         }
         tokio::select! {
             biased;
-            goes_on = controller.changed(seen) => if !goes_on {
+            is_running = controller.changed(last) => if !is_running {
                 return health.set(Condition::QuorumLeader, false);
             },
-            // That the leader has fallen silent is no event: it has to be looked for.
-            () = sleep(pause(takes_part)) => {}
+            // No event fires when the leader stops responding, so poll as well.
+            () = sleep(poll_interval(is_active)) => {}
         }
     }
 }
 
 /// Like `watch_quorum`, but on a node that is a broker only.
 pub(super) async fn watch_controllers(broker: Broker, health: Health) {
-    let mut active = Active::new(health);
+    let mut tracker = OutageTracker::new(health);
     loop {
-        let is_active = broker.hears_controller();
-        active.note(is_active, || broker.controller_addresses());
-        sleep(pause(is_active)).await;
+        let is_active = broker.has_controller_contact();
+        tracker.update(is_active, || broker.controller_addresses());
+        sleep(poll_interval(is_active)).await;
     }
 }
 
-/// The pause is short while there is no active controller, so that a node is not reported as unready for longer than it
-/// is.
-fn pause(is_active: bool) -> Duration {
-    Duration::from_millis(if is_active { HEALTH_WATCH_MS } else { HEALTH_MISSED_WATCH_MS })
+/// Returns the polling interval. It is shorter without an active controller, so that readiness returns quickly.
+fn poll_interval(is_active: bool) -> Duration {
+    Duration::from_millis(if is_active { HEALTH_POLL_MS } else { NO_CONTROLLER_POLL_MS })
 }
 
-/// What has been said about the active controller.
-struct Active {
+/// Tracks outages of the active controller, so that each is logged only once.
+struct OutageTracker {
     health: Health,
-    /// Since when there is none.
-    missed_since: Option<Instant>,
-    is_told: bool,
+    /// The time since which no active controller has been reachable.
+    down_since: Option<Instant>,
+    has_warned: bool,
 }
 
-impl Active {
+impl OutageTracker {
     fn new(health: Health) -> Self {
-        Self { health, missed_since: None, is_told: false }
+        Self { health, down_since: None, has_warned: false }
     }
 
-    /// `dialled`: where controllers are looked for in vain.
-    fn note(&mut self, is_active: bool, dialled: impl Fn() -> Vec<String>) {
+    /// Records whether a controller is active. `unreachable` returns the controller addresses for the warning.
+    fn update(&mut self, is_active: bool, unreachable: impl Fn() -> Vec<String>) {
         self.health.set(Condition::QuorumLeader, is_active);
         if is_active {
-            self.missed_since = None;
-            if std::mem::take(&mut self.is_told) {
-                info!(event = "quorum.found", "a controller is active again");
+            self.down_since = None;
+            if std::mem::take(&mut self.has_warned) {
+                info!(event = "quorum.available", "a controller is active again");
             }
             return;
         }
-        let missed_for = self.missed_since.get_or_insert_with(Instant::now).elapsed();
-        if !self.is_told && missed_for >= Duration::from_millis(NO_CONTROLLER_WARNED_MS) {
-            self.is_told = true;
+        let down_for = self.down_since.get_or_insert_with(Instant::now).elapsed();
+        if !self.has_warned && down_for >= Duration::from_millis(NO_CONTROLLER_WARNING_MS) {
+            self.has_warned = true;
             warn!(
-                event = "quorum.missed",
-                in_vain = dialled().join(", "),
-                "this node hears no active controller: nothing can be created, and no leader replaced, before a \
-                 majority of the controllers runs and reaches each other. If they have moved, name one of their new \
-                 addresses with --seeds"
+                event = "quorum.unavailable",
+                unreachable = unreachable().join(", "),
+                "no active controller is reachable. Topics cannot be created and leaders cannot be replaced until a \
+                 majority of the controllers can reach each other. If they have moved, add a new address to --seeds"
             );
         }
     }

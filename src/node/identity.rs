@@ -1,13 +1,13 @@
-//! Who a node is: `<data-dir>/node.toml` says to which node and cluster the directory belongs.
+//! Reads and writes `<data-dir>/node.toml`, which records the node and cluster that own the data directory.
 //!
 //! ```text
-//!   empty      EMPTY      belongs to no cluster, but its seeds may know its id already; so does one without the file
-//!   founding   FOUNDING   has promised to follow a plan; the cluster may not exist yet
-//!   formatted  FORMATTED  belongs to its cluster for good
+//!   empty      in no cluster yet (as without the file), but the seeds may already know the directory id
+//!   founding   committed to a bootstrap plan; the cluster may not exist yet
+//!   formatted  permanently part of its cluster
 //! ```
 //!
-//! Invariants: the file is replaced whole; a directory never changes its cluster or its node, nor its own id while
-//! other nodes may count on it.
+//! The file is replaced atomically. A directory never changes its cluster or node id, and keeps its directory id while
+//! other nodes may depend on it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,78 +19,78 @@ use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, Nod
 use crate::quorum::{HARD_STATE_FILE, Member, Roster};
 
 const FILE: &str = "node.toml";
-/// The folder of the metadata store, beside it.
-const METADATA_FOLDER: &str = "metadata";
+/// The subdirectory of the data directory that holds the metadata store.
+const METADATA_DIR: &str = "metadata";
 /// The prefix of the directory that holds the metadata store and the hard state after a recovery.
 const RECOVERY_PREFIX: &str = "recovery.";
 const FORMAT_VERSION: u32 = 1;
 
-/// Where in its life a directory is, once it has one.
+/// The lifecycle stage of a data directory that has been assigned to a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Stage {
+pub enum DirectoryStage {
     Founding,
     Formatted,
 }
 
-/// What `node.toml` says.
+/// The identity of a node, as stored in `node.toml`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Identity {
-    pub stage: Stage,
+pub struct NodeIdentity {
+    pub stage: DirectoryStage,
     pub node: NodeId,
     pub directory: DirectoryId,
     /// The cluster, and its controllers as this node last knew them.
     pub roster: Roster,
 }
 
-/// What `node.toml` says in an empty directory.
+/// The format of `node.toml` in a data directory that has not joined a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Blank {
+struct EmptyNodeFile {
     format_version: u32,
-    state: Unused,
+    state: EmptyState,
     directory_id: String,
-    /// Who may have been told the id. Other seeds are told another one: in two clusters, it would be one voter.
+    /// The seeds that may know the id. New seeds get a new id, so that one voter never appears in two clusters.
     seeds: Vec<String>,
 }
 
-/// The one state that it may be in.
+/// The only valid `state` in the `node.toml` of an unformatted directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Unused {
+enum EmptyState {
     Empty,
 }
 
-/// Why `node.toml` is not valid.
+/// An error from reading or validating `node.toml`.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error("{} cannot be read or written: {cause}", .path.display())]
+    #[error("failed to read or write {}: {cause}", .path.display())]
     Disk { path: PathBuf, cause: io::Error },
     #[error(
-        "{} does not say who this node is: {why}; restore it from a copy, or start with an empty directory",
+        "failed to parse {}: {reason}\nhint: restore the file from a copy, or start with an empty data directory",
         .path.display()
     )]
-    Garbled { path: PathBuf, why: String },
+    Corrupt { path: PathBuf, reason: String },
     #[error(
-        "{} belongs to node {stored} of cluster {cluster}, not to node {asked}: leave out --node-id, or choose another \
-         --data-dir",
+        "{} belongs to node {stored} of cluster {cluster}, not to node {requested}\nhint: omit --node-id, or choose \
+         another --data-dir",
         .path.display()
     )]
-    OtherNode { path: PathBuf, stored: NodeId, asked: NodeId, cluster: ClusterId },
+    NodeIdMismatch { path: PathBuf, stored: NodeId, requested: NodeId, cluster: ClusterId },
     #[error(
-        "{} is gone, but other files of its node are still beside it: restore it from a copy, or start with an empty \
-         directory",
+        "{} is missing, but the data directory still contains metadata\nhint: restore the file from a copy, or start \
+         with an empty data directory",
         .path.display()
     )]
-    Lost { path: PathBuf },
+    Missing { path: PathBuf },
 }
 
-/// The file's form.
+/// The format of `node.toml` in a data directory that belongs to a cluster.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Passport {
+struct NodeFile {
     format_version: u32,
-    state: Stage,
+    state: DirectoryStage,
     cluster_id: String,
     /// Absent in clusters that were bootstrapped below feature level 3, so that older releases can read the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,84 +101,84 @@ struct Passport {
     node_id: i32,
     directory_id: String,
     #[serde(default)]
-    controllers: Vec<Entry>,
+    controllers: Vec<ControllerEntry>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct ControllerEntry {
     node_id: i32,
     directory_id: String,
     address: String,
 }
 
-/// The id of a directory that belongs to no cluster, durable before any other node is told it: a founder counts on a
-/// directory by its id, also when its node dies and comes back meanwhile.
-pub fn of_empty_directory(
+/// Returns the id of an unformatted data directory, generating and persisting one if needed. The id must survive a
+/// restart, because other initial voters refer to the directory by it.
+pub fn load_or_create_directory_id(
     disk: &dyn Disk,
     data_dir: &Path,
     seeds: &[String],
-    draw: impl FnOnce() -> DirectoryId,
+    generate_id: impl FnOnce() -> DirectoryId,
 ) -> io::Result<DirectoryId> {
     let path = data_dir.join(FILE);
-    let known = disk.read(&path)?.and_then(|bytes| Blank::parse(&bytes)).filter(|blank| blank.seeds == seeds);
-    if let Some(directory) = known.and_then(|blank| blank.directory_id.parse().ok()) {
+    let known = disk.read(&path)?.and_then(|bytes| EmptyNodeFile::parse(&bytes)).filter(|file| file.seeds == seeds);
+    if let Some(directory) = known.and_then(|file| file.directory_id.parse().ok()) {
         return Ok(directory);
     }
-    let (directory, seeds) = (draw(), seeds.to_vec());
+    let (directory, seeds) = (generate_id(), seeds.to_vec());
     let directory_id = directory.to_string();
-    let blank = Blank { format_version: FORMAT_VERSION, state: Unused::Empty, directory_id, seeds };
-    disk.replace(&path, toml::to_string(&blank).map_err(io::Error::other)?.as_bytes())?;
+    let file = EmptyNodeFile { format_version: FORMAT_VERSION, state: EmptyState::Empty, directory_id, seeds };
+    disk.replace(&path, toml::to_string(&file).map_err(io::Error::other)?.as_bytes())?;
     Ok(directory)
 }
 
-impl Blank {
+impl EmptyNodeFile {
     fn parse(bytes: &[u8]) -> Option<Self> {
         toml::from_str(std::str::from_utf8(bytes).ok()?).ok()
     }
 }
 
-impl Identity {
-    /// Whether a data directory has a `node.toml`, whatever it says.
+impl NodeIdentity {
+    /// Returns whether `data_dir` contains a `node.toml`, without validating it.
     pub fn exists(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
         Ok(disk.read(&data_dir.join(FILE))?.is_some())
     }
 
-    /// Reads the `node.toml` of a data directory; none in an empty one. `asked`: who the node is told to be.
-    pub fn read(disk: &dyn Disk, data_dir: &Path, asked: Option<NodeId>) -> Result<Option<Self>, IdentityError> {
+    /// Reads `node.toml`, or returns `None` if unformatted. Fails if the stored node id is not `requested`.
+    pub fn read(disk: &dyn Disk, data_dir: &Path, requested: Option<NodeId>) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(FILE);
         let failed = |cause| IdentityError::Disk { path: path.clone(), cause };
         let written = disk.read(&path).map_err(failed)?;
-        let Some(bytes) = written.filter(|bytes| Blank::parse(bytes).is_none()) else {
+        let Some(bytes) = written.filter(|bytes| EmptyNodeFile::parse(bytes).is_none()) else {
             let entries = disk.list(data_dir).map_err(failed)?;
-            let is_of_node =
-                |name: &str| [METADATA_FOLDER, HARD_STATE_FILE].contains(&name) || name.starts_with(RECOVERY_PREFIX);
-            let orphaned = entries.iter().filter_map(|entry| entry.name.to_str()).any(is_of_node);
-            return if orphaned { Err(IdentityError::Lost { path }) } else { Ok(None) };
+            let is_node_file =
+                |name: &str| [METADATA_DIR, HARD_STATE_FILE].contains(&name) || name.starts_with(RECOVERY_PREFIX);
+            let orphaned = entries.iter().filter_map(|entry| entry.name.to_str()).any(is_node_file);
+            return if orphaned { Err(IdentityError::Missing { path }) } else { Ok(None) };
         };
-        let identity = Self::parse(&bytes).map_err(|why| IdentityError::Garbled { path: path.clone(), why })?;
-        match asked.filter(|asked| *asked != identity.node) {
-            Some(asked) => Err(IdentityError::OtherNode {
+        let identity = Self::parse(&bytes).map_err(|reason| IdentityError::Corrupt { path: path.clone(), reason })?;
+        match requested.filter(|requested| *requested != identity.node) {
+            Some(requested) => Err(IdentityError::NodeIdMismatch {
                 path,
                 stored: identity.node,
-                asked,
+                requested,
                 cluster: identity.roster.cluster.id,
             }),
             None => Ok(Some(identity)),
         }
     }
 
-    /// Replaces `node.toml`, whatever it said before.
+    /// Atomically replaces `node.toml` with this identity.
     pub fn write(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
-        disk.replace(&data_dir.join(FILE), self.text()?.as_bytes())
+        disk.replace(&data_dir.join(FILE), self.to_toml()?.as_bytes())
     }
 
     /// Returns the directory of the metadata store. Each recovery has its own, so replacing `node.toml` switches
     /// stores atomically and leaves the former one intact.
     pub fn store_path(&self, data_dir: &Path) -> PathBuf {
         match self.roster.cluster.recovery {
-            id if id.has_happened() => data_dir.join(format!("{RECOVERY_PREFIX}{id}")).join(METADATA_FOLDER),
-            _ => data_dir.join(METADATA_FOLDER),
+            id if id.has_happened() => data_dir.join(format!("{RECOVERY_PREFIX}{id}")).join(METADATA_DIR),
+            _ => data_dir.join(METADATA_DIR),
         }
     }
 
@@ -194,30 +194,30 @@ impl Identity {
     pub fn create_store_directory(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<PathBuf> {
         let path = self.store_path(data_dir);
         if self.roster.cluster.recovery.has_happened() {
-            disk.create_folder(&path)?;
-            path.ancestors().skip(1).take(2).try_for_each(|parent| disk.sync_folder(parent))?;
+            disk.create_dir(&path)?;
+            path.ancestors().skip(1).take(2).try_for_each(|parent| disk.sync_dir(parent))?;
         }
         Ok(path)
     }
 
-    /// Whether this directory holds a voter of the quorum.
+    /// Returns whether this data directory belongs to a voter in the quorum.
     pub fn is_controller(&self) -> bool {
-        self.roster.in_directory(self.directory).is_some()
+        self.roster.by_directory(self.directory).is_some()
     }
 
-    /// Whether this node has a vote in the quorum, but on another disk.
-    pub fn has_lost_its_vote(&self) -> bool {
+    /// Returns whether this node id is a voter, but with a different data directory.
+    pub fn has_lost_vote(&self) -> bool {
         !self.is_controller() && self.roster.controllers.iter().any(|member| member.node == self.node)
     }
 
-    fn text(&self) -> io::Result<String> {
-        let entry = |member: &Member| Entry {
+    fn to_toml(&self) -> io::Result<String> {
+        let entry = |member: &Member| ControllerEntry {
             node_id: member.node.0,
             directory_id: member.directory.to_string(),
             address: member.address.clone(),
         };
         let ClusterIdentity { id, bootstrap, recovery } = self.roster.cluster;
-        let passport = Passport {
+        let file = NodeFile {
             format_version: FORMAT_VERSION,
             state: self.stage,
             cluster_id: id.to_string(),
@@ -227,7 +227,7 @@ impl Identity {
             directory_id: self.directory.to_string(),
             controllers: self.roster.controllers.iter().map(entry).collect(),
         };
-        let text = toml::to_string(&passport).map_err(io::Error::other)?;
+        let text = toml::to_string(&file).map_err(io::Error::other)?;
         Ok(format!(
             "# Written by dohle. Without this file the directory belongs to nobody: keep it with the data.\n{text}"
         ))
@@ -235,27 +235,24 @@ impl Identity {
 
     fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
-        let passport: Passport = toml::from_str(text).map_err(|error| error.to_string())?;
-        if passport.format_version != FORMAT_VERSION {
-            return Err(format!(
-                "its format {} is not the one this program knows, {FORMAT_VERSION}",
-                passport.format_version
-            ));
+        let file: NodeFile = toml::from_str(text).map_err(|error| error.to_string())?;
+        if file.format_version != FORMAT_VERSION {
+            return Err(format!("unsupported file format {}, expected {FORMAT_VERSION}", file.format_version));
         }
         let directory = |text: &str| text.parse::<DirectoryId>().map_err(|error| error.to_string());
-        let member = |entry: Entry| {
+        let member = |entry: ControllerEntry| {
             let directory = directory(&entry.directory_id)?;
             Ok(Member { node: NodeId(entry.node_id), directory, address: entry.address })
         };
-        let id = passport.cluster_id.parse::<ClusterId>().map_err(|error| error.to_string())?;
-        let bootstrap = passport.bootstrap_id.map(|text| text.parse::<BootstrapId>()).transpose();
+        let id = file.cluster_id.parse::<ClusterId>().map_err(|error| error.to_string())?;
+        let bootstrap = file.bootstrap_id.map(|text| text.parse::<BootstrapId>()).transpose();
         let bootstrap = bootstrap.map_err(|error| error.to_string())?.unwrap_or_default();
         let roster = Roster {
-            cluster: ClusterIdentity { id, bootstrap, recovery: RecoveryId(passport.recovery_id.unwrap_or(0)) },
-            controllers: passport.controllers.into_iter().map(member).collect::<Result<_, String>>()?,
+            cluster: ClusterIdentity { id, bootstrap, recovery: RecoveryId(file.recovery_id.unwrap_or(0)) },
+            controllers: file.controllers.into_iter().map(member).collect::<Result<_, String>>()?,
         };
-        let directory = directory(&passport.directory_id)?;
-        Ok(Self { stage: passport.state, node: NodeId(passport.node_id), directory, roster })
+        let directory = directory(&file.directory_id)?;
+        Ok(Self { stage: file.state, node: NodeId(file.node_id), directory, roster })
     }
 }
 
@@ -264,14 +261,14 @@ mod tests {
     use super::*;
     use crate::base::ids::Uuid;
 
-    fn identity() -> Identity {
+    fn identity() -> NodeIdentity {
         let member = |node, byte| Member {
             node: NodeId(node),
             directory: DirectoryId(Uuid([byte; 16])),
             address: format!("n{node}:9093"),
         };
-        Identity {
-            stage: Stage::Founding,
+        NodeIdentity {
+            stage: DirectoryStage::Founding,
             node: NodeId(2),
             directory: DirectoryId(Uuid([2; 16])),
             roster: Roster {
@@ -286,19 +283,19 @@ mod tests {
     }
 
     #[test]
-    fn a_passport_is_read_as_it_was_written() {
-        let text = identity().text().unwrap();
-        assert_eq!(Identity::parse(text.as_bytes()), Ok(identity()));
+    fn node_file_round_trips() {
+        let text = identity().to_toml().unwrap();
+        assert_eq!(NodeIdentity::parse(text.as_bytes()), Ok(identity()));
         assert!(identity().is_controller());
     }
 
     #[test]
-    fn a_passport_of_another_time_or_hand_is_refused() {
-        let text = identity().text().unwrap();
+    fn newer_or_corrupt_node_file_is_rejected() {
+        let text = identity().to_toml().unwrap();
         let later = text.replace("format_version = 1", "format_version = 2");
-        assert!(Identity::parse(later.as_bytes()).unwrap_err().contains("format 2"));
+        assert!(NodeIdentity::parse(later.as_bytes()).unwrap_err().contains("format 2"));
         for damaged in [text.replace("founding", "lost"), text.replace("cluster_id", "cluster"), String::new()] {
-            assert!(Identity::parse(damaged.as_bytes()).is_err(), "{damaged}");
+            assert!(NodeIdentity::parse(damaged.as_bytes()).is_err(), "{damaged}");
         }
     }
 }

@@ -1,13 +1,12 @@
-//! A node, assembled: started from the lowest layer up, stopped in the reverse order.
+//! Assembles a node. Components start from the lowest layer up, and stop in reverse order.
 //!
 //! ```text
-//!   data directory ─► all ports ─► admin port ─► peer port ─► who am I ─► controller ─► broker
-//!     locked           taken        probes        others        found,      a leader,     clients
-//!                                   answer        find us       kept        metadata
+//!   lock the data ─► bind all ─► serve health ─► serve the ─► join the ─► start the  ─► start the
+//!   directory        ports       probes          peer port    cluster     controller    broker
 //! ```
 //!
-//! Invariants: nothing is served before what it needs is there; whatever was started is stopped, also when the start
-//! fails half-way (every part stops when it is dropped).
+//! A component serves requests only after its dependencies are ready. Each component stops when it is dropped, so a
+//! failed startup leaves nothing running.
 
 mod address;
 mod control;
@@ -33,56 +32,55 @@ use std::time::Duration;
 use tracing::info;
 
 use crate::base::World;
-use crate::base::disk::Lock;
+use crate::base::disk::FileLock;
 use crate::base::executor::Task;
-use crate::base::limits::QUORUM_STATUS_MS_MAX;
+use crate::base::limits::QUORUM_STATUS_TIMEOUT_MS;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::NodeConfig;
 use crate::quorum::{Controller, Quorum, SetOnce};
-use crate::server::admin::{AdminPort, AskQuorum, NodeServices};
+use crate::server::admin::{AdminPort, NodeServices, QuorumQuery};
 use crate::server::grpc;
 use crate::server::peer::{PeerPort, PeerServices};
 use crate::telemetry::{Condition, Health};
-use control::{ControlPlane, ControlServices, Start};
+use control::{ControlPlane, ControlServices, Startup};
 use data::{DataPlane, NodeHealth};
 pub use error::StartError;
-use identity::Identity;
 pub use identity::IdentityError;
+use identity::NodeIdentity;
 pub use place::Membership;
-use place::place;
+use place::load_membership;
 use ports::{Ports, hold_clients};
 
 const LOCK_FILE: &str = ".lock";
 
-/// A running node. Fields are dropped in the order they stand: the top layer first, the lowest last.
+/// A running node. Fields are dropped in declaration order, from the top layer to the lowest.
 pub struct Node {
     health: Health,
-    place: Membership,
+    membership: Membership,
     admin_address: SocketAddr,
     config: NodeConfig,
     world: World,
-    _watching: Vec<Task>,
+    _watchers: Vec<Task>,
     data: Option<DataPlane>,
     _admin: AdminPort,
     _peer: PeerPort,
     control: Option<ControlPlane>,
     services: ControlServices,
-    _data_directory: Box<dyn Lock>,
+    _data_directory: Box<dyn FileLock>,
 }
 
 impl Node {
-    /// Starts a node. A seed that is not there is waited for, however long that takes; dropping the future stops what
-    /// was started.
+    /// Starts a node, waiting indefinitely for unreachable seeds. Dropping the future stops everything started.
     pub async fn start(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
         tokio::select! {
             biased;
             started = Self::assemble(world, config) => started,
-            why = world.executor.failure().told() => Err(StartError::Failed { why }),
+            reason = world.executor.failure().wait() => Err(StartError::Failed { reason }),
         }
     }
 
     async fn assemble(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
-        let config = &data_dir::settle(world, config)?;
+        let config = &data_dir::resolve(world, config)?;
         let health = Health::default();
         let data_directory = lock_data_directory(world, &config.data_dir)?;
         second_cluster::check_marker(world, &config.data_dir)?;
@@ -91,21 +89,21 @@ impl Node {
             crate::broker::check_for_missing_log_dirs(&world.disk, &config.data_dir, &config.log_dirs, lost_ids)?;
         }
         health.set(Condition::DataDirectory, true);
-        let Ports { admin, peer, mut kafka } = Ports::take(world, config).await?;
+        let Ports { admin, peer, mut kafka } = Ports::bind(world, config).await?;
         let (admin_address, peer_bound) = (admin.address, peer.address);
         let mut admin = AdminPort::open(world, admin.listener, health.clone());
-        let known = Identity::read(&*world.disk, &config.data_dir, config.node_id)?;
+        let known = NodeIdentity::read(&*world.disk, &config.data_dir, config.node_id)?;
 
-        let peer_address = address::of_peer_port(world, config, known.as_ref(), peer_bound.port()).await;
+        let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
         let world = &homeward::world(world, &peer_address, peer_bound);
-        let start = Start { world, config, health: &health, peer_address: &peer_address };
-        let plane = start.control_services(known.as_ref())?;
-        let services = grpc::control(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
+        let startup = Startup { world, config, health: &health, peer_address: &peer_address };
+        let plane = startup.control_services(known.as_ref())?;
+        let services = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
         let (leading, broker) = (SetOnce::default(), SetOnce::default());
-        let reactors = if config.roles.broker { data::reactors(world) } else { Vec::new() };
+        let reactors = if config.roles.broker { data::create_reactors(world) } else { Vec::new() };
         let services = PeerServices {
             control: services,
-            leading: leading.clone(),
+            leader: leading.clone(),
             broker: broker.clone(),
             reactors: reactors.clone(),
         };
@@ -115,35 +113,35 @@ impl Node {
         let missed_recovery = world.executor.spawn_essential("node.recovery", Box::pin(missed_recovery));
         let (identity, control) = tokio::select! {
             biased;
-            joined = start.join(known, &plane) => joined?,
+            joined = startup.join(known, &plane) => joined?,
             never = hold_clients(&mut kafka) => match never {},
         };
-        let place = place(world, config, identity.clone(), peer_address)?;
+        let membership = load_membership(world, config, identity.clone(), peer_address)?;
         let data = if config.roles.broker {
-            let admin_address = address::of_admin_port(config, &place.peer_address, admin_address.port());
+            let admin_address = address::advertised_admin(config, &membership.peer_address, admin_address.port());
             let health = NodeHealth { health: &health, is_controller: control.is_some() };
-            let data = DataPlane::start(world, config, &place, &admin_address, health, (&reactors, kafka))?;
+            let data = DataPlane::start(world, config, &membership, &admin_address, health, (&reactors, kafka))?;
             leading.set(data.broker().leading());
-            broker.set(data.peer_answerer().clone());
+            broker.set(data.peer_handler().clone());
             Some(data)
         } else {
             health.set(Condition::Broker, true);
             None
         };
-        let mut watching = watch_controllers((world, config, &health), &place, identity, &plane, data.as_ref());
-        watching.push(missed_recovery);
-        if let Some(services) = node_services(world, &place, data.as_ref(), &plane) {
+        let mut watchers = spawn_watchers((world, config, &health), &membership, identity, &plane, data.as_ref());
+        watchers.push(missed_recovery);
+        if let Some(services) = node_services(world, &membership, data.as_ref(), &plane) {
             admin.attach(world, services);
         }
         health.set(Condition::Started, true);
-        announce(config, &place, admin_address, peer_bound, data.as_ref().map_or("none", DataPlane::addresses));
+        log_started(config, &membership, admin_address, peer_bound, data.as_ref().map_or("none", DataPlane::addresses));
         Ok(Self {
             health,
-            place,
+            membership,
             admin_address,
             config: config.clone(),
             world: world.clone(),
-            _watching: watching,
+            _watchers: watchers,
             data,
             _admin: admin,
             _peer: peer,
@@ -153,57 +151,57 @@ impl Node {
         })
     }
 
-    /// Where the admin port really listens, when it was asked to take a free one.
+    /// Returns the bound address of the admin port, which is useful if port 0 was configured.
     pub fn admin_address(&self) -> SocketAddr {
         self.admin_address
     }
 
-    pub fn place(&self) -> &Membership {
-        &self.place
+    pub fn membership(&self) -> &Membership {
+        &self.membership
     }
 
-    /// The controller of this node, once it is one.
+    /// Returns this node's controller, which is set once the node becomes a controller.
     pub fn controller(&self) -> &SetOnce<Controller> {
         &self.services.controller
     }
 
-    /// The broker of this node, if it is one.
+    /// Returns this node's broker, if it has the broker role.
     pub fn broker(&self) -> Option<&Broker> {
         self.data.as_ref().map(DataPlane::broker)
     }
 
-    /// Waits until the node can serve.
+    /// Waits until the node is ready to serve requests.
     pub async fn ready(&self) {
         self.health.ready().await;
     }
 
-    /// Waits until the node cannot go on, and says why. Metadata that cannot be understood, a store that fails and the
-    /// last log dir that fails end it: going on without them would mean to contradict the others. So does the death of
-    /// any of its tasks.
+    /// Waits for a fatal error and returns its description. Unreadable metadata, a failed metadata store and the
+    /// failure of the last log directory are fatal, because the node would diverge from the cluster. So is the failure
+    /// of any of the node's tasks.
     pub async fn failed(&self) -> String {
         tokio::select! {
             biased;
-            // Tasks that work for the quorum end with it, so its own reason comes first.
-            why = async { self.services.quorum.wait().await.ended().await } => why,
-            why = self.world.executor.failure().told() => why,
+            // Tasks that depend on the quorum fail when it stops, so prefer the quorum's own error.
+            reason = async { self.services.quorum.wait().await.stopped().await } => reason,
+            reason = self.world.executor.failure().wait() => reason,
         }
     }
 
-    /// Stops everything, from the top layer down; but before that, others take over what this node leads, while it is
-    /// still there to tell everybody who they are.
+    /// Stops the node from the top layer down. Leadership is transferred first, while the node can still direct clients
+    /// and peers to the new leaders.
     pub async fn stop(self) {
         self.health.set(Condition::Started, false);
         if let Some(data) = &self.data {
-            data.hand_over().await;
+            data.transfer_leadership().await;
         }
         let quorum = self.services.quorum.get().ok();
         if let Some(quorum) = quorum {
-            quorum.hand_over().await;
+            quorum.transfer_leadership().await;
         }
         if let Some(data) = self.data {
-            data.stop(&self.world, &self.config, self.place.incarnation).await;
+            data.stop(&self.world, &self.config, self.membership.incarnation).await;
         }
-        drop((self._watching, self.control)); // it decides nothing more, and then leaves the quorum
+        drop((self._watchers, self.control)); // stop the controller before leaving the quorum
         if let Some(quorum) = quorum {
             quorum.stop().await;
         }
@@ -211,17 +209,17 @@ impl Node {
     }
 }
 
-/// What keeps track of the controllers, and makes this node one when there is a place for it.
-fn watch_controllers(
+/// Spawns the tasks that track the controllers, and that promote this node when the quorum has a vacancy.
+fn spawn_watchers(
     (world, config, health): (&World, &NodeConfig, &Health),
-    place: &Membership,
-    identity: Identity,
+    membership: &Membership,
+    identity: NodeIdentity,
     services: &ControlServices,
     data: Option<&DataPlane>,
 ) -> Vec<Task> {
     let ControlServices { bootstrap, quorum, .. } = services;
     let (executor, is_controller) = (&world.executor, quorum.get().is_ok());
-    let roster = relocation::keep_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
+    let roster = relocation::persist_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
     let mut tasks = vec![executor.spawn_essential("node.roster", Box::pin(roster))];
     let second_cluster = second_cluster::watch(world.clone(), bootstrap.clone(), config.data_dir.clone());
     tasks.push(executor.spawn_essential("node.second_cluster", Box::pin(second_cluster)));
@@ -231,64 +229,65 @@ fn watch_controllers(
         tasks.push(executor.spawn_essential("node.controllers", Box::pin(follow)));
     }
     if config.roles.controller && !is_controller {
-        let start = (world.clone(), config.clone(), health.clone());
-        let take_place = control::take_place(start, place.peer_address.clone(), identity, services.clone());
-        tasks.push(executor.spawn_essential("node.controller", Box::pin(take_place)));
+        let startup = (world.clone(), config.clone(), health.clone());
+        let promote =
+            control::promote_to_controller(startup, membership.peer_address.clone(), identity, services.clone());
+        tasks.push(executor.spawn_essential("node.controller", Box::pin(promote)));
     }
     tasks
 }
 
-/// The services that the admin API reports on, on this node.
+/// Returns the services of this node that the admin API uses.
 fn node_services(
     world: &World,
-    place: &Membership,
+    membership: &Membership,
     data: Option<&DataPlane>,
     control: &ControlServices,
 ) -> Option<NodeServices> {
     let broker = data.map(|data| data.broker().clone());
-    let of_broker = broker.as_ref().map(Broker::images);
-    let images = of_broker.or_else(|| control.controller.get().ok().map(Controller::images))?;
-    let patience = Duration::from_millis(QUORUM_STATUS_MS_MAX);
-    let quorum: AskQuorum = match broker.clone() {
+    let broker_images = broker.as_ref().map(Broker::images);
+    let images = broker_images.or_else(|| control.controller.get().ok().map(Controller::watch_image))?;
+    let timeout = Duration::from_millis(QUORUM_STATUS_TIMEOUT_MS);
+    let quorum: QuorumQuery = match broker.clone() {
         Some(broker) => Box::new(move || {
             let broker = broker.clone();
-            Box::pin(async move { broker.describe_quorum(patience).await.ok() })
+            Box::pin(async move { broker.describe_quorum(timeout).await.ok() })
         }),
         None => {
-            let controllers = place.controllers.iter().map(|member| member.address.clone());
-            let link = Arc::new(ControllerLink::new(world.clone(), place.cluster, controllers.collect()));
+            let controllers = membership.controllers.iter().map(|member| member.address.clone());
+            let link = Arc::new(ControllerLink::new(world.clone(), membership.cluster, controllers.collect()));
             let own = control.quorum.clone();
             Box::new(move || {
-                // Those that it knew at its start may all be gone.
+                // The controllers that were known at startup may all have been replaced.
                 if let Some(leader) = own.get().ok().and_then(Quorum::leader) {
-                    link.add(leader.address);
+                    link.add_address(leader.address);
                 }
                 let link = Arc::clone(&link);
-                Box::pin(async move { link.describe_quorum(patience).await.ok() })
+                Box::pin(async move { link.describe_quorum(timeout).await.ok() })
             })
         }
     };
-    let kafka = data.map(|data| data.figures().clone());
+    let kafka = data.map(|data| data.metrics().clone());
     let controller = control.controller.clone();
-    Some(NodeServices { cluster: place.cluster, node: place.node, images, broker, controller, kafka, quorum })
+    Some(NodeServices { cluster: membership.cluster, node: membership.node, images, broker, controller, kafka, quorum })
 }
 
-fn announce(config: &NodeConfig, place: &Membership, admin: SocketAddr, peer: SocketAddr, kafka: &str) {
+fn log_started(config: &NodeConfig, membership: &Membership, admin: SocketAddr, peer: SocketAddr, kafka: &str) {
     info!(
         event = "node.started",
-        node = %place.node,
-        cluster = %place.cluster.id,
+        node = %membership.node,
+        cluster = %membership.cluster.id,
         data_dir = %config.data_dir.display(),
         kafka,
         peer = %peer,
-        others_dial = %place.peer_address,
+        advertised_peer = %membership.peer_address,
         admin = %admin,
-        "the node is up"
+        "the node has started"
     );
 }
 
-fn lock_data_directory(world: &World, path: &Path) -> Result<Box<dyn Lock>, StartError> {
-    let locked = world.disk.create_folder(path).and_then(|()| world.disk.lock(&path.join(LOCK_FILE)));
+fn lock_data_directory(world: &World, path: &Path) -> Result<Box<dyn FileLock>, StartError> {
+    let locked = world.disk.create_dir(path).and_then(|()| world.disk.lock(&path.join(LOCK_FILE)));
     locked.map_err(|cause| match cause.kind() {
         io::ErrorKind::WouldBlock => StartError::InUse { path: path.to_owned() },
         _ => StartError::DataDirectory { path: path.to_owned(), cause },

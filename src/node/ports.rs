@@ -1,7 +1,7 @@
-//! The ports of a node, all of them taken before it does anything that lasts.
+//! Binds all of a node's ports before the node joins a cluster.
 //!
-//! A port that another process has must end the start before a cluster is founded or joined: the next start may have
-//! other settings, and would go on with a cluster that was never wanted.
+//! A port conflict must fail startup before a cluster is bootstrapped or joined. Otherwise a retry with different
+//! settings would continue with a cluster that the operator did not intend.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::error::StartError;
 use crate::base::World;
-use crate::base::limits::{ACCEPT_RETRY_MS, CLIENTS_HELD_MS_MAX};
+use crate::base::limits::{ACCEPT_RETRY_MS, MAX_STARTUP_HOLD_MS};
 use crate::base::network::Listener;
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
@@ -20,40 +20,40 @@ use crate::config::listener::Address;
 pub(super) struct Ports {
     pub admin: Port,
     pub peer: Port,
-    /// In the order of the listeners in the configuration.
+    /// The Kafka ports, in the order of the configured listeners.
     pub kafka: Vec<Port>,
 }
 
-/// A port that is taken. Clients that connect wait until connections are accepted.
+/// A bound port. Incoming connections wait in the backlog until they are accepted.
 pub(super) struct Port {
     pub listener: Box<dyn Listener>,
-    /// Where it really is, when a free one was asked for.
+    /// The bound address, which has the actual port if port 0 was configured.
     pub address: SocketAddr,
 }
 
 impl Ports {
-    pub async fn take(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
-        let admin = Port::take(world, "the admin port", &config.admin_listen).await?;
-        let peer = Port::take(world, "the peer port", &config.peer_listen).await?;
+    pub async fn bind(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
+        let admin = Port::bind(world, "the admin port", &config.admin_listen).await?;
+        let peer = Port::bind(world, "the peer port", &config.peer_listen).await?;
         let mut kafka = Vec::with_capacity(config.listeners.len());
         for listener in &config.listeners {
-            kafka.push(Port::take(world, "a Kafka listener", &listener.bind).await?);
+            kafka.push(Port::bind(world, "a Kafka listener", &listener.bind).await?);
         }
         Ok(Self { admin, peer, kafka })
     }
 }
 
 impl Port {
-    async fn take(world: &World, what: &'static str, address: &Address) -> Result<Self, StartError> {
+    async fn bind(world: &World, port_name: &'static str, address: &Address) -> Result<Self, StartError> {
         let address = address.to_string();
-        let failed = |cause| StartError::Listen { what, address: address.clone(), cause };
+        let failed = |cause| StartError::Listen { port_name, address: address.clone(), cause };
         let listener = world.network.listen(&address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         Ok(Self { listener, address })
     }
 
-    /// Closes every connection as soon as it is made.
-    async fn refuse(&mut self) -> Infallible {
+    /// Accepts and immediately closes every connection.
+    async fn reject_connections(&mut self) -> Infallible {
         loop {
             if self.listener.accept().await.is_err() {
                 sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
@@ -62,9 +62,9 @@ impl Port {
     }
 }
 
-/// Lets clients that come while the node starts wait for it, but not for long: they may have other nodes to ask.
+/// Leaves clients in the backlog briefly during startup, then closes their connections so they try other nodes.
 pub(super) async fn hold_clients(ports: &mut [Port]) -> Infallible {
-    sleep(Duration::from_millis(CLIENTS_HELD_MS_MAX)).await;
-    join_all(ports.iter_mut().map(Port::refuse)).await;
-    std::future::pending().await // a node without Kafka ports has no connections to refuse
+    sleep(Duration::from_millis(MAX_STARTUP_HOLD_MS)).await;
+    join_all(ports.iter_mut().map(Port::reject_connections)).await;
+    std::future::pending().await // only reached if the node has no Kafka ports
 }

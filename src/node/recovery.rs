@@ -18,14 +18,14 @@ use tracing::warn;
 
 use super::control::ControlServices;
 use super::error::StartError;
-use super::identity::{Identity, IdentityError, Stage};
+use super::identity::{DirectoryStage, IdentityError, NodeIdentity};
 use super::lock_data_directory;
 use crate::base::World;
-use crate::base::disk::Lock;
+use crate::base::disk::FileLock;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, RecoveryId};
-use crate::base::limits::{QUORUM_STATUS_MS_MAX, SEEDS_ASKED_AGAIN_MS};
+use crate::base::limits::{QUORUM_STATUS_TIMEOUT_MS, REDISCOVERY_INTERVAL_MS};
 use crate::broker::ControllerLink;
-use crate::config::LOG_FOLDER;
+use crate::config::LOG_SUBDIR;
 use crate::controller::awaited_brokers;
 use crate::log::LogDir;
 use crate::metadata::Image;
@@ -37,7 +37,7 @@ use crate::telemetry::{Condition, Health};
 /// The leader of a healthy quorum probes its seeds this many times less often than a node without a quorum.
 const HEALTHY_PROBE_ROUNDS: u64 = 10;
 
-/// Why a recovery was not carried out. The data directory is still usable as before.
+/// An error that aborted a recovery. The data directory is still usable as before.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error("{} is in use by a running node\nhint: stop the node first", .0.display())]
@@ -70,17 +70,17 @@ pub enum RecoveryError {
 }
 
 /// A recovery that is ready to be committed. It holds the lock on the data directory.
-pub struct Recovery {
+pub struct PreparedRecovery {
     data_dir: PathBuf,
-    identity: Identity,
+    identity: NodeIdentity,
     image: Image,
-    pub summary: Summary,
-    _lock: Box<dyn Lock>,
+    pub summary: RecoverySummary,
+    _lock: Box<dyn FileLock>,
 }
 
 /// A description of the state that a recovery keeps and the state that it may lose.
 #[derive(Serialize, Debug)]
-pub struct Summary {
+pub struct RecoverySummary {
     pub cluster_id: String,
     /// The node that becomes the only voter.
     pub node_id: i32,
@@ -101,15 +101,15 @@ pub struct Summary {
     pub partitions_offline: Vec<String>,
 }
 
-impl Recovery {
+impl PreparedRecovery {
     /// Prepares a recovery from the node's own metadata. The other voters count as lost, except those in `wait_for`.
     pub async fn from_survivor(world: &World, data_dir: &Path, wait_for: &[NodeId]) -> Result<Self, RecoveryError> {
         let no_metadata = || RecoveryError::NoMetadata(data_dir.to_owned());
-        if !Identity::exists(&*world.disk, data_dir).map_err(io_error(data_dir))? {
+        if !NodeIdentity::exists(&*world.disk, data_dir).map_err(io_error(data_dir))? {
             return Err(no_metadata());
         }
         let lock = lock(world, data_dir)?;
-        let identity = Identity::read(&*world.disk, data_dir, None)?.ok_or_else(no_metadata)?;
+        let identity = NodeIdentity::read(&*world.disk, data_dir, None)?.ok_or_else(no_metadata)?;
         if !identity.has_store(&*world.disk, data_dir).map_err(io_error(data_dir))? {
             return Err(no_metadata());
         }
@@ -139,9 +139,9 @@ impl Recovery {
         // A mistyped path must not become a new data directory.
         world.disk.list(data_dir).map_err(io_error(data_dir))?;
         let lock = lock(world, data_dir)?;
-        let identity = match Identity::read(&*world.disk, data_dir, node) {
+        let identity = match NodeIdentity::read(&*world.disk, data_dir, node) {
             Ok(Some(identity)) => identity,
-            Ok(None) | Err(IdentityError::Lost { .. }) => new_identity(world, data_dir, backup, node)?,
+            Ok(None) | Err(IdentityError::Missing { .. }) => new_identity(world, data_dir, backup, node)?,
             Err(error) => return Err(error.into()),
         };
         if !identity.roster.cluster.has_same_origin(backup.cluster) {
@@ -153,8 +153,8 @@ impl Recovery {
 
     async fn prepare(
         world: &World,
-        (data_dir, lock): (&Path, Box<dyn Lock>),
-        old: Identity,
+        (data_dir, lock): (&Path, Box<dyn FileLock>),
+        old: NodeIdentity,
         source: &Backup,
         lost: &[NodeId],
     ) -> Result<Self, RecoveryError> {
@@ -169,7 +169,7 @@ impl Recovery {
         // If `node.toml` is lost, only the logs show that there was a later recovery.
         let on_disk = log_dirs(world, data_dir).into_iter().filter_map(|log_dir| log_dir.highest_leader_epoch());
         let highest_epoch = on_disk.fold(highest_leader_epoch(image).max(latest.epoch()), Ord::max);
-        let recovery = RecoveryId::after(highest_epoch, world.clock.now().0, old.node, world.entropy.number() as u32);
+        let recovery = RecoveryId::after(highest_epoch, world.clock.now().0, old.node, world.entropy.next_u64() as u32);
         let recovery = recovery.ok_or(RecoveryError::ClockTooLate)?;
         let image = recovered_image(image, source.cluster.recovery, recovery, lost);
         // The node corrects its address when it starts.
@@ -178,8 +178,8 @@ impl Recovery {
         let roster = Roster { cluster: ClusterIdentity { recovery, ..source.cluster }, controllers: vec![me] };
 
         let replaces_metadata = old.has_store(&*world.disk, data_dir).map_err(io_error(data_dir))?;
-        let summary = Summary { replaces_metadata, ..Summary::new(source, &image, old.node, lost) };
-        let identity = Identity { stage: Stage::Formatted, roster, ..old };
+        let summary = RecoverySummary { replaces_metadata, ..RecoverySummary::new(source, &image, old.node, lost) };
+        let identity = NodeIdentity { stage: DirectoryStage::Formatted, roster, ..old };
         Ok(Self { data_dir: data_dir.to_owned(), identity, image, summary, _lock: lock })
     }
 
@@ -195,7 +195,7 @@ impl Recovery {
     }
 }
 
-impl Summary {
+impl RecoverySummary {
     fn new(source: &Backup, recovered: &Image, node: NodeId, lost: &[NodeId]) -> Self {
         let (mut partitions_losing_replicas, mut partitions_offline) = (Vec::new(), Vec::new());
         let is_lost = |node: NodeId| recovered.nodes().get(node).is_none();
@@ -221,27 +221,32 @@ impl Summary {
     }
 }
 
-/// Returns the usual places of the first log dir. The offline commands do not read the node's configuration.
+/// Returns the default locations of the first log directory, since offline commands do not read the configuration.
 fn log_dirs(world: &World, data_dir: &Path) -> [LogDir; 2] {
-    [data_dir, &data_dir.join(LOG_FOLDER)].map(|path| LogDir::at(world.disk.clone(), path))
+    [data_dir, &data_dir.join(LOG_SUBDIR)].map(|path| LogDir::new(world.disk.clone(), path))
 }
 
 /// Creates an identity for a data directory that has lost its `node.toml`.
-fn new_identity(world: &World, path: &Path, backup: &Backup, node: Option<NodeId>) -> Result<Identity, RecoveryError> {
-    let meta = log_dirs(world, path).iter().find_map(|log_dir| log_dir.meta().transpose()).transpose();
+fn new_identity(
+    world: &World,
+    path: &Path,
+    backup: &Backup,
+    node: Option<NodeId>,
+) -> Result<NodeIdentity, RecoveryError> {
+    let meta = log_dirs(world, path).iter().find_map(|log_dir| log_dir.read_meta().transpose()).transpose();
     let meta = meta.map_err(io::Error::other).map_err(io_error(path))?;
     if let Some(meta) = meta.as_ref().filter(|meta| meta.cluster != backup.cluster.id.to_string()) {
         return Err(RecoveryError::OtherCluster { backup: backup.cluster, directory: meta.cluster.clone() });
     }
     let node = match (meta.map(|meta| meta.node), node) {
-        (Some(stored), Some(asked)) if stored != asked => {
+        (Some(stored), Some(requested)) if stored != requested => {
             let (path, cluster) = (path.to_owned(), backup.cluster.id);
-            return Err(IdentityError::OtherNode { path, stored, asked, cluster }.into());
+            return Err(IdentityError::NodeIdMismatch { path, stored, requested, cluster }.into());
         }
-        (stored, asked) => stored.or(asked).ok_or_else(|| RecoveryError::UnknownNode(path.to_owned()))?,
+        (stored, requested) => stored.or(requested).ok_or_else(|| RecoveryError::UnknownNode(path.to_owned()))?,
     };
     let roster = Roster { cluster: backup.cluster, controllers: Vec::new() };
-    Ok(Identity { stage: Stage::Formatted, node, directory: DirectoryId(world.entropy.uuid()), roster })
+    Ok(NodeIdentity { stage: DirectoryStage::Formatted, node, directory: DirectoryId(world.entropy.uuid()), roster })
 }
 
 /// Fails if one of `addresses` leads to an active controller. Returns the latest recovery that any of them knows.
@@ -257,7 +262,7 @@ async fn check_quorum_is_lost(
     // Each address gets its own link, so that an unresponsive one cannot use up the timeout of the others.
     let describe = async |address| {
         let link = ControllerLink::new(world.clone(), cluster, vec![address]);
-        link.describe_quorum(Duration::from_millis(QUORUM_STATUS_MS_MAX)).await.ok()
+        link.describe_quorum(Duration::from_millis(QUORUM_STATUS_TIMEOUT_MS)).await.ok()
     };
     match futures_util::future::join_all(addresses.into_iter().map(describe)).await.into_iter().flatten().next() {
         Some(quorum) => Err(RecoveryError::QuorumIsAlive(NodeId(quorum.leader))),
@@ -265,7 +270,7 @@ async fn check_quorum_is_lost(
     }
 }
 
-fn lock(world: &World, data_dir: &Path) -> Result<Box<dyn Lock>, RecoveryError> {
+fn lock(world: &World, data_dir: &Path) -> Result<Box<dyn FileLock>, RecoveryError> {
     lock_data_directory(world, data_dir).map_err(|error| match error {
         StartError::DataDirectory { path, cause } => RecoveryError::Io { path, cause },
         _ => RecoveryError::NodeIsRunning(data_dir.to_owned()),
@@ -282,17 +287,17 @@ pub(super) async fn rejoin(
     world: &World,
     data_dir: &Path,
     bootstrap: &Bootstrap,
-    identity: Identity,
-) -> Result<Identity, StartError> {
+    identity: NodeIdentity,
+) -> Result<NodeIdentity, StartError> {
     let Some(roster) = bootstrap.find_missed_recovery(world, &identity.roster).await else { return Ok(identity) };
     let (ours, theirs) = (identity.roster.cluster.recovery, roster.cluster.recovery);
     if !theirs.supersedes(ours) {
         return Err(StartError::ConflictingRecovery { ours, theirs, node: roster.controllers[0].node });
     }
-    let identity = Identity { stage: Stage::Formatted, roster, ..identity };
+    let identity = NodeIdentity { stage: DirectoryStage::Formatted, roster, ..identity };
     let failed = |cause| StartError::DataDirectory { path: data_dir.to_owned(), cause };
     identity.write(&*world.disk, data_dir).map_err(failed)?;
-    bootstrap.is_member(identity.roster.clone());
+    bootstrap.mark_member(identity.roster.clone());
     warn!(event = "node.recovery_joined", recovery_id = %theirs, "rejoining after a recovery of the metadata");
     Ok(identity)
 }
@@ -300,16 +305,16 @@ pub(super) async fn rejoin(
 /// Stops a running node when it finds a recovery that it has missed.
 pub(super) async fn watch(world: World, health: Health, services: ControlServices) {
     for round in 1_u64.. {
-        sleep(Duration::from_millis(SEEDS_ASKED_AGAIN_MS)).await;
+        sleep(Duration::from_millis(REDISCOVERY_INTERVAL_MS)).await;
         let Some(ours) = services.bootstrap.roster().filter(|_| health.is_met(Condition::Cluster)) else { continue };
         // Even a healthy quorum may be the former one, if it has replaced the recovered voter.
         let is_due = |leader: &Controller| leader.has_silent_voter() || round.is_multiple_of(HEALTHY_PROBE_ROUNDS);
-        let leader = services.controller.get().ok().filter(|controller| controller.leader_term().is_ours);
+        let leader = services.controller.get().ok().filter(|controller| controller.leader_term().is_leader);
         if (leader.is_some_and(is_due) || !health.is_met(Condition::QuorumLeader))
             && let Some(roster) = services.bootstrap.find_missed_recovery(&world, &ours).await
         {
             let recovery = roster.cluster.recovery;
-            world.executor.failure().tell(format!(
+            world.executor.failure().report(format!(
                 "the metadata was recovered on another node (recovery {recovery}). Restart this node to rejoin"
             ));
             return std::future::pending().await;

@@ -1,7 +1,7 @@
 //! Stops a node that has bootstrapped a second cluster next to its former one.
 //!
-//! This happens when a controller loses its data directory and has no other seed to ask. Clients cannot tell the two
-//! clusters apart, so the node must not accept writes. A marker file keeps it stopped when a supervisor restarts it.
+//! This happens when a controller loses its data directory and has no other seed. Clients cannot distinguish the two
+//! clusters, so the node must not accept writes. A marker file keeps the node stopped across restarts.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ const MARKER_FILE: &str = "second-cluster.txt";
 pub(super) fn check_marker(world: &World, data_dir: &Path) -> Result<(), StartError> {
     match world.disk.read(&data_dir.join(MARKER_FILE)) {
         Ok(None) => Ok(()),
-        Ok(Some(text)) => Err(StartError::Failed { why: String::from_utf8_lossy(&text).trim().to_owned() }),
+        Ok(Some(text)) => Err(StartError::Failed { reason: String::from_utf8_lossy(&text).trim().to_owned() }),
         Err(cause) => Err(StartError::DataDirectory { path: data_dir.to_owned(), cause }),
     }
 }
@@ -38,6 +38,6 @@ pub(super) async fn watch(world: World, bootstrap: Bootstrap, data_dir: PathBuf)
     if let Err(error) = world.disk.replace(&marker, format!("{message}\n").as_bytes()) {
         error!(event = "bootstrap.marker_failed", %error, "failed to record that this node must stay stopped");
     }
-    world.executor.failure().tell(message);
+    world.executor.failure().report(message);
     std::future::pending().await
 }

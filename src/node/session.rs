@@ -1,7 +1,7 @@
-//! How the run before this one ended: `<data-dir>/session.toml`, rewritten at each registration and at a clean end.
+//! Records how a process run ended in `<data-dir>/session.toml`, on each registration and clean shutdown.
 //!
-//! Invariants: what cannot be proven to be harmless counts as a crash of the machine.
-//! Absent on purpose: deciding what that means for replicas (`controller/nodes.rs`).
+//! A shutdown that cannot be proven clean or a process crash is treated as a machine crash. The consequences for
+//! replicas are handled in `controller/nodes.rs`.
 
 use std::io;
 use std::path::Path;
@@ -11,78 +11,78 @@ use serde::{Deserialize, Serialize};
 use crate::base::disk::{BootId, Disk};
 use crate::base::ids::{BrokerEpoch, IncarnationId};
 use crate::base::mutants::Mutant;
-use crate::metadata::nodes::Boot;
+use crate::metadata::nodes::BootKind;
 
 const FILE: &str = "session.toml";
 
-/// A run that has been registered.
+/// The format of `session.toml`, which describes the last registered process run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Record {
+struct SessionFile {
     broker_epoch: i64,
     incarnation_id: String,
-    /// The run of the machine: as long as it is the same, the page cache is. Empty if it cannot be relied on.
+    /// The machine's boot id. The page cache is intact while it is unchanged. Empty if the cache is not trusted.
     boot_id: String,
-    /// Everything was flushed, and nothing was written afterwards.
+    /// Whether all data was flushed and nothing was written afterwards.
     clean: bool,
-    /// The run has also recorded itself in its log dirs. Older releases do not, and omit this field.
+    /// Whether the run also recorded itself in its log directories. Older releases omit this field.
     #[serde(default)]
     in_log_dirs: bool,
 }
 
-/// What a new run can say about the one before it.
+/// The information that a starting node has about its previous process run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RunBefore {
-    pub boot: Boot,
+pub struct PreviousRun {
+    pub boot: BootKind,
     pub epoch: Option<BrokerEpoch>,
-    /// The run has also recorded itself in its log dirs.
+    /// Whether that run also recorded itself in its log directories.
     pub is_in_log_dirs: bool,
 }
 
-impl RunBefore {
-    /// Reads what the last run left. A directory that no run has registered has nothing to lose.
+impl PreviousRun {
+    /// Reads `session.toml`. A missing file counts as a clean shutdown, because an unregistered node has no data.
     pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Self> {
         let unknown = |boot| Ok(Self { boot, epoch: None, is_in_log_dirs: false });
-        let Some(bytes) = disk.read(&data_dir.join(FILE))? else { return unknown(Boot::Clean) };
-        let record = std::str::from_utf8(&bytes).ok().and_then(|text| toml::from_str::<Record>(text).ok());
-        let Some(record) = record else { return unknown(Boot::MachineCrash) };
-        let boot = if record.clean {
-            Boot::Clean
-        } else if record.boot_id == disk.boot()?.0.to_string() || Mutant::MachineCrashUnnoticed.lives() {
-            Boot::ProcessCrash
+        let Some(bytes) = disk.read(&data_dir.join(FILE))? else { return unknown(BootKind::Clean) };
+        let file = std::str::from_utf8(&bytes).ok().and_then(|text| toml::from_str::<SessionFile>(text).ok());
+        let Some(file) = file else { return unknown(BootKind::MachineCrash) };
+        let boot = if file.clean {
+            BootKind::Clean
+        } else if file.boot_id == disk.boot_id()?.0.to_string() || Mutant::MachineCrashUnnoticed.is_enabled() {
+            BootKind::ProcessCrash
         } else {
-            Boot::MachineCrash
+            BootKind::MachineCrash
         };
-        Ok(Self { boot, epoch: Some(BrokerEpoch(record.broker_epoch)), is_in_log_dirs: record.in_log_dirs })
+        Ok(Self { boot, epoch: Some(BrokerEpoch(file.broker_epoch)), is_in_log_dirs: file.in_log_dirs })
     }
 }
 
-/// Notes that a run is registered; until it is noted as ended cleanly, it counts as crashed. To be called before
-/// anything is written in the new registration's name.
-pub fn note_registered(
+/// Records a registration. The run counts as crashed until `mark_clean` is called. Call this before writing any data
+/// under the new broker epoch.
+pub fn mark_registered(
     disk: &dyn Disk,
     data_dir: &Path,
     epoch: BrokerEpoch,
     incarnation: IncarnationId,
 ) -> io::Result<()> {
-    note(disk, data_dir, epoch, incarnation, Some(disk.boot()?), false)
+    write_session(disk, data_dir, epoch, incarnation, Some(disk.boot_id()?), false)
 }
 
-/// Notes that what a run has written may not be there although the machine still runs: its disk failed.
-pub fn note_doubtful(
+/// Records that this run's writes may be lost even without a machine crash, for example after a disk failure.
+pub fn mark_unreliable(
     disk: &dyn Disk,
     data_dir: &Path,
     epoch: BrokerEpoch,
     incarnation: IncarnationId,
 ) -> io::Result<()> {
-    note(disk, data_dir, epoch, incarnation, None, false)
+    write_session(disk, data_dir, epoch, incarnation, None, false)
 }
 
-/// Notes that a run has flushed everything, after which it must not write any more.
-pub fn note_clean(disk: &dyn Disk, data_dir: &Path, epoch: BrokerEpoch, incarnation: IncarnationId) -> io::Result<()> {
-    note(disk, data_dir, epoch, incarnation, Some(disk.boot()?), true)
+/// Records a clean shutdown. All data must be flushed, and nothing may be written afterwards.
+pub fn mark_clean(disk: &dyn Disk, data_dir: &Path, epoch: BrokerEpoch, incarnation: IncarnationId) -> io::Result<()> {
+    write_session(disk, data_dir, epoch, incarnation, Some(disk.boot_id()?), true)
 }
 
-fn note(
+fn write_session(
     disk: &dyn Disk,
     data_dir: &Path,
     epoch: BrokerEpoch,
@@ -91,8 +91,13 @@ fn note(
     clean: bool,
 ) -> io::Result<()> {
     let boot_id = boot.map_or_else(String::new, |boot| boot.0.to_string());
-    let record =
-        Record { broker_epoch: epoch.0, incarnation_id: incarnation.to_string(), boot_id, clean, in_log_dirs: true };
-    let text = toml::to_string(&record).map_err(io::Error::other)?;
+    let file = SessionFile {
+        broker_epoch: epoch.0,
+        incarnation_id: incarnation.to_string(),
+        boot_id,
+        clean,
+        in_log_dirs: true,
+    };
+    let text = toml::to_string(&file).map_err(io::Error::other)?;
     disk.replace(&data_dir.join(FILE), text.as_bytes())
 }

@@ -1,31 +1,31 @@
-//! What follows from every append, whether a client, a coordinator or the leader has sent the batches.
+//! Updates a partition's state after every append, whether from a client, a coordinator or the leader.
 
 use std::io;
 use std::sync::Arc;
 
 use super::effects::PartitionEffect;
 use super::post_unlock::PostUnlock;
-use super::state::{Partition, Role, State};
+use super::state::{Partition, PartitionInner, Role};
 use super::{Moment, PartitionError};
-use crate::log::{Appended, LogError};
+use crate::log::{AppendInfo, LogError};
 use crate::record::Batch;
-use crate::replica::follower::Marks;
+use crate::replica::follower::Watermarks;
 
-impl State {
-    /// The log has taken these batches, or has failed to. `marks` are the leader's: before the append, if this replica
-    /// leads; otherwise as they came with the batches.
+impl PartitionInner {
+    /// Handles the result of appending `batches` to the log. `marks` holds the leader's watermarks: their values before
+    /// the append on a leader, or those received with the batches on a follower.
     pub(super) fn on_appended(
         &mut self,
         partition: &Arc<Partition>,
-        appended: Result<Appended, LogError>,
+        appended: Result<AppendInfo, LogError>,
         batches: &[Batch],
-        marks: Marks,
+        marks: Watermarks,
         moment: Moment,
         after: &mut PostUnlock,
-    ) -> Result<Appended, PartitionError> {
+    ) -> Result<AppendInfo, PartitionError> {
         let appended = appended.inspect_err(|error| self.on_failed_append(error, partition, after))?;
         if appended.rolled {
-            self.keep_snapshot_at(appended.base);
+            self.write_snapshot_at(appended.base);
         }
         self.record_producers(batches, marks.high_watermark, moment);
         let end = self.log.log_end();
@@ -34,28 +34,28 @@ impl State {
             Role::Following(follower) => follower.core.on_appended(end, marks, &mut follower.effects),
             Role::Changing => {}
         }
-        self.enter_upkeep(partition, after);
+        self.mark_used(partition, after);
         if appended.snapshot_due {
-            self.keep_snapshot();
+            self.write_snapshot();
         }
         if appended.rolled {
-            self.upkeep_when_due(partition, after);
+            self.request_maintenance(partition, after);
         }
         self.flush_after_append(partition, appended.rolled, moment.now, after);
-        self.offer_to_followers(partition, after);
+        self.notify_followers(partition, after);
         Ok(appended)
     }
 
-    /// After a failed write it is unknown what is on the disk, so the log dir is to be given up. If the disk was only
-    /// full, that is noted in `wants_room`, and reported once.
+    /// Marks the log directory as failed after an I/O error, because the data on disk is then unknown. A full disk only
+    /// sets `is_disk_full` and is reported once.
     fn on_failed_append(&mut self, error: &LogError, partition: &Arc<Partition>, after: &mut PostUnlock) {
         match error {
             LogError::Io { path, source } => {
                 let (path, source) = (path.clone(), io::Error::new(source.kind(), source.to_string()));
                 after.effect(PartitionEffect::DiskFailed(Arc::clone(partition), LogError::Io { path, source }));
-                self.is_given_up = true;
+                self.failure_reported = true;
             }
-            error if error.is_retriable() => after.want_room(partition, &mut self.wants_room),
+            error if error.is_retriable() => after.report_disk_full(partition, &mut self.is_disk_full),
             _ => {}
         }
     }

@@ -1,4 +1,4 @@
-//! Appends that wait, and what comes of an append.
+//! Types for the result of an append, and for appends that are parked until this replica becomes the leader.
 
 use std::collections::VecDeque;
 
@@ -10,30 +10,29 @@ use crate::base::ids::Offset;
 use crate::record::Batch;
 use crate::replica::leader::Acks;
 
-/// An append that was made, or had been made before.
+/// The result of a successful append, or of the original append if the batch was a duplicate.
 #[derive(Debug)]
-pub struct Produced {
+pub struct AppendResult {
     pub base: Offset,
-    /// With `message.timestamp.type=LogAppendTime`.
+    /// The timestamp assigned by the broker, if `message.timestamp.type=LogAppendTime`.
     pub append_time: Option<WallMillis>,
     pub log_start: Offset,
-    /// Tells when it is committed; nothing if there is nothing to wait for.
+    /// A receiver that completes when the records are committed, or `None` if the producer need not wait.
     pub committed: Option<oneshot::Receiver<Result<(), PartitionError>>>,
 }
 
-/// Appends that wait, the first one first.
+/// The appends that are waiting for this replica to become the leader, oldest first.
 #[derive(Default)]
 pub(super) struct ParkedAppends {
-    pub(super) waiting: VecDeque<Append>,
+    pub(super) queue: VecDeque<QueuedAppend>,
     pub(super) bytes: usize,
-    pub(super) seen: u64,
+    pub(super) last_id: u64,
 }
 
-/// An append that waits.
-pub(super) struct Append {
-    pub(super) number: u64,
+pub(super) struct QueuedAppend {
+    pub(super) id: u64,
     pub(super) batches: Vec<Batch>,
     pub(super) acks: Acks,
     pub(super) bytes: usize,
-    pub(super) outcome: oneshot::Sender<Result<Produced, PartitionError>>,
+    pub(super) reply: oneshot::Sender<Result<AppendResult, PartitionError>>,
 }

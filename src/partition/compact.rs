@@ -1,6 +1,6 @@
-//! Compaction: what a partition lends to a pass over its log, and how it takes the outcome.
+//! The partition's side of log compaction: starts a compaction pass and swaps in the cleaned segments.
 //!
-//! Every replica compacts by itself, below what it knows to be committed and before the first open transaction.
+//! Each replica compacts independently, below its high watermark and before the first open transaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,42 +8,46 @@ use std::sync::Arc;
 use super::PartitionError;
 use super::state::{Partition, Role};
 use crate::base::ids::{Offset, ProducerId};
-use crate::log::{Brief, Cleaned, Compaction, Dirt, LastBatch, Retired};
+use crate::log::{CleanedSegment, CleanerInput, Compaction, DeletedFiles, DirtyRange, LastBatch};
 use crate::replica::producers::ProducerRow;
 
 impl Partition {
-    /// What could be compacted here, if the topic is compacted at all and that is worth it.
-    pub fn dirt(&self) -> Result<Option<Dirt>, PartitionError> {
+    /// Returns the dirty range of the log, if the topic is compacted and the range is worth compacting.
+    pub fn dirty_range(&self) -> Result<Option<DirtyRange>, PartitionError> {
         let wall = self.context.wall();
         let mut state = self.lock();
-        let Some(rules) = state.settings.keep.compact else { return Ok(None) };
-        if state.maintenance.not_compacted_at == Some(state.log.active_base()) {
+        let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
+        if state.maintenance.compaction_stalled_at == Some(state.log.active_base()) {
             return Ok(None);
         }
         let bound = state.last_stable_offset();
-        let dirt = state.log.dirt(&rules, bound, wall)?;
-        Ok(dirt.is_worth_it(&rules).then_some(dirt))
+        let dirty = state.log.dirty_range(&rules, bound, wall)?;
+        Ok(dirty.should_compact(&rules).then_some(dirty))
     }
 
-    /// Begins a pass over what was found dirty, in at most so much memory for keys, unless the topic is no longer
-    /// compacted. Between the two, the checkpoint of the recovery point must have become durable.
-    pub fn begin_compaction(&self, dirt: &Dirt, key_bytes_max: usize) -> Result<Option<Compaction>, PartitionError> {
+    /// Starts a compaction pass over the dirty range, or returns `None` if the topic is no longer compacted. The
+    /// recovery point checkpoint must be made durable between `dirty_range` and this call.
+    pub fn begin_compaction(
+        &self,
+        dirty: &DirtyRange,
+        max_key_bytes: usize,
+    ) -> Result<Option<Compaction>, PartitionError> {
         let now = self.context.wall();
         let mut state = self.lock();
-        let Some(rules) = state.settings.keep.compact else { return Ok(None) };
+        let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
         let producers = last_batches(&state.producers.export());
         let is_fully_replicated = match &state.role {
             Role::Leading(leader) => leader.core.is_fully_replicated(),
             Role::Following(follower) => follower.core.is_fully_replicated(),
             Role::Changing => false,
         };
-        let brief = Brief { now, key_bytes_max, rules, producers, is_fully_replicated };
-        Ok(Some(state.log.begin_compaction(dirt, brief)?))
+        let input = CleanerInput { now, max_map_bytes: max_key_bytes, config: rules, producers, is_fully_replicated };
+        Ok(Some(state.log.begin_compaction(dirty, input)?))
     }
 
-    /// Puts a cleaned segment in the place of those it was made of, and gives those to be removed. None if the log has
-    /// changed since: then the pass is over. Waits for the disk, but not under the lock.
-    pub fn swap(&self, mut cleaned: Cleaned) -> Result<Option<Retired>, PartitionError> {
+    /// Replaces the source segments with a cleaned segment and returns them for deletion. Returns `None` if the log has
+    /// changed, which ends the pass. Blocks on disk I/O, but not while holding the lock.
+    pub fn swap_segments(&self, mut cleaned: CleanedSegment) -> Result<Option<DeletedFiles>, PartitionError> {
         if !self.lock().log.stage_swap(&mut cleaned)? {
             return Ok(None);
         }
@@ -54,26 +58,26 @@ impl Partition {
         Ok(self.lock().log.finish_swap(cleaned)?)
     }
 
-    /// A pass met an error. Another one would meet it again, until the log has changed.
-    pub fn not_compacted(self: &Arc<Self>) {
-        self.within(|state, _| state.maintenance.not_compacted_at = Some(state.log.active_base()));
+    /// Suspends compaction until a new segment is rolled, because an immediate retry would hit the same error.
+    pub fn on_compaction_failed(self: &Arc<Self>) {
+        self.with_state(|state, _| state.maintenance.compaction_stalled_at = Some(state.log.active_base()));
     }
 
-    /// A pass has ended here. There may be more than it could hold; but one that has not come any further, because a
-    /// transaction ends only in the active segment, would not do so at once either.
-    pub fn compacted(self: &Arc<Self>, pass: &Compaction, cleaned_to: Offset) {
-        self.within(|state, after| {
+    /// Records the end of a compaction pass and schedules maintenance, since more may be left to compact. If the pass
+    /// made no progress (a transaction ends only in the active segment), suspends compaction until the next roll.
+    pub fn finish_compaction(self: &Arc<Self>, pass: &Compaction, cleaned_to: Offset) {
+        self.with_state(|state, after| {
             if state.log.finish_compaction(pass, cleaned_to) {
-                state.upkeep_when_due(self, after);
+                state.request_maintenance(self, after);
             } else {
-                state.maintenance.not_compacted_at = Some(state.log.active_base());
+                state.maintenance.compaction_stalled_at = Some(state.log.active_base());
             }
         });
     }
 }
 
 fn last_batches(rows: &[ProducerRow]) -> BTreeMap<ProducerId, LastBatch> {
-    // Rows of one producer ascend: the last one counts.
+    // A producer's rows are in ascending order, so the map keeps its last row.
     let last = |row: &ProducerRow| LastBatch {
         epoch: row.producer_epoch,
         last_offset: (row.last_offset.0 >= 0).then_some(row.last_offset),

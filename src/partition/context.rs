@@ -1,6 +1,6 @@
-//! What all partitions of a node share.
+//! Defines [`BrokerContext`], which gives partitions access to the broker's clocks, reactors and shared state.
 
-use super::copy_throttle::CopyThrottle;
+use super::copy_throttle::ReassignmentThrottle;
 use super::effects::PartitionEffects;
 use super::full_log_dirs::FullLogDirs;
 use super::lease::Lease;
@@ -11,7 +11,7 @@ use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Reactor;
 use crate::base::ids::NodeId;
-use crate::base::limits::PRODUCER_RETRIES_MS;
+use crate::base::limits::PRODUCER_RETRY_WINDOW_MS;
 use crate::base::time::Millis;
 use crate::replica::StreamId;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -19,10 +19,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What `BrokerContext::now` returns when the process starts.
-const STARTED: Millis = Millis(PRODUCER_RETRIES_MS);
+/// The value of `BrokerContext::now` at process start.
+const START_TIME: Millis = Millis(PRODUCER_RETRY_WINDOW_MS);
 
-/// What all partitions of a node share.
+/// The state shared by all partitions on a broker.
 pub struct BrokerContext {
     pub me: NodeId,
     pub world: World,
@@ -31,13 +31,13 @@ pub struct BrokerContext {
     pub lease: Lease,
     pub full_log_dirs: FullLogDirs,
     pub tail_memory: TailMemory,
-    pub copy_throttle: CopyThrottle,
-    /// Weak, because what runs on them holds this.
+    pub copy_throttle: ReassignmentThrottle,
+    /// Weak references, because tasks on the reactors own this context and would otherwise form a cycle.
     reactors: Vec<Weak<dyn Reactor>>,
     /// Round-robin cursor over the reactors.
-    turn: AtomicUsize,
+    cursor: AtomicUsize,
     started: Instant,
-    streams: AtomicU64,
+    stream_counter: AtomicU64,
 }
 
 impl BrokerContext {
@@ -50,50 +50,50 @@ impl BrokerContext {
             lease: Lease::default(),
             full_log_dirs: FullLogDirs::default(),
             tail_memory: TailMemory::default(),
-            copy_throttle: CopyThrottle::default(),
+            copy_throttle: ReassignmentThrottle::default(),
             reactors: Vec::new(),
-            turn: AtomicUsize::default(),
+            cursor: AtomicUsize::default(),
             started: Instant::now(),
-            streams: AtomicU64::default(),
+            stream_counter: AtomicU64::default(),
         }
     }
 
-    /// Adds reactors, for connections to leaders: they must not wait for the rest of the process.
-    pub fn on(self, reactors: &[Arc<dyn Reactor>]) -> Self {
+    /// Sets the reactors that run replication connections, so that other work in the process cannot delay them.
+    pub fn with_reactors(self, reactors: &[Arc<dyn Reactor>]) -> Self {
         Self { reactors: reactors.iter().map(Arc::downgrade).collect(), ..self }
     }
 
-    /// The next reactor, round-robin, if there is any.
-    pub fn reactor(&self) -> Option<Arc<dyn Reactor>> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        self.reactors.get(turn % self.reactors.len().max(1))?.upgrade()
+    /// Returns the next reactor in round-robin order, or `None` if there are no reactors.
+    pub fn next_reactor(&self) -> Option<Arc<dyn Reactor>> {
+        let cursor = self.cursor.fetch_add(1, Ordering::Relaxed);
+        self.reactors.get(cursor % self.reactors.len().max(1))?.upgrade()
     }
 
-    /// Monotonic time. It starts at `STARTED`, not at zero, so that there are times for what happened before this
-    /// process.
+    /// Returns the monotonic time. The clock starts at `START_TIME` so that times before process start are
+    /// representable.
     pub fn now(&self) -> Millis {
-        STARTED.plus(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
+        START_TIME.plus(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The monotonic and the wall clock, read together.
+    /// Reads the monotonic clock and the wall clock together.
     pub fn moment(&self) -> Moment {
         Moment { now: self.now(), wall: self.wall() }
     }
 
-    /// The `Instant` at which `now` returns this.
-    pub fn instant_of(&self, at: Millis) -> Instant {
-        self.started + at.since(STARTED)
+    /// Converts a time returned by `now` to an `Instant`.
+    pub fn to_instant(&self, at: Millis) -> Instant {
+        self.started + at.since(START_TIME)
     }
 
     /// Returns the first tick after `time` of a timer that has fired every `interval` since the broker started.
     pub(super) fn next_tick(time: Millis, interval: Duration) -> Millis {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
-        time.plus(interval_ms - time.ms_since(STARTED) % interval_ms)
+        time.plus(interval_ms - time.ms_since(START_TIME) % interval_ms)
     }
 
-    /// An id that no stream of this process has had, on either side of any connection.
-    pub fn fresh_stream(&self) -> StreamId {
-        StreamId(self.streams.fetch_add(1, Ordering::Relaxed))
+    /// Returns a replication stream id that is unique in this process, across leader and follower streams.
+    pub fn next_stream_id(&self) -> StreamId {
+        StreamId(self.stream_counter.fetch_add(1, Ordering::Relaxed))
     }
 
     pub(super) fn wall(&self) -> WallMillis {

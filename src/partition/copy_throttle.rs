@@ -1,9 +1,10 @@
-//! How fast replicas that a reassignment brings may copy what there is: `leader.replication.throttled.rate` for who
-//! sends, `follower.replication.throttled.rate` for who receives. Leaders push, so they keep both: the rate of a
-//! follower is shared evenly by the leaders that it copies from.
+//! Throttles replication to replicas that a reassignment is adding.
 //!
-//! Replicas that are in sync, or were, never wait for it. So a rate that is too low for what is written delays a move,
-//! but takes nobody out of the ISR.
+//! `leader.replication.throttled.rate` limits the sender and `follower.replication.throttled.rate` the receiver.
+//! Leaders push data, so they enforce both rates and split a follower's rate evenly among them.
+//!
+//! Replicas that are or were in sync are never throttled, so a low rate delays a reassignment but never shrinks the
+//! ISR.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,87 +17,88 @@ use crate::base::ids::NodeId;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 
-/// What was saved up while nothing was copied.
+/// The maximum idle time whose unused quota may later be spent in a burst.
 const BURST: Duration = Duration::from_millis(50);
 
-/// What a node sends to such replicas, of all partitions together.
+/// The broker-wide rate limiter for data sent to replicas that a reassignment is adding.
 #[derive(Default)]
-pub struct CopyThrottle {
-    is_on: AtomicBool,
-    limits: Mutex<BTreeMap<Receiver, Limit>>,
+pub struct ReassignmentThrottle {
+    is_enabled: AtomicBool,
+    limits: Mutex<BTreeMap<LimitScope, RateLimit>>,
 }
 
-/// Whose copies count for a limit.
+/// The followers that a rate limit applies to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Receiver {
+enum LimitScope {
     All,
-    One(NodeId),
+    Follower(NodeId),
 }
 
-struct Limit {
+struct RateLimit {
     bytes_per_second: u64,
-    /// Until when what has been sent uses up the rate.
+    /// The time until which the bytes already sent use up the quota.
     used_until: Option<Instant>,
 }
 
-impl CopyThrottle {
-    /// Takes up the rates that metadata has for what this node sends.
+impl ReassignmentThrottle {
+    /// Updates this broker's send rates from the metadata image.
     pub fn on_metadata(&self, image: &Image, me: NodeId) {
         let configs = image.configs();
-        let own = configs.copy_rate(me, LEADER_THROTTLED_RATE).map(|rate| (Receiver::All, rate));
-        let theirs = image.nodes().iter().filter_map(|node| {
-            let rate = configs.copy_rate(node.id, FOLLOWER_THROTTLED_RATE)?;
-            Some((Receiver::One(node.id), rate / senders(image, node.id).max(1) as u64))
+        let leader_rate = configs.throttle_rate(me, LEADER_THROTTLED_RATE).map(|rate| (LimitScope::All, rate));
+        let follower_rates = image.nodes().iter().filter_map(|node| {
+            let rate = configs.throttle_rate(node.id, FOLLOWER_THROTTLED_RATE)?;
+            Some((LimitScope::Follower(node.id), rate / count_leaders(image, node.id).max(1) as u64))
         });
-        self.limit(own.into_iter().chain(theirs).collect());
+        self.set_rates(leader_rate.into_iter().chain(follower_rates).collect());
     }
 
-    /// What was sent at another rate is forgotten: after one that was far too low, it would take for ever.
-    fn limit(&self, rates: BTreeMap<Receiver, u64>) {
+    /// Sets the rates. A changed rate resets its usage, because debt from a very low rate could take forever to repay.
+    fn set_rates(&self, rates: BTreeMap<LimitScope, u64>) {
         let mut limits = self.limits();
         limits.retain(|receiver, limit| rates.get(receiver) == Some(&limit.bytes_per_second));
         for (receiver, bytes_per_second) in rates {
-            limits.entry(receiver).or_insert(Limit { bytes_per_second, used_until: None });
+            limits.entry(receiver).or_insert(RateLimit { bytes_per_second, used_until: None });
         }
-        self.is_on.store(!limits.is_empty(), Ordering::Relaxed);
+        self.is_enabled.store(!limits.is_empty(), Ordering::Relaxed);
     }
 
-    /// Whether there is a limit at all.
-    pub fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
+    /// Returns whether any rate limit is configured.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Relaxed)
     }
 
-    /// When more may be sent to a follower, if not now.
-    pub fn next_at(&self, to: NodeId) -> Option<Instant> {
+    /// Returns when the leader may next send to follower `to`, or `None` if it may send now.
+    pub fn throttled_until(&self, to: NodeId) -> Option<Instant> {
         let limits = self.limits();
-        let used_until = [Receiver::All, Receiver::One(to)].into_iter().filter_map(|it| limits.get(&it)?.used_until);
+        let used_until =
+            [LimitScope::All, LimitScope::Follower(to)].into_iter().filter_map(|it| limits.get(&it)?.used_until);
         used_until.max().filter(|until| *until > Instant::now())
     }
 
-    /// So much is sent to a follower now.
-    pub fn sent(&self, to: NodeId, bytes: usize) {
+    /// Charges `bytes` sent to follower `to` against the rate limits.
+    pub fn record_sent(&self, to: NodeId, bytes: usize) {
         let mut limits = self.limits();
-        for receiver in [Receiver::All, Receiver::One(to)] {
+        for receiver in [LimitScope::All, LimitScope::Follower(to)] {
             limits.entry(receiver).and_modify(|limit| limit.spend(bytes));
         }
     }
 
-    fn limits(&self) -> MutexGuard<'_, BTreeMap<Receiver, Limit>> {
+    fn limits(&self) -> MutexGuard<'_, BTreeMap<LimitScope, RateLimit>> {
         self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Limit {
+impl RateLimit {
     fn spend(&mut self, bytes: usize) {
         let now = Instant::now();
-        let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second.max(1) as f64);
-        let saved_since = now.checked_sub(BURST).unwrap_or(now);
-        self.used_until = Some(self.used_until.map_or(now, |until| until.max(saved_since)) + takes);
+        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second.max(1) as f64);
+        let burst_start = now.checked_sub(BURST).unwrap_or(now);
+        self.used_until = Some(self.used_until.map_or(now, |until| until.max(burst_start)) + cost);
     }
 }
 
-/// From how many leaders a node copies.
-fn senders(image: &Image, node: NodeId) -> usize {
+/// Returns the number of leaders from which `node` is copying newly assigned replicas.
+fn count_leaders(image: &Image, node: NodeId) -> usize {
     let hosted = image.topics().hosted_by(node).map(|(_, _, partition)| partition);
     let copied = hosted.filter(|it| it.only(node).is_subset_of(it.state.adding.without(it.state.isr)));
     copied.filter_map(|partition| partition.state.leader).collect::<BTreeSet<_>>().len()
@@ -109,37 +111,47 @@ mod tests {
     const FOLLOWER: NodeId = NodeId(2);
 
     #[tokio::test(start_paused = true)]
-    async fn a_rate_that_was_too_low_is_over_when_it_is_raised() {
-        let throttle = CopyThrottle::default();
-        throttle.limit([(Receiver::All, 1)].into());
-        throttle.sent(FOLLOWER, 1 << 20);
-        assert!(throttle.next_at(FOLLOWER) > Some(Instant::now() + Duration::from_secs(1_000_000)));
-        throttle.limit([(Receiver::All, 1)].into());
-        assert!(throttle.next_at(FOLLOWER).is_some(), "nothing has changed");
-        throttle.limit([(Receiver::All, 10_000_000)].into());
-        assert_eq!(throttle.next_at(FOLLOWER), None);
+    async fn raising_the_rate_resets_the_throttle() {
+        let throttle = ReassignmentThrottle::default();
+        throttle.set_rates([(LimitScope::All, 1)].into());
+        throttle.record_sent(FOLLOWER, 1 << 20);
+        assert!(throttle.throttled_until(FOLLOWER) > Some(Instant::now() + Duration::from_secs(1_000_000)));
+        throttle.set_rates([(LimitScope::All, 1)].into());
+        assert!(throttle.throttled_until(FOLLOWER).is_some(), "an unchanged rate should keep throttling");
+        throttle.set_rates([(LimitScope::All, 10_000_000)].into());
+        assert_eq!(throttle.throttled_until(FOLLOWER), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn over_time_so_much_is_sent_as_the_lower_rate_allows() {
+    async fn throughput_matches_the_lower_of_both_rates() {
         const RATE: u64 = 10_000_000;
-        for (own, theirs) in [(RATE, 2 * RATE), (2 * RATE, RATE)] {
-            let throttle = CopyThrottle::default();
-            throttle.sent(FOLLOWER, 1 << 30);
-            assert_eq!((throttle.is_on(), throttle.next_at(FOLLOWER)), (false, None), "without a rate nobody waits");
+        for (leader_rate, follower_rate) in [(RATE, 2 * RATE), (2 * RATE, RATE)] {
+            let throttle = ReassignmentThrottle::default();
+            throttle.record_sent(FOLLOWER, 1 << 30);
+            assert_eq!(
+                (throttle.is_enabled(), throttle.throttled_until(FOLLOWER)),
+                (false, None),
+                "nothing should be throttled without a rate"
+            );
 
-            throttle
-                .limit([(Receiver::All, own), (Receiver::One(FOLLOWER), theirs), (Receiver::One(NodeId(3)), 1)].into());
-            let (begun, mut sent) = (Instant::now(), 0_u64);
-            while begun.elapsed() < Duration::from_secs(10) {
-                if let Some(at) = throttle.next_at(FOLLOWER) {
+            throttle.set_rates(
+                [
+                    (LimitScope::All, leader_rate),
+                    (LimitScope::Follower(FOLLOWER), follower_rate),
+                    (LimitScope::Follower(NodeId(3)), 1),
+                ]
+                .into(),
+            );
+            let (start, mut sent) = (Instant::now(), 0_u64);
+            while start.elapsed() < Duration::from_secs(10) {
+                if let Some(at) = throttle.throttled_until(FOLLOWER) {
                     tokio::time::sleep_until(at).await;
                 }
-                throttle.sent(FOLLOWER, 300_000);
+                throttle.record_sent(FOLLOWER, 300_000);
                 sent += 300_000;
             }
             let expected = 10 * RATE;
-            assert!(sent.abs_diff(expected) < expected / 50, "{sent} bytes instead of {expected}");
+            assert!(sent.abs_diff(expected) < expected / 50, "sent {sent} bytes, expected {expected}");
         }
     }
 }

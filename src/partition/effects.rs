@@ -1,7 +1,7 @@
-//! Effects: what a partition needs done and cannot do under its lock. `broker/runner.rs` runs them.
+//! Work that a partition cannot do while holding its lock. `broker/runner.rs` executes these effects.
 //!
-//! Invariants: an effect is handed over after the lock was released; each partition has a bounded number of them under
-//! way (one proposal, one flush, one request to open…), so the queue is bounded by the number of partitions.
+//! Effects are queued only after the lock is released. Each partition has a bounded number in flight (one ISR proposal,
+//! one flush, one open request, and so on), so the queue size is bounded by the partition count.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,61 +13,61 @@ use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::time::Millis;
 use crate::log::LogError;
 use crate::replica::StreamId;
-use crate::replica::effect::{Ack, Fault};
-use crate::replica::isr::Proposal;
+use crate::replica::effect::{Ack, ReplicaFault};
+use crate::replica::isr::IsrProposal;
 
-/// Something to be done for a partition.
+/// An action that the broker performs on behalf of a partition.
 pub enum PartitionEffect {
-    /// Send it to the active controller, and tell the outcome with `on_proposal_outcome`, always.
-    Propose(Arc<Partition>, Proposal),
-    /// Call `tick` then.
+    /// Sends an ISR proposal to the active controller. The result must always be passed to `on_proposal_outcome`.
+    Propose(Arc<Partition>, IsrProposal),
+    /// Calls `Partition::tick` at the given time.
     WakeAt(Arc<Partition>, Millis),
-    /// Make what was written durable (`flush`).
+    /// Flushes the partition's log to disk.
     Flush(Arc<Partition>),
-    /// The disk failed under its log, for this reason: give up the log dir (`broker/handle.rs`).
+    /// Marks the whole log directory as failed after a disk error (`broker/handle.rs`).
     DiskFailed(Arc<Partition>, LogError),
-    /// Its log failed for this reason, though its disk did not: give up this partition alone (`broker/partitions.rs`).
+    /// Marks only this partition as failed, because its log failed but the disk did not (`broker/partitions.rs`).
     LogFailed(Arc<Partition>, Arc<str>),
-    /// There was no room for something of it in its log dir (`full_log_dirs.rs`).
+    /// Marks the partition's log directory as full (`full_log_dirs.rs`).
     DiskFull(Arc<Partition>),
-    /// Look at what the log need not keep any more, soon (`broker/upkeep.rs`).
-    Upkeep(Arc<Partition>),
-    /// Cut the log back to here as a follower of this epoch (`truncate`), on a worker: it waits for the disk.
+    /// Schedules log maintenance, such as segment deletion, to run soon (`broker/upkeep.rs`).
+    Maintenance(Arc<Partition>),
+    /// Truncates a follower's log to the offset if the leader epoch is still current. Runs on a worker.
     Truncate(Arc<Partition>, Offset, LeaderEpoch),
-    /// Empty the log and let it begin here, as a follower of this epoch: all it has was committed and deleted at the
-    /// leader (`start_over`). On a worker.
-    StartOver(Arc<Partition>, Offset, LeaderEpoch),
-    /// Open a stream to the leader, after so many milliseconds.
+    /// Empties a follower's log and restarts it at the offset, if the leader epoch is still current. Used when the
+    /// leader has committed and deleted all of the follower's records. Runs on a worker.
+    ResetLog(Arc<Partition>, Offset, LeaderEpoch),
+    /// Opens a replication stream to the leader after the given delay in milliseconds.
     Open(Arc<Partition>, u64),
-    /// Tell the leader on its stream.
+    /// Sends an acknowledgement to the leader on the replication stream.
     Acknowledge(Arc<Partition>, Ack),
-    /// Tell the follower of this stream that it must open again.
-    RefuseStream(StreamId),
-    /// The replica has stopped and keeps its data: say so loudly.
-    Fault(Arc<Partition>, Fault),
+    /// Closes a follower's stream, which makes the follower reopen it.
+    RejectStream(StreamId),
+    /// Reports a fault that stopped the replica. The replica keeps its data.
+    Fault(Arc<Partition>, ReplicaFault),
 }
 
-/// The effects of all partitions, in order.
+/// A FIFO queue of the pending effects of all partitions.
 #[derive(Default)]
 pub struct PartitionEffects {
     queue: Mutex<VecDeque<PartitionEffect>>,
-    arrived: Notify,
+    notify: Notify,
 }
 
 impl PartitionEffects {
     pub(super) fn push(&self, effects: impl IntoIterator<Item = PartitionEffect>) {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner).extend(effects);
-        self.arrived.notify_one();
+        self.notify.notify_one();
     }
 
-    /// All that wait, at least one.
+    /// Waits until at least one effect is queued, then returns all queued effects.
     pub async fn next(&self) -> VecDeque<PartitionEffect> {
         loop {
-            let waiting = std::mem::take(&mut *self.queue.lock().unwrap_or_else(PoisonError::into_inner));
-            if !waiting.is_empty() {
-                return waiting;
+            let pending = std::mem::take(&mut *self.queue.lock().unwrap_or_else(PoisonError::into_inner));
+            if !pending.is_empty() {
+                return pending;
             }
-            self.arrived.notified().await;
+            self.notify.notified().await;
         }
     }
 }

@@ -1,55 +1,55 @@
-//! Why a partition does not do what a client asks.
+//! Errors of partition operations, and their mapping to Kafka error codes.
 
 use tracing::debug;
 
 use crate::base::ids::{LeaderEpoch, NodeId};
-use crate::base::limits::{NAME_LOGGED_CHARS_MAX, PRODUCERS_PER_PARTITION_MAX};
+use crate::base::limits::{MAX_LOGGED_NAME_CHARS, MAX_PRODUCERS_PER_PARTITION};
 use crate::log::LogError;
 use crate::record::{RecordError, RecordErrorKind};
 use crate::replica::leader::{NotEnoughReplicas, OffsetNotAvailable};
-use crate::replica::producers::Fenced;
+use crate::replica::producers::FencedError;
 use crate::wire::{ApiKey, ErrorCode};
 
-/// A refusal of one partition; each is one of Kafka's error codes.
+/// The reason a partition rejected a request. Each variant maps to a Kafka error code.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PartitionError {
-    /// `leader` is who leads instead, if that is known.
+    /// This broker cannot act as the partition leader. `leader` is the current leader, if known.
     #[error("{reason}")]
     NotLeader { leader: Option<(NodeId, LeaderEpoch)>, reason: NotLeaderReason },
-    #[error("the client's leader epoch is older than {current}")]
+    #[error("the client's leader epoch is older than the current epoch {current}")]
     FencedLeaderEpoch { current: LeaderEpoch },
-    #[error("the client's leader epoch is later than {current}, the last one known here")]
+    #[error("the client's leader epoch is newer than this broker's epoch {current}")]
     UnknownLeaderEpoch { current: LeaderEpoch },
-    #[error("there is no such partition")]
+    #[error("unknown topic or partition")]
     UnknownTopicOrPartition,
-    #[error("there is no topic of this id")]
+    #[error("unknown topic id")]
     UnknownTopicId,
-    #[error("the client may not do this to the topic")]
+    #[error("the client is not authorized for this operation on the topic")]
     TopicUnauthorized,
-    /// What a client wrote there, a coordinator would be unable to load.
+    /// Clients may not write to an internal topic, because the coordinator could not load their records.
     #[error("only coordinators write to an internal topic")]
     InternalTopic,
-    #[error("the offset is not in the log")]
+    #[error("the requested offset is out of range")]
     OffsetOutOfRange,
     #[error(transparent)]
     OffsetNotAvailable(#[from] OffsetNotAvailable),
     #[error(transparent)]
     NotEnoughReplicas(#[from] NotEnoughReplicas),
-    #[error("written, but not by enough in-sync replicas in time")]
+    #[error("the records were appended, but timed out waiting for in-sync replicas")]
     RequestTimedOut,
-    #[error("the sequence number does not follow the last one, {expected} was expected")]
+    #[error("out-of-order sequence number, expected {expected}")]
     OutOfOrderSequence { expected: i32 },
-    #[error("a later incarnation of the producer has written here")]
+    #[error("the producer was fenced by a newer producer epoch")]
     InvalidProducerEpoch,
-    /// Its coordinator must confirm it first (`transactions.rs`).
-    #[error("the batch belongs to a transaction that has not begun here and that no coordinator has confirmed")]
+    /// The transaction coordinator must verify the transaction before its first append (`transactions.rs`).
+    #[error("the batch's transaction is not open in this partition and has not been verified by its coordinator")]
     UnknownTransaction,
-    #[error("the producer has a transaction open here, to which this batch does not belong")]
+    #[error("the producer sent a non-transactional batch while it has an open transaction in this partition")]
     OutsideTransaction,
-    #[error("a later transaction coordinator of this producer, of epoch {current}, has written here")]
+    #[error("the transaction coordinator was fenced by the newer coordinator epoch {current}")]
     CoordinatorFenced { current: i32 },
     #[error(
-        "this partition already has {PRODUCERS_PER_PARTITION_MAX} producers with an open transaction or an \
+        "this partition already has {MAX_PRODUCERS_PER_PARTITION} producers with an open transaction or an \
          uncommitted batch; try again later"
     )]
     TooManyProducers,
@@ -57,49 +57,49 @@ pub enum PartitionError {
     Record(#[from] RecordError),
     #[error("the disk of this partition is full, or this broker has too many files open")]
     NoSpace,
-    /// From the coordinator whose state the partition holds.
-    #[error("the coordinator that keeps its state in this partition has refused")]
-    ByCoordinator { code: ErrorCode },
-    #[error("the log's leader epoch is above that of the metadata, which was rolled back; see docs/recovery.md")]
+    /// An error from the coordinator that stores its state in this partition.
+    #[error("the coordinator that owns this partition rejected the request")]
+    Coordinator { code: ErrorCode },
+    #[error("the metadata was rolled back to a leader epoch older than the log's; see docs/recovery.md")]
     NewerThanMetadata,
     #[error("the log of this partition failed: {0}")]
     Storage(String),
 }
 
-/// Why a broker did not do what only a partition's leader does. Clients get NOT_LEADER_OR_FOLLOWER for each; those who
-/// ask a coordinator, whose state the partition holds, get NOT_COORDINATOR. `ByCoordinator` may have this code, too.
+/// The reason a broker could not act as a partition's leader.
 ///
-/// A Fetch gets `Unconfirmed` or one of the first three: `Role::leading` (`role.rs`) gives two of them to all that only
-/// a leader does, `Broker::partition` the third. `NotLeaderReason::` shows where the others come from.
+/// Clients only see NOT_LEADER_OR_FOLLOWER, or NOT_COORDINATOR for coordinator requests. `ByCoordinator` may carry that
+/// code too. The `partition.request_rejected` event logs the reason at `--log-level debug`; see
+/// `server/kafka/loggers.rs` for how to change the level at run time.
 ///
-/// Clients are not told which it was. The event `partition.refused` says it, at `--log-level debug`; on a node that
-/// runs, `server/kafka/loggers.rs` has the command for that.
+/// A Fetch can only get `Follower` or `NoLeader` (from `Role::leading`), `NoReplica` (from `Broker::partition`) or
+/// `Unconfirmed`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotLeaderReason {
     #[error("another replica leads the partition")]
-    Follows,
-    #[error("no replica leads the partition at present")]
+    Follower,
+    #[error("the partition currently has no leader")]
     NoLeader,
     #[error("this broker has no replica of the partition")]
     NoReplica,
-    #[error("this replica does not lead in the leader epoch that the coordinator has loaded its state in")]
-    OtherEpoch,
-    #[error("this replica leads, but reaches neither a controller nor an in-sync replica: another may lead by now")]
-    CutOff,
-    #[error("this replica leads, but no controller has confirmed that: another may lead by now")]
+    #[error("this replica is not the leader in the epoch in which the coordinator loaded its state")]
+    EpochMismatch,
+    #[error("this leader cannot reach a controller or an in-sync replica, and may have been replaced")]
+    Isolated,
+    #[error("no controller has confirmed this leader, so it may have been replaced")]
     Unconfirmed,
-    #[error("this replica stopped leading before the in-sync replicas had confirmed it")]
+    #[error("this replica lost leadership before the in-sync replicas acknowledged the request")]
     Resigned,
-    #[error("the next leader does not have these records, so they were truncated here")]
+    #[error("the records were truncated because the new leader does not have them")]
     Truncated,
-    #[error("no more appends may wait here until there is a leader")]
+    #[error("too many appends are already waiting for a leader election")]
     TooManyParked,
-    #[error("no leader has taken the append in time")]
-    NotInTime,
+    #[error("the append timed out waiting for a leader election")]
+    TimedOut,
     #[error("the partition was removed from this broker while the request waited")]
     Removed,
-    #[error("the batch would overtake one of the same producer that was refused or had to wait, and comes again")]
-    Overtaking,
+    #[error("the batch would overtake an earlier batch of the same producer that has yet to be retried")]
+    OutOfOrder,
 }
 
 impl From<LogError> for PartitionError {
@@ -113,11 +113,11 @@ impl From<LogError> for PartitionError {
     }
 }
 
-impl From<Fenced> for PartitionError {
-    fn from(fenced: Fenced) -> Self {
+impl From<FencedError> for PartitionError {
+    fn from(fenced: FencedError) -> Self {
         match fenced {
-            Fenced::ByProducer { .. } => Self::InvalidProducerEpoch,
-            Fenced::ByCoordinator { current } => Self::CoordinatorFenced { current },
+            FencedError::ByProducer { .. } => Self::InvalidProducerEpoch,
+            FencedError::ByCoordinator { current } => Self::CoordinatorFenced { current },
         }
     }
 }
@@ -126,17 +126,17 @@ impl PartitionError {
     /// Replaces a result that only the current leader may return, if the leadership could not be confirmed.
     pub const UNCONFIRMED_LEADER: Self = Self::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed };
 
-    /// The error code that a client gets for a partition. Several causes may have the same: the log says which it was.
+    /// Logs this error at debug level and returns its Kafka code, which alone does not identify the cause.
     pub fn logged_code(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
         let (code, error) = (self.code(), self);
-        let known = if let Self::NotLeader { leader, .. } = self { *leader } else { None };
-        let (leader, epoch) = known.map(|(leader, epoch)| (leader.0, epoch.0)).unzip();
+        let hint = if let Self::NotLeader { leader, .. } = self { *leader } else { None };
+        let (leader, epoch) = hint.map(|(leader, epoch)| (leader.0, epoch.0)).unzip();
         debug!(
-            event = "partition.refused",
-            client = %format_args!("{client:.NAME_LOGGED_CHARS_MAX$}"),
-            topic = %format_args!("{topic:.NAME_LOGGED_CHARS_MAX$}"),
+            event = "partition.request_rejected",
+            client = %format_args!("{client:.MAX_LOGGED_NAME_CHARS$}"),
+            topic = %format_args!("{topic:.MAX_LOGGED_NAME_CHARS$}"),
             %api, partition, %code, %error, leader, epoch,
-            "a client gets an error"
+            "returned a partition error to a client"
         );
         code
     }
@@ -158,11 +158,11 @@ impl PartitionError {
             Self::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
             Self::UnknownTransaction | Self::OutsideTransaction => ErrorCode::InvalidTxnState,
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
-            // It passes by itself. Of the codes that say so, librdkafka takes THROTTLING_QUOTA_EXCEEDED for a final one
-            // when it produces; every client knows that after this one nothing was written, and tries again.
+            // The condition is temporary, but librdkafka treats THROTTLING_QUOTA_EXCEEDED as fatal when producing.
+            // Every client retries NOT_ENOUGH_REPLICAS and knows that nothing was written.
             Self::TooManyProducers => ErrorCode::NotEnoughReplicas,
             Self::Record(error) => record_code(error),
-            Self::ByCoordinator { code } => *code,
+            Self::Coordinator { code } => *code,
             Self::NoSpace | Self::NewerThanMetadata | Self::Storage(_) => ErrorCode::KafkaStorageError,
         }
     }

@@ -1,57 +1,61 @@
-//! Reading: for consumers, from the leader, below the high watermark; for those that want only what was committed, up
-//! to the first transaction that is open, and with a list of those that were given up.
+//! Serves consumer fetches and offset lookups on the leader.
+//!
+//! Consumers read up to the high watermark. `read_committed` consumers read up to the last stable offset and also get a
+//! list of aborted transactions.
 
 use std::sync::Arc;
 
 use super::post_unlock::PostUnlock;
-use super::state::{Partition, State};
+use super::state::{Partition, PartitionInner};
 use super::watch::Watches;
 use super::{PartitionError, Traffic, TrafficKind, Watch};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
-use crate::log::{AbortedSearch, EpochEnd, Located, Log, LogError, Read, ReadRequest, Reading, Slice, TimestampSearch};
+use crate::log::{
+    AbortedSearch, EpochEnd, Log, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest, TimestampSearch,
+};
 use crate::record::AbortedTransaction;
 
-/// Where and how a consumer reads.
+/// The parameters of a consumer's fetch from one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FetchFrom {
+pub struct FetchSpec {
     pub offset: Offset,
     pub max_bytes: usize,
-    /// One batch is given though it alone exceeds `max_bytes`.
-    pub min_one: bool,
-    /// The leader epoch that the consumer believes in.
+    /// Whether to return the first batch even if it exceeds `max_bytes`.
+    pub at_least_one: bool,
+    /// The current leader epoch according to the consumer.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// The epoch of the record before `offset`, if the consumer wants to know whether its log diverged.
+    /// The epoch of the record before `offset`, if the consumer wants log divergence to be detected.
     pub last_fetched_epoch: Option<LeaderEpoch>,
     pub isolation: Isolation,
 }
 
-/// How far a consumer may read.
+/// A consumer's `isolation.level`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Isolation {
     ReadUncommitted,
     ReadCommitted,
 }
 
-/// What was found.
-pub struct Fetched {
-    pub records: Located,
-    /// The transactions that were given up, for those who want only what was committed: they leave out their records.
+/// The result of a fetch from one partition.
+pub struct FetchResult {
+    pub records: ReadLocation,
+    /// The aborted transactions whose records a `read_committed` consumer must skip.
     pub aborted: Vec<AbortedTransaction>,
-    /// These are still to be looked up.
+    /// The pending lookup of aborted transactions, which `complete` runs.
     search: AbortedSearch,
     pub high_watermark: Offset,
     pub last_stable_offset: Offset,
     pub log_start: Offset,
-    /// The consumer's log and this one part here; then there are no records.
+    /// The point where the consumer's log diverges from this log. If set, no records are returned.
     pub diverging: Option<EpochEnd>,
-    /// Where it is counted what of this is sent.
+    /// The partition's counters, to which the caller adds the bytes that it sends.
     pub traffic: Arc<Traffic>,
 }
 
-impl Fetched {
-    /// How far a reader may read.
+impl FetchResult {
+    /// Returns the offset up to which a consumer with this isolation level may read.
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::ReadUncommitted => self.high_watermark,
@@ -59,20 +63,20 @@ impl Fetched {
         }
     }
 
-    /// Whether a worker must `complete` this: something has to be looked up on disk.
+    /// Returns whether a disk lookup is pending, in which case a worker must call `complete`.
     pub fn is_incomplete(&self) -> bool {
-        matches!(self.records, Located::Cold(_)) || !self.search.is_empty()
+        matches!(self.records, ReadLocation::Cold(_)) || !self.search.is_empty()
     }
 
-    /// Looks up what is missing. Waits for the disk.
+    /// Locates uncached records and looks up aborted transactions. Blocks on disk I/O.
     pub fn complete(mut self) -> Result<Self, PartitionError> {
-        if let Located::Cold(read) = self.records {
+        if let ReadLocation::Cold(read) = self.records {
             self.records = read.locate()?;
         }
         let until = match &self.records {
-            Located::Here(slice) => slice.next,
-            Located::Stored(_, next) => *next,
-            Located::Cold(_) => unreachable!("a worker has waited for it"),
+            ReadLocation::Memory(slice) => slice.next,
+            ReadLocation::File(_, next) => *next,
+            ReadLocation::Cold(_) => unreachable!("cold reads were resolved above"),
         };
         self.aborted = std::mem::take(&mut self.search).run(until)?;
         Ok(self)
@@ -80,36 +84,36 @@ impl Fetched {
 }
 
 impl Partition {
-    /// Looks once. The watch, if there is one, fires when there is more, and when another replica leads.
-    pub fn fetch(&self, from: &FetchFrom, watch: Option<&Arc<Watch>>) -> Result<Fetched, PartitionError> {
+    /// Fetches without waiting. `watch` fires when more records are readable or the leader changes.
+    pub fn fetch(&self, spec: &FetchSpec, watch: Option<&Arc<Watch>>) -> Result<FetchResult, PartitionError> {
         self.traffic.add(TrafficKind::FetchRequests, 1);
         let located = self
-            .begin_fetch(from, watch)
-            .and_then(|(reading, fetched, request)| self.locate_on(reading, fetched, request, from.isolation));
+            .begin_fetch(spec, watch)
+            .and_then(|(reading, fetched, request)| self.finish_locate(reading, fetched, request, spec.isolation));
         located.inspect_err(|_| self.traffic.add(TrafficKind::FailedFetchRequests, 1))
     }
 
-    /// Finds out under the lock where the records are; they are read without it.
+    /// Validates a fetch and locates its records under the lock. The records are read after the lock is released.
     fn begin_fetch(
         &self,
-        from: &FetchFrom,
+        spec: &FetchSpec,
         watch: Option<&Arc<Watch>>,
-    ) -> Result<(Reading, Fetched, ReadRequest), PartitionError> {
+    ) -> Result<(LogRead, FetchResult, ReadRequest), PartitionError> {
         let mut state = self.lock();
         let state = &mut *state;
         if let Some(watch) = watch {
-            state.watch_for(from.isolation).arm(watch);
+            state.watch_list(spec.isolation).arm(watch);
         }
-        let leader = state.role.leading(state.leader_hint)?;
-        check_epoch(from.leader_epoch, leader.leader_epoch())?;
-        let diverging = from.last_fetched_epoch.map(|epoch| divergence(epoch, from.offset, &state.log));
+        let leader = state.role.as_leader(state.leader_hint)?;
+        check_epoch(spec.leader_epoch, leader.leader_epoch())?;
+        let diverging = spec.last_fetched_epoch.map(|epoch| find_divergence(epoch, spec.offset, &state.log));
         let diverging = diverging.transpose()?.flatten();
-        let bound = match Mutant::ReadUncommitted.lives() {
+        let limit = match Mutant::ReadUncommitted.is_enabled() {
             true => state.log.log_end(),
-            false => state.bound(from.isolation),
+            false => state.read_limit(spec.isolation),
         };
-        let fetched = Fetched {
-            records: Located::Here(Slice::empty(from.offset)),
+        let fetched = FetchResult {
+            records: ReadLocation::Memory(LogSlice::empty(spec.offset)),
             aborted: Vec::new(),
             search: AbortedSearch::default(),
             high_watermark: leader.high_watermark(),
@@ -119,47 +123,50 @@ impl Partition {
             traffic: Arc::clone(&self.traffic),
         };
         let request =
-            ReadRequest { from: from.offset, until: bound, bytes_max: from.max_bytes, at_least_one: from.min_one };
-        // R7: between the high watermark and the log's end there is nothing to read yet, and nothing wrong.
-        let is_early = from.offset > bound && from.offset <= state.log.log_end();
+            ReadRequest { from: spec.offset, until: limit, max_bytes: spec.max_bytes, at_least_one: spec.at_least_one };
+        // R7: an offset between the high watermark and the log end is valid, but has nothing to read yet.
+        let is_early = spec.offset > limit && spec.offset <= state.log.log_end();
         if diverging.is_some() || is_early {
-            return Ok((Reading::Here(Slice::empty(from.offset)), fetched, request));
+            return Ok((LogRead::Memory(LogSlice::empty(spec.offset)), fetched, request));
         }
         state.maintenance.used = true;
-        let (reading, search) = state.locate(&request, from.isolation)?;
-        Ok((reading, Fetched { search, ..fetched }, request))
+        let (reading, search) = state.locate(&request, spec.isolation)?;
+        Ok((reading, FetchResult { search, ..fetched }, request))
     }
 
-    /// Like `read_on`, but only finds out where the records lie that are to be sent.
-    fn locate_on(
+    /// Like `finish_read`, but only locates the records instead of reading them.
+    fn finish_locate(
         &self,
-        mut reading: Reading,
-        mut fetched: Fetched,
+        mut reading: LogRead,
+        mut fetched: FetchResult,
         mut request: ReadRequest,
         isolation: Isolation,
-    ) -> Result<Fetched, PartitionError> {
+    ) -> Result<FetchResult, PartitionError> {
         loop {
-            match reading.located()? {
-                Located::Here(slice) if slice.is_emptied(&request) => {
+            match reading.try_locate()? {
+                ReadLocation::Memory(slice) if slice.is_compaction_gap(&request) => {
                     request.from = slice.next;
                     (reading, fetched.search) = self.lock().locate(&request, isolation)?;
                 }
                 records => {
-                    if matches!(&records, Located::Here(slice) if slice.size == 0) {
-                        fetched.search = AbortedSearch::default(); // nothing to read, nothing to leave out
+                    if matches!(&records, ReadLocation::Memory(slice) if slice.size == 0) {
+                        fetched.search = AbortedSearch::default(); // no records, so nothing to filter
                     }
-                    return Ok(Fetched { records, ..fetched });
+                    return Ok(FetchResult { records, ..fetched });
                 }
             }
         }
     }
 
-    /// Reads what was found, without the lock. Where compaction has left nothing in a segment, the next one is looked
-    /// at.
-    pub(super) fn read_on(&self, mut reading: Reading, mut request: ReadRequest) -> Result<Read, PartitionError> {
+    /// Reads located records without holding the lock, skipping segments that compaction has emptied.
+    pub(super) fn finish_read(
+        &self,
+        mut reading: LogRead,
+        mut request: ReadRequest,
+    ) -> Result<ReadOutcome, PartitionError> {
         loop {
-            match reading.cached()? {
-                Read::Ready(slice) if slice.is_emptied(&request) => {
+            match reading.try_read()? {
+                ReadOutcome::Ready(slice) if slice.is_compaction_gap(&request) => {
                     request.from = slice.next;
                     reading = self.lock().log.read(&request)?;
                 }
@@ -168,94 +175,94 @@ impl Partition {
         }
     }
 
-    /// ListOffsets(EARLIEST).
-    pub fn earliest(&self) -> Result<(Offset, LeaderEpoch), PartitionError> {
+    /// Returns the log start offset and its leader epoch, for ListOffsets(EARLIEST).
+    pub fn earliest_offset(&self) -> Result<(Offset, LeaderEpoch), PartitionError> {
         let state = self.lock();
-        let leader = state.role.leading(state.leader_hint)?;
+        let leader = state.role.as_leader(state.leader_hint)?;
         let start = state.log.log_start();
         Ok((start, state.log.epoch_at(start).unwrap_or_else(|| leader.leader_epoch())))
     }
 
-    /// ListOffsets(LATEST). Fails on a leader that is cut off, because the log may have grown elsewhere.
-    pub fn latest(&self, isolation: Isolation) -> Result<(Offset, LeaderEpoch), PartitionError> {
+    /// Returns the offset for ListOffsets(LATEST). Fails on an isolated leader, because a newer leader may have more.
+    pub fn latest_offset(&self, isolation: Isolation) -> Result<(Offset, LeaderEpoch), PartitionError> {
         let state = self.lock();
-        let leader = state.writable(self, self.context.now())?;
+        let leader = state.active_leader(self, self.context.now())?;
         let latest = leader.latest_offset()?;
-        let latest = latest.min(state.bound(isolation).max(state.log.log_start()));
+        let latest = latest.min(state.read_limit(isolation).max(state.log.log_start()));
         Ok((latest, leader.leader_epoch()))
     }
 
-    /// A search for the first record at or after a time, for a worker to run. It may find one that such a reader may
-    /// not have yet, at or after the offset that comes with it.
+    /// Prepares a search for the first record at or after `target`, to run on a worker. Also returns the consumer's
+    /// read limit, because the search may find a record at or beyond that offset.
     pub fn search_timestamp(
         &self,
         target: WallMillis,
         isolation: Isolation,
     ) -> Result<(TimestampSearch, Offset), PartitionError> {
         let mut state = self.lock();
-        state.writable(self, self.context.now())?;
-        Ok((state.log.search_timestamp(target)?, state.bound(isolation)))
+        state.active_leader(self, self.context.now())?;
+        Ok((state.log.search_timestamp(target)?, state.read_limit(isolation)))
     }
 
-    /// The largest timestamp, for a search for the record that has it.
+    /// Returns the largest record timestamp in the log, for ListOffsets(MAX_TIMESTAMP).
     pub fn max_timestamp(&self) -> Result<Option<WallMillis>, PartitionError> {
         let mut state = self.lock();
         let state = &mut *state;
-        state.writable(self, self.context.now())?;
+        state.active_leader(self, self.context.now())?;
         Ok(state.log.max_timestamp())
     }
 
-    /// OffsetForLeaderEpoch: the largest epoch here that is not above this one, and where it ends. Of an epoch older
-    /// than all that is known here, it is known where it ended at the latest.
+    /// Returns the largest epoch at or below `epoch` and its end offset, for OffsetForLeaderEpoch. For an epoch older
+    /// than all known epochs, the offset is an upper bound.
     pub fn epoch_end(
         &self,
         current: Option<LeaderEpoch>,
         epoch: LeaderEpoch,
     ) -> Result<Option<EpochEnd>, PartitionError> {
         let state = self.lock();
-        let leader = state.role.leading(state.leader_hint)?;
+        let leader = state.role.as_leader(state.leader_hint)?;
         check_epoch(current, leader.leader_epoch())?;
         Ok(state.log.epoch_end(epoch))
     }
 
-    /// How many bytes the log has, for DescribeLogDirs.
+    /// Returns the log size in bytes, for DescribeLogDirs.
     pub fn size(&self) -> u64 {
         self.lock().log.size()
     }
 }
 
-impl State {
-    /// How far a reader may read.
-    fn bound(&self, isolation: Isolation) -> Offset {
+impl PartitionInner {
+    /// Returns the offset up to which a consumer with this isolation level may read.
+    fn read_limit(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::ReadUncommitted => self.role.high_watermark(),
             Isolation::ReadCommitted => self.last_stable_offset(),
         }
     }
 
-    /// Everything below this offset is committed: tells those who have waited for it.
+    /// Completes the produce requests and wakes the fetches that were waiting for the high watermark to advance.
     pub(super) fn on_high_watermark(&mut self, committed: Offset, after: &mut PostUnlock) {
-        self.writers.on_high_watermark(committed, |writer| after.answer(writer, Ok(())));
+        self.commit_waiters.on_high_watermark(committed, |writer| after.reply(writer, Ok(())));
         self.watches.fire(after);
         if self.producers.on_high_watermark(committed) {
-            self.held_up.fire(after);
+            self.txn_watches.fire(after);
         }
     }
 
-    /// Tells all readers that there is something new here.
-    pub(super) fn tell_readers(&mut self, after: &mut PostUnlock) {
+    /// Wakes all readers that are watching this partition.
+    pub(super) fn wake_readers(&mut self, after: &mut PostUnlock) {
         self.watches.fire(after);
-        self.held_up.fire(after);
+        self.txn_watches.fire(after);
     }
 
-    /// The list of watches for a reader that has come to its end.
-    fn watch_for(&mut self, isolation: Isolation) -> &mut Watches {
-        let is_held_up = self.bound(isolation) < self.role.high_watermark();
-        if is_held_up { &mut self.held_up } else { &mut self.watches }
+    /// Returns the watch list for a consumer with this isolation level that has run out of records.
+    fn watch_list(&mut self, isolation: Isolation) -> &mut Watches {
+        let is_blocked = self.read_limit(isolation) < self.role.high_watermark();
+        if is_blocked { &mut self.txn_watches } else { &mut self.watches }
     }
 
-    /// Begins to read, and to look for the transactions that such a reader must know of.
-    fn locate(&mut self, request: &ReadRequest, isolation: Isolation) -> Result<(Reading, AbortedSearch), LogError> {
+    /// Starts the read and, for `read_committed`, the lookup of aborted transactions.
+    fn locate(&mut self, request: &ReadRequest, isolation: Isolation) -> Result<(LogRead, AbortedSearch), LogError> {
         let reading = self.log.locate(request)?;
         let search = match isolation {
             Isolation::ReadUncommitted => AbortedSearch::default(),
@@ -265,17 +272,17 @@ impl State {
     }
 }
 
-fn check_epoch(theirs: Option<LeaderEpoch>, current: LeaderEpoch) -> Result<(), PartitionError> {
-    match theirs {
+fn check_epoch(requested: Option<LeaderEpoch>, current: LeaderEpoch) -> Result<(), PartitionError> {
+    match requested {
         Some(epoch) if epoch < current => Err(PartitionError::FencedLeaderEpoch { current }),
         Some(epoch) if epoch > current => Err(PartitionError::UnknownLeaderEpoch { current }),
         _ => Ok(()),
     }
 }
 
-/// Where the log of a consumer that last read a record of this epoch, just before `offset`, diverges from this one.
-/// That is unknown before this log's start, and for an epoch later than all in it.
-fn divergence(epoch: LeaderEpoch, offset: Offset, log: &Log) -> Result<Option<EpochEnd>, PartitionError> {
+/// Returns where a consumer's log diverges from `log`, given the epoch of its last record before `offset`. Fails with
+/// `OffsetOutOfRange` if `offset` is below the log start or `epoch` is newer than all epochs in the log.
+fn find_divergence(epoch: LeaderEpoch, offset: Offset, log: &Log) -> Result<Option<EpochEnd>, PartitionError> {
     let end = log.epoch_end(epoch).filter(|_| offset >= log.log_start()).ok_or(PartitionError::OffsetOutOfRange)?;
     Ok((end.epoch < epoch || end.end < offset).then_some(end))
 }

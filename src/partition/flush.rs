@@ -1,29 +1,29 @@
-//! Making durable what was written: when that is due, and what follows from it.
+//! Decides when a partition's log is flushed to disk, and handles flush results and full disks.
 
 use std::sync::Arc;
 
 use super::PartitionError;
 use super::effects::PartitionEffect;
 use super::post_unlock::PostUnlock;
-use super::state::{Partition, Role, State};
+use super::state::{Partition, PartitionInner, Role};
 use crate::base::time::Millis;
 use crate::log::{Flush, LogError};
 use crate::replica::Durability;
 
 impl Partition {
-    /// What an [`PartitionEffect::Flush`] has to sync, to be run on a worker; then call `flushed`.
+    /// Prepares the flush for a [`PartitionEffect::Flush`]. Run the result on a worker, then call `finish_flush`.
     pub fn begin_flush(self: &Arc<Self>) -> Result<Flush, PartitionError> {
-        self.within(|state, _| {
-            state.maintenance.flush_is_due = false;
+        self.with_state(|state, _| {
+            state.maintenance.flush_requested = false;
             state.maintenance.flush_at = None;
             Ok(state.log.begin_flush()?)
         })
     }
 
-    /// A flush has run.
-    pub fn flushed(self: &Arc<Self>, flush: &Flush) {
+    /// Advances the recovery point after a successful flush and notifies the replica state machine.
+    pub fn finish_flush(self: &Arc<Self>, flush: &Flush) {
         let now = self.context.now();
-        self.within(|state, _| {
+        self.with_state(|state, _| {
             state.log.finish_flush(flush);
             let flushed_end = state.log.recovery_point().min(state.log.log_end());
             match &mut state.role {
@@ -34,37 +34,37 @@ impl Partition {
         });
     }
 
-    /// There was no room for something that its log has to write.
-    pub fn on_no_room(self: &Arc<Self>) {
-        self.within(|state, after| after.want_room(self, &mut state.wants_room));
+    /// Records that a write to the log failed because the disk is full.
+    pub fn on_disk_full(self: &Arc<Self>) {
+        self.with_state(|state, after| after.report_disk_full(self, &mut state.is_disk_full));
     }
 
-    /// Its log dir has room again.
-    pub fn on_room(self: &Arc<Self>) {
-        self.within(|state, after| {
-            if std::mem::take(&mut state.wants_room) && matches!(state.role, Role::Following(_)) {
+    /// Resumes replication and flushing once the log directory has free space again.
+    pub fn on_space_freed(self: &Arc<Self>) {
+        self.with_state(|state, after| {
+            if std::mem::take(&mut state.is_disk_full) && matches!(state.role, Role::Following(_)) {
                 after.effect(PartitionEffect::Open(Arc::clone(self), 0));
             }
-            state.flush_if_promised(self, after);
+            state.flush_if_required(self, after);
         });
     }
 
-    /// A flush did not run to its end: what is on the disk is unknown, and no later sync could say.
+    /// Marks the log as failed after a flush error, because a later fsync could not prove that the data is on disk.
     pub fn on_failed_flush(self: &Arc<Self>, error: &LogError) {
-        self.within(|state, after| {
+        self.with_state(|state, after| {
             state.log.fail(error);
-            state.is_given_up = true;
+            state.failure_reported = true;
             state.leader_hint = None;
             state.resign(after);
         });
     }
 
-    /// Closes the log, durably, for a clean stop. Waits for the disk.
+    /// Flushes and closes the log for a clean shutdown. Blocks on disk I/O.
     pub fn close(self: &Arc<Self>) -> Result<(), PartitionError> {
-        let flush = self.within(|state, after| {
+        let flush = self.with_state(|state, after| {
             state.resign(after);
             state.follower().core.detach();
-            state.keep_snapshot();
+            state.write_snapshot();
             state.log.close()
         })?;
         flush.run()?;
@@ -73,8 +73,8 @@ impl Partition {
     }
 }
 
-impl State {
-    /// Something was appended: by when, or at once, it is to be durable.
+impl PartitionInner {
+    /// Requests an immediate flush after an append, or sets a flush deadline, depending on the topic's settings.
     pub(super) fn flush_after_append(
         &mut self,
         partition: &Arc<Partition>,
@@ -82,9 +82,9 @@ impl State {
         now: Millis,
         after: &mut PostUnlock,
     ) {
-        let waiting = self.log.log_end().0 - self.log.recovery_point().0;
-        if rolled || self.must_flush() || waiting >= self.settings.flush.records {
-            return self.flush_when_due(partition, after);
+        let unflushed = self.log.log_end().0 - self.log.recovery_point().0;
+        if rolled || self.must_flush() || unflushed >= self.settings.flush.records {
+            return self.request_flush(partition, after);
         }
         if let (Some(ms), None) = (self.settings.flush.ms, self.maintenance.flush_at) {
             let at = now.plus(ms);
@@ -93,7 +93,8 @@ impl State {
         }
     }
 
-    /// Whether every append is flushed at once: with `durability=fsync`, or while a reassignment adds this replica.
+    /// Returns whether every append must be flushed: with `durability=fsync`, or while a reassignment adds this
+    /// replica.
     fn must_flush(&self) -> bool {
         self.settings.policy.durability == Durability::Fsync
             || matches!(&self.role, Role::Following(follower) if follower.core.must_flush())
@@ -101,15 +102,15 @@ impl State {
 
     /// If `must_flush` holds, flushes everything that is not durable yet, including what an earlier process left in the
     /// page cache. Nothing else would, and until then the replica could not join the ISR.
-    pub(super) fn flush_if_promised(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(super) fn flush_if_required(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         let is_flushed = self.log.recovery_point() >= self.log.log_end();
         if self.must_flush() && !is_flushed {
-            self.flush_when_due(partition, after);
+            self.request_flush(partition, after);
         }
     }
 
-    pub(super) fn flush_when_due(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        if !std::mem::replace(&mut self.maintenance.flush_is_due, true) {
+    pub(super) fn request_flush(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        if !std::mem::replace(&mut self.maintenance.flush_requested, true) {
             after.effect(PartitionEffect::Flush(Arc::clone(partition)));
         }
     }

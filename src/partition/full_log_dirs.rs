@@ -1,10 +1,8 @@
-//! Log dirs that have no room left.
+//! Tracks which log directories are out of disk space, and logs each change once.
 //!
-//! The replicas in them are intact: they are read, and lead where no other replica can. But others are to lead what
-//! they can (`controller/nodes.rs`), and a replica that could not append what its leader sent asks again when there is
-//! room, not all the time.
-//!
-//! Invariants: it is logged once that a log dir is full, and once that it no longer is.
+//! Replicas in a full directory are intact and still serve reads. The controller moves their leadership to other
+//! replicas where possible (`controller/nodes.rs`). A follower that failed to append waits for free space before it
+//! reopens its stream.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,30 +10,34 @@ use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-/// Which log dirs are full.
+/// The set of log directories that are out of disk space.
 #[derive(Default)]
 pub struct FullLogDirs {
     full: watch::Sender<BTreeSet<PathBuf>>,
 }
 
 impl FullLogDirs {
-    /// Something could not be written for want of room.
-    pub fn on_full(&self, dir: &Path) {
+    /// Marks `dir` as full after a write failed for lack of space.
+    pub fn mark_full(&self, dir: &Path) {
         if !self.is_full(dir) && self.full.send_if_modified(|full| full.insert(dir.to_path_buf())) {
             let dir = dir.display();
-            warn!(event = "log_dir.full", %dir, "no room is left, or too many files are open: others are to lead");
+            warn!(
+                event = "log_dir.full",
+                %dir,
+                "log directory is full or too many files are open; moving leadership to other replicas"
+            );
         }
     }
 
-    /// There is room again.
-    pub fn on_room(&self, dir: &Path) {
-        if self.forget(dir) {
-            info!(event = "log_dir.has_room", dir = %dir.display(), "its replicas go on");
+    /// Marks `dir` as having free space again.
+    pub fn mark_available(&self, dir: &Path) {
+        if self.remove(dir) {
+            info!(event = "log_dir.space_available", dir = %dir.display(), "log directory has free space again");
         }
     }
 
-    /// The log dir is used no more, full or not. Says whether it was full.
-    pub fn forget(&self, dir: &Path) -> bool {
+    /// Stops tracking `dir`, and returns whether it was marked as full.
+    pub fn remove(&self, dir: &Path) -> bool {
         self.full.send_if_modified(|full| full.remove(dir))
     }
 
@@ -47,7 +49,7 @@ impl FullLogDirs {
         self.full.borrow().clone()
     }
 
-    /// Notified whenever the set of full log dirs changes.
+    /// Returns a receiver that is notified whenever the set of full log directories changes.
     pub fn watch(&self) -> watch::Receiver<BTreeSet<PathBuf>> {
         self.full.subscribe()
     }

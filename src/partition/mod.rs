@@ -1,13 +1,12 @@
-//! One partition of this node: its replica's core (a state machine of `replica`) and its log behind one short mutex.
+//! A partition replica on this broker: a `replica` state machine and a log behind one briefly held mutex.
 //!
-//! Invariants: core and log agree on where the log ends whenever the lock is free; a waiting producer is answered once,
-//! when its record is committed or the leadership is lost; effects of the core on the outside are handed over after the
-//! lock was released.
+//! Invariants:
+//! - The state machine and the log agree on the log end offset whenever the lock is free.
+//! - A waiting producer gets exactly one response, when its records are committed or leadership is lost.
+//! - Side effects run only after the lock is released.
 //!
-//! Reading order: `state` (what a partition is), `role` (how it begins to lead or follow), `produce`, `fetch`, `park`
-//! (what waits for it to lead), `transactions` (how they begin and end in it), `coordinated` (what a coordinator keeps
-//! in it), `lead` (what followers ask of it), `follow` (what it asks of its leader), `upkeep` and `compact` (what
-//! goes).
+//! Start with `state` and `role`. Then read `write` (appends and transactions), `read` (fetches), `replication` (the
+//! leader and follower roles) and `maintenance` (flushing, retention and compaction).
 
 mod copy_throttle;
 mod effects;
@@ -41,22 +40,22 @@ mod role;
 mod transactions;
 mod upkeep;
 
-pub use appends::Produced;
+pub use appends::AppendResult;
 pub use context::BrokerContext;
-pub use coordinated::{Replay, ReplayRange};
-pub use copy_throttle::CopyThrottle;
+pub use coordinated::{ReplayChunk, ReplayRange};
+pub use copy_throttle::ReassignmentThrottle;
 pub use effects::{PartitionEffect, PartitionEffects};
 pub use error::{NotLeaderReason, PartitionError};
-pub use fetch::{FetchFrom, Fetched, Isolation};
+pub use fetch::{FetchResult, FetchSpec, Isolation};
 pub use full_log_dirs::FullLogDirs;
-pub use lead::Pulled;
+pub use lead::OutgoingData;
 pub use moment::Moment;
-pub use park::Parked;
-pub use producers::ProducersFound;
+pub use park::ParkedAppend;
+pub use producers::ProducerLoader;
 pub use role::TargetRole;
-pub use settings::{FlushAfter, Keep, TopicSettings};
-pub use state::{LaneQueue, Partition};
+pub use settings::{CleanupPolicy, FlushPolicy, TopicSettings};
+pub use state::{Partition, SendQueue};
 pub use suspects::Suspects;
 pub use traffic::{Traffic, TrafficCounts, TrafficKind};
-pub use upkeep::Deleted;
-pub use watch::{News, Watch};
+pub use upkeep::DeleteResult;
+pub use watch::{Watch, WatchQueue};

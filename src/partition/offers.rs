@@ -1,4 +1,4 @@
-//! A queue of partitions with something to send: a replication connection takes the next one when it can send.
+//! A queue of partitions with data for a follower. A replication connection pops one whenever it is ready to send.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -7,32 +7,32 @@ use tokio::sync::Notify;
 
 use crate::replica::StreamId;
 
-/// The partitions with something to send on one connection to a follower, each at most once.
-pub struct Offers<P> {
-    offered: Mutex<VecDeque<(StreamId, P)>>,
-    arrived: Notify,
+/// The partitions with data to send on one follower connection. Each is queued at most once.
+pub struct ReadyQueue<P> {
+    queue: Mutex<VecDeque<(StreamId, P)>>,
+    notify: Notify,
 }
 
-impl<P> Offers<P> {
+impl<P> ReadyQueue<P> {
     pub fn push(&self, stream: StreamId, partition: P) {
-        self.offered.lock().unwrap_or_else(PoisonError::into_inner).push_back((stream, partition));
-        self.arrived.notify_one();
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner).push_back((stream, partition));
+        self.notify.notify_one();
     }
 
-    /// The next stream with something to send.
+    /// Waits for and returns the next stream with data to send.
     pub async fn next(&self) -> (StreamId, P) {
         loop {
-            let first = self.offered.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            let first = self.queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
             if let Some(first) = first {
                 return first;
             }
-            self.arrived.notified().await;
+            self.notify.notified().await;
         }
     }
 }
 
-impl<P> Default for Offers<P> {
+impl<P> Default for ReadyQueue<P> {
     fn default() -> Self {
-        Self { offered: Mutex::default(), arrived: Notify::new() }
+        Self { queue: Mutex::default(), notify: Notify::new() }
     }
 }

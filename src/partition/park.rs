@@ -1,96 +1,95 @@
-//! Parking: holds appends on a follower that may become the leader in a moment.
+//! Parks produce requests on a follower that may be about to become the leader.
 //!
-//! The leader's connection has just broken off and nobody has been elected yet. To refuse now would send the client to
-//! a dead broker, or to a back-off longer than the election. So an append waits here, in the order of arrival, and is
-//! made before any other once this replica leads; when somebody else does, the refusal names them.
+//! After the leader's connection drops, rejecting a request would send the client to a dead broker or into a backoff
+//! longer than the election. Instead, appends are queued in arrival order and run first if this replica is elected. If
+//! another replica is elected, the error names the new leader.
 //!
-//! Invariants: what is parked is appended once or refused, and its client is told which; an idempotent producer's
-//! batches keep their order; the bytes are bounded.
-//! Absent on purpose: a clock. How long a client is held is for the API handler to decide.
+//! A parked append is either appended once or rejected, and its client gets the result. An idempotent producer's
+//! batches keep their order, and the queue size is bounded in bytes. The API handler enforces the timeout.
 
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::appends::Append;
+use super::appends::QueuedAppend;
 use super::post_unlock::PostUnlock;
-use super::producers::info_of;
-use super::state::{Partition, Role, State};
-use super::{NotLeaderReason, PartitionError, Produced};
+use super::producers::batch_info;
+use super::state::{Partition, PartitionInner, Role};
+use super::{AppendResult, NotLeaderReason, PartitionError};
 use crate::base::ids::{LeaderEpoch, NodeId};
-use crate::base::limits::PARKED_BYTES_MAX;
+use crate::base::limits::MAX_PARKED_BYTES;
 use crate::record::Batch;
 use crate::replica::leader::Acks;
-use crate::replica::producers::Verdict;
+use crate::replica::producers::BatchCheck;
 
-/// An append that waits for its partition to be led again. Dropping it takes it back.
-pub struct Parked {
+/// A handle to an append that is waiting for a leader election. Dropping the handle cancels the append.
+pub struct ParkedAppend {
     partition: Arc<Partition>,
-    number: u64,
-    outcome: oneshot::Receiver<Result<Produced, PartitionError>>,
+    id: u64,
+    outcome: oneshot::Receiver<Result<AppendResult, PartitionError>>,
 }
 
 impl Partition {
-    /// Whether a client should be held rather than refused: the leader may just have died, and nobody has taken over.
+    /// Returns whether the leader may have just failed, in which case requests should be parked instead of rejected.
     pub fn awaits_leader(&self) -> bool {
         self.leader().is_some_and(|(leader, _)| self.context.suspects.contains(leader, self.context.now()))
     }
 
-    /// Refuses a batch, for now, unless all that its producer has sent before it is known to be in the log.
-    pub fn check_in_turn(&self, batch: &Batch) -> Result<(), PartitionError> {
-        self.lock().check_in_turn(batch)
+    /// Rejects a batch with a retriable error unless all earlier batches of its producer are known to be in the log.
+    pub fn check_order(&self, batch: &Batch) -> Result<(), PartitionError> {
+        self.lock().check_order(batch)
     }
 
     /// Appends the batches once this replica leads, or at once if it already does.
-    pub fn park(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<Parked, PartitionError> {
-        self.within(|state, after| {
-            let (answer, outcome) = oneshot::channel();
-            state.parked.seen += 1;
-            let number = state.parked.seen;
+    pub fn park(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<ParkedAppend, PartitionError> {
+        self.with_state(|state, after| {
+            let (reply, outcome) = oneshot::channel();
+            state.parked.last_id += 1;
+            let id = state.parked.last_id;
             if matches!(state.role, Role::Leading(_)) {
-                let produced = state.produce_held(self, &mut batches, acks, after);
-                after.produced(answer, produced);
+                let result = state.produce_parked(self, &mut batches, acks, after);
+                after.reply_parked(reply, result);
             } else {
                 let bytes: usize = batches.iter().map(Batch::size).sum();
-                if state.parked.bytes + bytes > PARKED_BYTES_MAX {
+                if state.parked.bytes + bytes > MAX_PARKED_BYTES {
                     let (leader, reason) = (state.leader_hint, NotLeaderReason::TooManyParked);
                     return Err(PartitionError::NotLeader { leader, reason });
                 }
                 state.parked.bytes += bytes;
-                state.parked.waiting.push_back(Append { number, batches, acks, bytes, outcome: answer });
+                state.parked.queue.push_back(QueuedAppend { id, batches, acks, bytes, reply: reply });
             }
-            Ok(Parked { partition: Arc::clone(self), number, outcome })
+            Ok(ParkedAppend { partition: Arc::clone(self), id, outcome })
         })
     }
 }
 
-impl Parked {
-    /// Waits until the append is made or refused.
-    pub async fn outcome(&mut self) -> Result<Produced, PartitionError> {
+impl ParkedAppend {
+    /// Waits until the append completes or is rejected.
+    pub async fn outcome(&mut self) -> Result<AppendResult, PartitionError> {
         let removed = Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Removed });
         (&mut self.outcome).await.unwrap_or(removed)
     }
 
-    /// Waits no longer: what became of the append by now, or a refusal, after which it is never made.
-    pub fn give_up(mut self) -> Result<Produced, PartitionError> {
-        let leader = self.partition.take_back(self.number);
-        let late = Err(PartitionError::NotLeader { leader, reason: NotLeaderReason::NotInTime });
-        self.outcome.try_recv().unwrap_or(late)
+    /// Stops waiting. Returns the result if the append has finished; otherwise cancels it and returns an error.
+    pub fn cancel(mut self) -> Result<AppendResult, PartitionError> {
+        let leader = self.partition.cancel_parked(self.id);
+        let timed_out = Err(PartitionError::NotLeader { leader, reason: NotLeaderReason::TimedOut });
+        self.outcome.try_recv().unwrap_or(timed_out)
     }
 }
 
-impl Drop for Parked {
+impl Drop for ParkedAppend {
     fn drop(&mut self) {
-        self.partition.take_back(self.number);
+        self.partition.cancel_parked(self.id);
     }
 }
 
 impl Partition {
-    /// Takes an append back if it still waits; says who leads.
-    fn take_back(&self, number: u64) -> Option<(NodeId, LeaderEpoch)> {
+    /// Removes a parked append if it is still queued, and returns the current leader if known.
+    fn cancel_parked(&self, id: u64) -> Option<(NodeId, LeaderEpoch)> {
         let mut state = self.lock();
-        if let Some(at) = state.parked.waiting.iter().position(|append| append.number == number)
-            && let Some(append) = state.parked.waiting.remove(at)
+        if let Some(at) = state.parked.queue.iter().position(|append| append.id == id)
+            && let Some(append) = state.parked.queue.remove(at)
         {
             state.parked.bytes -= append.bytes;
         }
@@ -98,49 +97,52 @@ impl Partition {
     }
 }
 
-impl State {
-    /// This replica leads: what waited for it comes first.
+impl PartitionInner {
+    /// Appends the parked batches after this replica becomes the leader, ahead of any new request.
     pub(super) fn append_parked(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        for Append { mut batches, acks, outcome, .. } in std::mem::take(&mut self.parked.waiting) {
-            let produced = self.produce_held(partition, &mut batches, acks, after);
-            after.produced(outcome, produced);
+        for QueuedAppend { mut batches, acks, reply: outcome, .. } in std::mem::take(&mut self.parked.queue) {
+            let result = self.produce_parked(partition, &mut batches, acks, after);
+            after.reply_parked(outcome, result);
         }
         self.parked.bytes = 0;
-        self.tell_readers(after);
+        self.wake_readers(after);
     }
 
-    fn produce_held(
+    fn produce_parked(
         &mut self,
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
         after: &mut PostUnlock,
-    ) -> Result<Produced, PartitionError> {
-        batches.first().map_or(Ok(()), |batch| self.check_in_turn(batch))?;
+    ) -> Result<AppendResult, PartitionError> {
+        batches.first().map_or(Ok(()), |batch| self.check_order(batch))?;
         self.produce(partition, batches, acks, after)
     }
 
-    /// Refuses a batch that may come before earlier ones of its producer. Those may have found no room to wait in, or
-    /// have been appended by the leader that has stopped, and not have come here: their producer will send them again.
-    /// If nothing is known of a producer, any sequence would be taken for its first, and those before it refused for
-    /// good. A producer that has only been forgotten sends its batch again, too, and finds the leader.
-    pub(super) fn check_in_turn(&self, batch: &Batch) -> Result<(), PartitionError> {
-        let (header, committed) = (batch.header(), self.role.leading(self.leader_hint)?.high_watermark());
-        let verdict = self.producers.check(&[info_of(batch)], committed);
-        let is_unknown = header.has_producer() && header.base_sequence > 0 && !self.producers.knows(header.producer_id);
-        if is_unknown || matches!(verdict, Verdict::OutOfOrderSequence { .. }) {
-            return Err(PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Overtaking });
+    /// Rejects a batch that could overtake earlier batches of its producer.
+    ///
+    /// Earlier batches may not have fit in the parking queue, or the old leader may not have replicated them, so the
+    /// producer will retry them. For an unknown producer, any sequence would be accepted as the first, and the earlier
+    /// batches would then be rejected permanently. A producer whose state has merely expired also retries, and then
+    /// finds the leader.
+    pub(super) fn check_order(&self, batch: &Batch) -> Result<(), PartitionError> {
+        let (header, committed) = (batch.header(), self.role.as_leader(self.leader_hint)?.high_watermark());
+        let verdict = self.producers.check(&[batch_info(batch)], committed);
+        let is_unknown =
+            header.has_producer() && header.base_sequence > 0 && !self.producers.contains(header.producer_id);
+        if is_unknown || matches!(verdict, BatchCheck::OutOfOrderSequence { .. }) {
+            return Err(PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::OutOfOrder });
         }
         Ok(())
     }
 
     /// Rejects the parked appends, because this replica has not become the leader.
-    pub(super) fn refuse_parked(&mut self, after: &mut PostUnlock) {
-        let Err(refusal) = self.role.leading(self.leader_hint).map(drop) else { return };
-        for Append { outcome, .. } in std::mem::take(&mut self.parked.waiting) {
-            after.produced(outcome, Err(refusal.clone()));
+    pub(super) fn reject_parked(&mut self, after: &mut PostUnlock) {
+        let Err(error) = self.role.as_leader(self.leader_hint).map(drop) else { return };
+        for QueuedAppend { reply: outcome, .. } in std::mem::take(&mut self.parked.queue) {
+            after.reply_parked(outcome, Err(error.clone()));
         }
         self.parked.bytes = 0;
-        self.tell_readers(after);
+        self.wake_readers(after);
     }
 }

@@ -1,43 +1,43 @@
-//! What is done after a partition's lock was released: answers, wake-ups, effects.
+//! Defers responses, wake-ups and effects until the partition lock is released.
 
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
 use super::PartitionError;
-use super::appends::Produced;
+use super::appends::AppendResult;
 use super::effects::{PartitionEffect, PartitionEffects};
-use super::state::{LaneQueue, Partition};
+use super::state::{Partition, SendQueue};
 use super::watch::{Watch, Watches};
 use crate::replica::StreamId;
 
-/// A producer that waits.
-type Writer = oneshot::Sender<Result<(), PartitionError>>;
+/// The reply channel of a request that is waiting for replication.
+type CommitSender = oneshot::Sender<Result<(), PartitionError>>;
 
-/// A producer whose append was parked.
-type Appender = oneshot::Sender<Result<Produced, PartitionError>>;
+/// The reply channel of a parked append.
+type AppendSender = oneshot::Sender<Result<AppendResult, PartitionError>>;
 
-/// Gathered under the lock, carried out after it. Empty lists cost nothing.
+/// Actions collected under the partition lock, to run after it is released. Empty lists do not allocate.
 #[derive(Default)]
 pub(super) struct PostUnlock {
-    answers: Vec<(Writer, Result<(), PartitionError>)>,
-    appends: Vec<(Appender, Result<Produced, PartitionError>)>,
+    replies: Vec<(CommitSender, Result<(), PartitionError>)>,
+    appends: Vec<(AppendSender, Result<AppendResult, PartitionError>)>,
     watches: Vec<Arc<Watch>>,
-    lanes: Vec<(Arc<LaneQueue>, StreamId, Arc<Partition>)>,
+    streams: Vec<(Arc<SendQueue>, StreamId, Arc<Partition>)>,
     effects: Vec<PartitionEffect>,
 }
 
 impl PostUnlock {
-    pub(super) fn answer(&mut self, writer: Writer, answer: Result<(), PartitionError>) {
-        self.answers.push((writer, answer));
+    pub(super) fn reply(&mut self, sender: CommitSender, reply: Result<(), PartitionError>) {
+        self.replies.push((sender, reply));
     }
 
-    pub(super) fn produced(&mut self, appender: Appender, outcome: Result<Produced, PartitionError>) {
-        self.appends.push((appender, outcome));
+    pub(super) fn reply_parked(&mut self, sender: AppendSender, outcome: Result<AppendResult, PartitionError>) {
+        self.appends.push((sender, outcome));
     }
 
-    /// A reader has news of this partition.
-    pub(super) fn tell(&mut self, watch: Arc<Watch>) {
+    /// Queues a reader's watch to be fired.
+    pub(super) fn wake(&mut self, watch: Arc<Watch>) {
         self.watches.push(watch);
     }
 
@@ -45,31 +45,31 @@ impl PostUnlock {
         self.effects.push(effect);
     }
 
-    pub(super) fn want_room(&mut self, partition: &Arc<Partition>, wants_room: &mut bool) {
-        if !std::mem::replace(wants_room, true) {
+    pub(super) fn report_disk_full(&mut self, partition: &Arc<Partition>, is_disk_full: &mut bool) {
+        if !std::mem::replace(is_disk_full, true) {
             self.effect(PartitionEffect::DiskFull(Arc::clone(partition)));
         }
     }
 
-    pub(super) fn refuse(&mut self, stream: StreamId) {
-        self.effects.push(PartitionEffect::RefuseStream(stream));
+    pub(super) fn reject_stream(&mut self, stream: StreamId) {
+        self.effects.push(PartitionEffect::RejectStream(stream));
     }
 
-    /// There is something to send on this stream.
-    pub(super) fn send_on(&mut self, lane: Arc<LaneQueue>, stream: StreamId, partition: &Arc<Partition>) {
-        self.lanes.push((lane, stream, Arc::clone(partition)));
+    /// Queues a notification that `stream` has data to send.
+    pub(super) fn enqueue_stream(&mut self, queue: Arc<SendQueue>, stream: StreamId, partition: &Arc<Partition>) {
+        self.streams.push((queue, stream, Arc::clone(partition)));
     }
 
-    pub(super) fn carry_out(self, effects: &PartitionEffects) {
-        for (lane, stream, partition) in self.lanes {
-            lane.push(stream, partition);
+    pub(super) fn run(self, effects: &PartitionEffects) {
+        for (queue, stream, partition) in self.streams {
+            queue.push(stream, partition);
         }
-        for (writer, answer) in self.answers {
-            // A client that has gone away waits for nothing.
-            drop(writer.send(answer));
+        for (sender, result) in self.replies {
+            // The send fails only if the client has stopped waiting.
+            drop(sender.send(result));
         }
-        for (appender, outcome) in self.appends {
-            drop(appender.send(outcome));
+        for (sender, outcome) in self.appends {
+            drop(sender.send(outcome));
         }
         self.watches.iter().for_each(|watch| watch.fire());
         if !self.effects.is_empty() {
@@ -79,8 +79,8 @@ impl PostUnlock {
 }
 
 impl Watches {
-    /// Has every reader that watches told that there is news.
+    /// Schedules all armed watches to fire after the partition lock is released.
     pub(super) fn fire(&mut self, after: &mut PostUnlock) {
-        self.take().for_each(|watch| after.tell(watch));
+        self.take().for_each(|watch| after.wake(watch));
     }
 }

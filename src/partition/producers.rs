@@ -1,39 +1,38 @@
-//! Producers' sequences, converted between the core that checks them (`replica/producers.rs`) and the log that stores
-//! them.
+//! Converts idempotent producer state between its validator (`replica/producers.rs`) and the log that stores it.
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
-use crate::base::limits::PRODUCERS_PER_PARTITION_MAX;
+use crate::base::limits::MAX_PRODUCERS_PER_PARTITION;
 use crate::base::mutants::Mutant;
-use crate::log::{ProducerEntry, Visitor};
+use crate::log::{ProducerEntry, ProducerVisitor};
 use crate::record::{AbortedTransaction, Batch, BatchHeader, EndTxnMarker, NO_SEQUENCE};
-use crate::replica::producers::{BatchInfo, ProducerRow, Producers, Rollback, Sequence, Stamp};
+use crate::replica::producers::{BatchInfo, ProducerRow, ProducerStamp, Producers, Rollback, Sequence};
 
 use super::moment::Moment;
-use super::state::{Partition, Role, State};
+use super::state::{Partition, PartitionInner, Role};
 
 impl Partition {
-    /// The producers that this replica remembers, each with its last batch, by id.
+    /// Returns the last batch of each known producer, ordered by producer id.
     pub fn active_producers(&self) -> Vec<ProducerRow> {
         let state = self.lock();
         let mut rows = state.producers.export();
-        rows.reverse(); // of a producer's batches the newest first, which is the one that stays
+        rows.reverse(); // newest batch first, so that dedup keeps it
         rows.dedup_by_key(|row| row.producer_id);
         rows.reverse();
         rows
     }
 }
 
-/// What the core checks of a batch.
-pub(super) fn info_of(batch: &Batch) -> BatchInfo {
-    info_of_header(batch.header(), EndTxnMarker::of(batch))
+/// Extracts the batch fields that producer validation needs.
+pub(super) fn batch_info(batch: &Batch) -> BatchInfo {
+    header_info(batch.header(), EndTxnMarker::from_batch(batch))
 }
 
-fn info_of_header(header: &BatchHeader, marker: Option<EndTxnMarker>) -> BatchInfo {
+fn header_info(header: &BatchHeader, marker: Option<EndTxnMarker>) -> BatchInfo {
     BatchInfo {
         base_offset: header.base_offset,
         last_offset_delta: header.last_offset_delta,
-        stamp: header.has_producer().then_some(Stamp {
+        stamp: header.has_producer().then_some(ProducerStamp {
             id: header.producer_id,
             epoch: header.producer_epoch,
             first_sequence: (header.base_sequence != NO_SEQUENCE).then_some(Sequence(header.base_sequence)),
@@ -45,86 +44,86 @@ fn info_of_header(header: &BatchHeader, marker: Option<EndTxnMarker>) -> BatchIn
     }
 }
 
-/// Gathers what a log says about producers while it is opened (R14: before the first produce is taken).
-pub struct ProducersFound {
+/// A log visitor that rebuilds producer state during recovery, before the first produce is accepted (R14).
+pub struct ProducerLoader {
     pub producers: Producers,
     moment: Moment,
 }
 
-impl ProducersFound {
+impl ProducerLoader {
     pub fn new(moment: Moment) -> Self {
-        Self { producers: Producers::new(PRODUCERS_PER_PARTITION_MAX), moment }
+        Self { producers: Producers::new(MAX_PRODUCERS_PER_PARTITION), moment }
     }
 }
 
-impl Visitor for ProducersFound {
-    fn producers(&mut self, at: Offset, entries: Vec<ProducerEntry>) {
-        self.producers.import_from(at);
+impl ProducerVisitor for ProducerLoader {
+    fn visit_snapshot(&mut self, at: Offset, entries: Vec<ProducerEntry>) {
+        self.producers.begin_import(at);
         for entry in entries {
-            self.producers.import(&row_of(&entry), self.moment.of(entry.timestamp));
+            self.producers.import(&entry_to_row(&entry), self.moment.to_monotonic(entry.timestamp));
         }
     }
 
-    fn batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction> {
-        // No high watermark is known yet; nothing is expired before one is.
-        self.producers.record(&info_of_header(header, marker), Offset(0), self.moment.of(header.max_timestamp))
+    fn visit_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction> {
+        // The high watermark is not known yet, and no producer is expired until it is.
+        self.producers.record(&header_info(header, marker), Offset(0), self.moment.to_monotonic(header.max_timestamp))
     }
 }
 
-impl State {
-    /// Notes whose batches were appended, and which transactions were given up with them. `committed` is how far the
-    /// leader knows the log to be committed.
+impl PartitionInner {
+    /// Updates producer state and the aborted transaction index after an append. `committed` is the leader's high
+    /// watermark.
     pub(super) fn record_producers(&mut self, batches: &[Batch], committed: Offset, moment: Moment) {
-        if matches!(self.role, Role::Following(_)) && Mutant::ProducersForgotten.lives() {
+        if matches!(self.role, Role::Following(_)) && Mutant::ProducersForgotten.is_enabled() {
             return;
         }
         let high_watermark = self.role.high_watermark();
         for batch in batches {
-            // What is not committed yet was appended just now, whatever its producer says of the time.
+            // An uncommitted batch was appended just now, so ignore the producer's timestamp.
             let is_new = batch.header().last_offset() >= committed;
-            let at = if is_new { moment.now } else { moment.of(batch.header().max_timestamp) };
-            let info = info_of(batch);
+            let at = if is_new { moment.now } else { moment.to_monotonic(batch.header().max_timestamp) };
+            let info = batch_info(batch);
             let aborted = self.producers.record(&info, high_watermark, at);
             if let Some(Err(error)) = aborted.map(|transaction| self.log.add_aborted(transaction)) {
-                tracing::error!(event = "log.failed", %error, "an aborted transaction could not be noted");
+                tracing::error!(event = "log.failed", %error, "failed to record an aborted transaction");
             }
             if let Some(stamp) = info.stamp.filter(|_| info.is_transactional) {
-                self.verifications.forget(stamp.id);
+                self.verifications.remove(stamp.id);
             }
         }
     }
 
     /// Writes a producer snapshot at the log end. A failure only makes the next recovery longer.
-    pub(super) fn keep_snapshot(&mut self) {
-        self.keep_snapshot_at(self.log.log_end());
+    pub(super) fn write_snapshot(&mut self) {
+        self.write_snapshot_at(self.log.log_end());
     }
 
     /// Writes a producer snapshot at `offset`, the first offset that `record_producers` has not seen.
-    pub(super) fn keep_snapshot_at(&mut self, offset: Offset) {
-        let entries: Vec<ProducerEntry> = self.producers.export().into_iter().map(entry_of).collect();
+    pub(super) fn write_snapshot_at(&mut self, offset: Offset) {
+        let entries: Vec<ProducerEntry> = self.producers.export().into_iter().map(row_to_entry).collect();
         if let Err(error) = self.log.write_snapshot_at(offset, &entries)
             && !error.is_retriable()
         {
-            tracing::warn!(event = "log.snapshot_failed", %error, "a producer snapshot could not be written");
+            tracing::warn!(event = "log.snapshot_failed", %error, "failed to write a producer snapshot");
         }
     }
 
-    /// The log was cut to end at `end`: so is what is known of producers.
+    /// Rolls producer state back after the log was truncated to `end`.
     pub(super) fn roll_back_producers(&mut self, end: Offset, moment: Moment) {
         if self.producers.truncate_to(end) == Rollback::RebuildNeeded {
-            let mut found = ProducersFound::new(moment);
-            match self.log.visit_producers(&mut found) {
+            let mut loader = ProducerLoader::new(moment);
+            match self.log.visit_producers(&mut loader) {
                 Ok(()) => {
-                    self.producers = found.producers;
+                    self.producers = loader.producers;
                     self.producers.on_high_watermark(self.role.high_watermark());
                 }
-                Err(error) => self.log.fail(&error), // sequences that are not known must not be judged by
+                Err(error) => self.log.fail(&error), // sequences cannot be validated against incomplete state
             }
         }
     }
 }
 
-fn row_of(entry: &ProducerEntry) -> ProducerRow {
+fn entry_to_row(entry: &ProducerEntry) -> ProducerRow {
     ProducerRow {
         producer_id: entry.id,
         producer_epoch: entry.epoch,
@@ -137,7 +136,7 @@ fn row_of(entry: &ProducerEntry) -> ProducerRow {
     }
 }
 
-fn entry_of(row: ProducerRow) -> ProducerEntry {
+fn row_to_entry(row: ProducerRow) -> ProducerEntry {
     ProducerEntry {
         id: row.producer_id,
         epoch: row.producer_epoch,
@@ -157,20 +156,20 @@ mod tests {
     use crate::base::time::Millis;
     use crate::record::BatchBuilder;
 
-    /// After a crash nothing tells how much of a log is committed. A partition that many short-lived producers have
-    /// written to must not take for ever to open because of that, nor remember all of them.
+    /// The high watermark is unknown after a crash. Even so, recovering a log with many short-lived producers must be
+    /// fast and must not keep all of them in memory.
     #[test]
-    fn recovery_remembers_as_many_producers_as_a_running_partition() {
-        let mut found = ProducersFound::new(Moment { now: Millis(1_000_000), wall: WallMillis(0) });
+    fn recovery_respects_the_producer_limit() {
+        let mut loader = ProducerLoader::new(Moment { now: Millis(1_000_000), wall: WallMillis(0) });
         let sample = BatchBuilder::new().record(WallMillis(0), None, None, &[]).build();
         for number in 0..15_000 {
             let mut header = *sample.header();
             header.base_offset = Offset(number);
             (header.producer_id, header.producer_epoch, header.base_sequence) =
                 (ProducerId(number), ProducerEpoch(0), 0);
-            found.batch(&header, None);
+            loader.visit_batch(&header, None);
         }
-        let (known, most) = (found.producers.len(), PRODUCERS_PER_PARTITION_MAX);
-        assert!((most..=most + most / 10).contains(&known), "{known} producers are remembered");
+        let (count, max) = (loader.producers.len(), MAX_PRODUCERS_PER_PARTITION);
+        assert!((max..=max + max / 10).contains(&count), "recovery kept {count} producers");
     }
 }

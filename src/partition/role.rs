@@ -1,66 +1,65 @@
-//! How a partition changes its role, and learns what concerns it.
+//! Switches a partition between the leader and follower roles, and applies metadata and timer events to it.
 
 use std::sync::Arc;
 
 use super::effects::PartitionEffect;
 use super::post_unlock::PostUnlock;
-use super::state::{Deleter, FollowerState, LeaderState, Partition, Role, State};
+use super::state::{DeleteWaiter, FollowerState, LeaderState, Partition, PartitionInner, Role};
 use super::{NotLeaderReason, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::time::Millis;
 use crate::config::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::follower::{Follower, FollowerEffects, Leadership};
-use crate::replica::isr::{Outcome, Proposal, Standing};
-use crate::replica::leader::{Assignment, Leader, LeaderEffects};
+use crate::replica::isr::{BrokerStatus, IsrProposal, ProposalOutcome};
+use crate::replica::leader::{Leader, LeaderAssignment, LeaderEffects};
 
-/// What metadata says that a replica is to do.
+/// The role that the cluster metadata assigns to a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TargetRole {
-    Lead(Assignment),
+    Lead(LeaderAssignment),
     Follow(Leadership),
-    /// There is no leader.
+    /// The partition has no leader.
     Wait,
 }
 
 impl Partition {
-    /// Runs `act` under the lock, and carries out what follows from it after the lock was released.
-    pub(super) fn within<T>(self: &Arc<Self>, act: impl FnOnce(&mut State, &mut PostUnlock) -> T) -> T {
+    /// Runs `act` under the partition lock, then runs the deferred actions after releasing the lock.
+    pub(super) fn with_state<T>(self: &Arc<Self>, act: impl FnOnce(&mut PartitionInner, &mut PostUnlock) -> T) -> T {
         let mut after = PostUnlock::default();
         let result = {
             let mut state = self.lock();
             let result = act(&mut state, &mut after);
-            state.settle(self, &mut after);
+            state.run_effects(self, &mut after);
             result
         };
-        after.carry_out(&self.context.effects);
+        after.run(&self.context.effects);
         result
     }
 
-    /// Takes up the role that metadata assigns. Calling it again with the same role changes nothing.
+    /// Switches to the role that the metadata assigns. Applying the same role again has no effect.
     pub fn apply_role(self: &Arc<Self>, target_role: &TargetRole) -> Result<(), PartitionError> {
-        let _no_other_change = self.hold_role();
-        self.within(|state, after| state.apply_role(self, target_role, after))
+        let _role_guard = self.lock_role();
+        self.with_state(|state, after| state.apply_role(self, target_role, after))
     }
 
-    /// The topic's settings have changed, and perhaps the role with them. Both are taken up at once, or a leader could
-    /// go by the settings of one moment and the ISR of another.
+    /// Applies new topic settings and the role atomically, so that a leader never combines settings and an ISR from
+    /// different metadata versions.
     pub fn configure(
         self: &Arc<Self>,
         settings: TopicSettings,
         target_role: &TargetRole,
     ) -> Result<(), PartitionError> {
-        let _no_other_change = self.hold_role();
-        self.within(|state, after| {
+        let _role_guard = self.lock_role();
+        self.with_state(|state, after| {
             state.settings = settings;
             state.log.set_options(settings.log);
-            state.upkeep_when_due(self, after);
+            state.request_maintenance(self, after);
             state.apply_role(self, target_role, after)
         })
     }
 
-    /// This node no longer has a replica here, and the files are about to go; or the log has failed, and they stay as
-    /// they are. From now on this value changes nothing on the disk, even where it is still in use: a new partition may
-    /// soon have the same folder name.
+    /// Stops all disk writes, because the replica is being deleted or its log has failed. This also covers remaining
+    /// references to this partition, since a new partition may soon reuse the directory name.
     pub fn mark_removed(&self) {
         self.lock().log.mark_removed();
     }
@@ -69,22 +68,22 @@ impl Partition {
         self.lock().log.is_removed()
     }
 
-    /// Metadata tells something new of a fellow broker.
-    pub fn on_broker_changed(self: &Arc<Self>, id: NodeId, standing: Standing) {
+    /// Notifies the leader state machine that the status of broker `id` changed in the metadata.
+    pub fn on_broker_changed(self: &Arc<Self>, id: NodeId, status: BrokerStatus) {
         let now = self.context.now();
-        self.within(|state, _| {
+        self.with_state(|state, _| {
             if let Role::Leading(leader) = &mut state.role {
-                leader.core.on_broker_changed(id, standing, now, &mut leader.effects);
+                leader.core.on_broker_changed(id, status, now, &mut leader.effects);
             }
         });
     }
 
-    /// The time of a [`PartitionEffect::WakeAt`] has come.
+    /// Handles the timer set by a [`PartitionEffect::WakeAt`].
     pub fn tick(self: &Arc<Self>) {
         let now = self.context.now();
-        self.within(|state, after| {
+        self.with_state(|state, after| {
             if state.maintenance.flush_at.is_some_and(|at| at <= now) {
-                state.flush_when_due(self, after);
+                state.request_flush(self, after);
             }
             if let Role::Leading(leader) = &mut state.role {
                 leader.core.tick(now, &mut leader.effects);
@@ -92,10 +91,10 @@ impl Partition {
         });
     }
 
-    /// What became of a [`PartitionEffect::Propose`].
-    pub fn on_proposal_outcome(self: &Arc<Self>, proposal: &Proposal, outcome: Outcome) {
+    /// Passes the result of a [`PartitionEffect::Propose`] to the leader state machine.
+    pub fn on_proposal_outcome(self: &Arc<Self>, proposal: &IsrProposal, outcome: ProposalOutcome) {
         let now = self.context.now();
-        self.within(|state, _| {
+        self.with_state(|state, _| {
             if let Role::Leading(leader) = &mut state.role {
                 leader.core.on_proposal_outcome(proposal, outcome, now, &mut leader.effects);
             }
@@ -108,9 +107,9 @@ impl Role {
         Self::Following(FollowerState { core, effects: FollowerEffects::new() })
     }
 
-    /// The leader's core, for what only a leader does. `leader` is who leads, as far as it is known.
-    pub(super) fn leading(&self, leader: Option<(NodeId, LeaderEpoch)>) -> Result<&Leader, PartitionError> {
-        let reason = if leader.is_some() { NotLeaderReason::Follows } else { NotLeaderReason::NoLeader };
+    /// Returns the leader state machine, or a `NotLeader` error that carries `leader` as a hint for the client.
+    pub(super) fn as_leader(&self, leader: Option<(NodeId, LeaderEpoch)>) -> Result<&Leader, PartitionError> {
+        let reason = if leader.is_some() { NotLeaderReason::Follower } else { NotLeaderReason::NoLeader };
         match self {
             Self::Leading(leading) => Ok(&leading.core),
             _ => Err(PartitionError::NotLeader { leader, reason }),
@@ -121,12 +120,12 @@ impl Role {
         match self {
             Self::Leading(leader) => leader.core.high_watermark(),
             Self::Following(follower) => follower.core.high_watermark(),
-            Self::Changing => unreachable!("a role changes hands within one call"),
+            Self::Changing => unreachable!("a role change must complete within one call"),
         }
     }
 }
 
-impl State {
+impl PartitionInner {
     fn apply_role(
         &mut self,
         partition: &Arc<Partition>,
@@ -136,42 +135,43 @@ impl State {
         let (context, now) = (&partition.context, partition.context.now());
         match target_role {
             TargetRole::Lead(assignment) => {
-                self.enter_upkeep(partition, after);
-                self.lead(context.me, assignment, now, after)?;
+                self.mark_used(partition, after);
+                self.become_leader(context.me, assignment, now, after)?;
                 self.append_parked(partition, after);
             }
             TargetRole::Follow(leadership) => {
                 if !self.producers.is_empty() {
-                    self.enter_upkeep(partition, after); // which forgets them in time
+                    self.mark_used(partition, after); // maintenance expires idle producers
                 }
                 self.leader_hint = Some((leadership.leader, leadership.leader_epoch));
                 if self.step_down(after) {
-                    self.wants_room = false; // what it could not append is not what it has to copy
+                    self.is_disk_full = false; // a failed leader append must not block replication
                 }
-                // A commit of offsets that is refused comes again, after later ones that the next leader has too.
+                // Keep offset commits waiting for their outcome. A rejected commit would be retried, and could
+                // overwrite later commits that the new leader already has.
                 let awaits_outcome = *partition.name == *CONSUMER_OFFSETS.name && context.lease.is_held(now);
                 if !awaits_outcome {
-                    self.refuse_writers(after);
+                    self.fail_commit_waiters(after);
                 }
                 let follower = self.follower();
                 follower.core.follow(*leadership, &mut follower.effects);
-                self.refuse_parked(after);
+                self.reject_parked(after);
             }
             TargetRole::Wait => {
                 self.leader_hint = None;
                 self.resign(after);
                 self.follower().core.detach();
-                self.refuse_parked(after);
+                self.reject_parked(after);
             }
         }
-        self.flush_if_promised(partition, after);
+        self.flush_if_required(partition, after);
         Ok(())
     }
 
-    pub(super) fn lead(
+    pub(super) fn become_leader(
         &mut self,
         me: NodeId,
-        assignment: &Assignment,
+        assignment: &LeaderAssignment,
         now: Millis,
         after: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
@@ -181,67 +181,69 @@ impl State {
                 leader.core.on_partition_changed(assignment, self.settings.policy, now, &mut leader.effects);
                 return Ok(());
             }
-            // Whoever waits for a commit goes on to wait: the log stays as it is.
+            // Producers keep waiting for their commits, because the log is unchanged in the new epoch.
             self.step_down(after);
         }
-        // R14: the epoch begins where the log ends, before anything is taken in it.
+        // R14: record the new epoch at the log end offset before accepting any append.
         self.log.begin_epoch(assignment.leader_epoch)?;
         self.log.store_epochs_if_needed(self.role.high_watermark());
         let Role::Following(follower) = std::mem::replace(&mut self.role, Role::Changing) else {
-            unreachable!("a replica that does not lead follows")
+            unreachable!("a replica that is not the leader must be a follower")
         };
         let mut effects = LeaderEffects::new();
         let core = follower.core.lead(me, assignment, self.settings.policy, now, &mut effects);
-        self.role = Role::Leading(LeaderState { core, effects, streams: Vec::new(), deleters: Vec::new() });
+        self.role = Role::Leading(LeaderState { core, effects, streams: Vec::new(), delete_waiters: Vec::new() });
         Ok(())
     }
 
-    /// Stops leading, if it did, and refuses the producers that wait for a commit.
+    /// Steps down if this replica is the leader, and fails the produce requests that are waiting for a commit.
     pub(super) fn resign(&mut self, after: &mut PostUnlock) {
         self.step_down(after);
-        self.refuse_writers(after);
+        self.fail_commit_waiters(after);
     }
 
-    /// Stops leading; says whether it did. What was appended and is not committed yet may be committed by the next
-    /// leader, of which a replica that follows it learns.
+    /// Switches from leader to follower, and returns whether this replica was the leader. The next leader may still
+    /// commit its uncommitted records, which this replica then learns as a follower.
     pub(super) fn step_down(&mut self, after: &mut PostUnlock) -> bool {
         if !matches!(self.role, Role::Leading(_)) {
             return false;
         }
-        let Role::Leading(leader) = std::mem::replace(&mut self.role, Role::Changing) else { unreachable!("checked") };
+        let Role::Leading(leader) = std::mem::replace(&mut self.role, Role::Changing) else {
+            unreachable!("the role was checked above")
+        };
         self.role = Role::follower(leader.core.resign());
-        let resigned = self.resigned();
-        for Deleter { done, .. } in leader.deleters {
-            after.answer(done, Err(resigned.clone()));
+        let error = self.resigned_error();
+        for DeleteWaiter { done, .. } in leader.delete_waiters {
+            after.reply(done, Err(error.clone()));
         }
-        self.tell_readers(after);
-        leader.streams.iter().for_each(|stream| after.refuse(stream.id));
+        self.wake_readers(after);
+        leader.streams.iter().for_each(|stream| after.reject_stream(stream.id));
         true
     }
 
-    /// Refuses the producers that wait for a commit, so that they look for the leader elsewhere.
-    pub(super) fn refuse_writers(&mut self, after: &mut PostUnlock) {
-        let resigned = self.resigned();
-        self.writers.drain(|writer| after.answer(writer, Err(resigned.clone())));
+    /// Fails the produce requests that are waiting for a commit, so that their clients look for the new leader.
+    pub(super) fn fail_commit_waiters(&mut self, after: &mut PostUnlock) {
+        let error = self.resigned_error();
+        self.commit_waiters.drain(|waiter| after.reply(waiter, Err(error.clone())));
     }
 
-    pub(super) fn resigned(&self) -> PartitionError {
+    pub(super) fn resigned_error(&self) -> PartitionError {
         PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Resigned }
     }
 
-    /// Carries out the effects of the cores, and notes in `after` what has to wait until the lock is released.
-    pub(super) fn settle(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        self.settle_leading(partition, after);
-        self.settle_following(partition, after);
-        self.answer_deleters(after);
+    /// Runs the state machine's pending effects, and defers to `after` those that must not run under the lock.
+    pub(super) fn run_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        self.run_leader_effects(partition, after);
+        self.run_follower_effects(partition, after);
+        self.complete_deletions(after);
         self.report_failed_log(partition, after);
     }
 
-    /// Another replica is to lead instead of one whose log takes no more calls, whatever it failed by.
+    /// Reports a failed log once, whatever the cause, so that another replica becomes the leader.
     fn report_failed_log(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        if let Some(cause) = self.log.why_failed().filter(|_| !self.is_given_up) {
+        if let Some(cause) = self.log.failure_reason().filter(|_| !self.failure_reported) {
             after.effect(PartitionEffect::LogFailed(Arc::clone(partition), Arc::clone(cause)));
-            self.is_given_up = true;
+            self.failure_reported = true;
         }
     }
 }

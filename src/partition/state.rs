@@ -1,4 +1,4 @@
-//! What a partition is: its log, its role, and who waits for it.
+//! Defines [`Partition`] and the state behind its lock: the log, the replica's role and the waiting requests.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::appends::ParkedAppends;
 use super::context::BrokerContext;
-use super::offers::Offers;
+use super::offers::ReadyQueue;
 use super::tail_memory::TailShare;
 use super::traffic::Traffic;
 use super::watch::Watches;
@@ -16,130 +16,129 @@ use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, Topi
 use crate::base::time::Millis;
 use crate::log::Log;
 use crate::replica::epochs::{EpochEnd, EpochLookup};
-use crate::replica::follower::{Follower, FollowerEffects, Marks};
+use crate::replica::follower::{Follower, FollowerEffects, Watermarks};
 use crate::replica::leader::{Leader, LeaderEffects};
 use crate::replica::producers::Producers;
 use crate::replica::verifications::Verifications;
 use crate::replica::waiters::ProduceWaiters;
-use crate::replica::{LogEnds, StreamId};
+use crate::replica::{LogOffsets, StreamId};
 
-/// The partitions with something to send on one connection to a follower.
-pub type LaneQueue = Offers<Arc<Partition>>;
+/// The queue of partitions with data to send on one follower connection.
+pub type SendQueue = ReadyQueue<Arc<Partition>>;
 
-/// A partition that this node has a replica of.
+/// A partition replica hosted on this broker.
 pub struct Partition {
     pub topic: TopicId,
     pub name: Arc<str>,
     pub index: PartitionIndex,
-    /// Where its log lies.
-    pub folder: PathBuf,
+    /// The directory that holds the partition's log.
+    pub dir: PathBuf,
     pub traffic: Arc<Traffic>,
     pub(super) context: Arc<BrokerContext>,
-    pub(super) state: Mutex<State>,
-    /// Held while the role changes, and while the log is started over: then, for a moment, its checkpoints speak of a
-    /// log that only a follower may have. Taken before `state`.
-    role_changes: Mutex<()>,
+    pub(super) state: Mutex<PartitionInner>,
+    /// A lock held during role changes and log resets, because a reset briefly leaves checkpoints that are only valid
+    /// for a follower. Must be acquired before `state`.
+    role_lock: Mutex<()>,
 }
 
-/// All that the lock protects.
-pub(super) struct State {
+/// The mutable state of a partition, protected by the partition lock.
+pub(super) struct PartitionInner {
     pub(super) log: Log,
     pub(super) tail: TailShare,
     pub(super) role: Role,
     pub(super) settings: TopicSettings,
     pub(super) producers: Producers,
     pub(super) verifications: Verifications,
-    /// Producers that wait for the high watermark.
-    pub(super) writers: ProduceWaiters<oneshot::Sender<Result<(), PartitionError>>>,
-    /// Appends that wait for this replica to lead.
+    /// The produce requests that are waiting for the high watermark to pass their records.
+    pub(super) commit_waiters: ProduceWaiters<oneshot::Sender<Result<(), PartitionError>>>,
+    /// The appends that are waiting for this replica to become the leader.
     pub(super) parked: ParkedAppends,
-    /// Consumers that want to know when there is something new.
+    /// The watches of readers that are waiting for the high watermark to advance.
     pub(super) watches: Watches,
-    /// Those of them that read only what is settled, and wait behind an open transaction.
-    pub(super) held_up: Watches,
-    pub(super) maintenance: Maintenance,
-    /// Something could not be appended for want of room. A replica that follows does not ask for it again before there
-    /// is some.
-    pub(super) wants_room: bool,
-    /// The broker was told that the log has failed, or that its whole log dir has.
-    pub(super) is_given_up: bool,
-    /// How often records were cut off its end: who has read some has to begin again.
+    /// The watches of `read_committed` consumers that are blocked by an open transaction.
+    pub(super) txn_watches: Watches,
+    pub(super) maintenance: MaintenanceState,
+    /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
+    pub(super) is_disk_full: bool,
+    /// Set once the failure of this log or its log directory has been reported to the broker.
+    pub(super) failure_reported: bool,
+    /// The number of log truncations. A reader that replays the log must restart when this changes.
     pub(super) truncations: u64,
-    /// Who leads, for those who come to the wrong broker.
+    /// The current leader and its epoch, used to redirect clients that contact the wrong broker.
     pub(super) leader_hint: Option<(NodeId, LeaderEpoch)>,
 }
 
-/// Flushes, upkeep and compaction: what of them is under way or due.
+/// The scheduling state of a partition's flushes, retention checks and compaction.
 #[derive(Default)]
-pub(super) struct Maintenance {
-    pub(super) flush_is_due: bool,
-    /// When the oldest record that is not durable has waited long enough.
+pub(super) struct MaintenanceState {
+    pub(super) flush_requested: bool,
+    /// The deadline for flushing the oldest unflushed record.
     pub(super) flush_at: Option<Millis>,
-    /// Upkeep has been asked for.
-    pub(super) upkeep_is_due: bool,
-    /// Upkeep will look at the log by itself.
-    pub(super) in_upkeep: bool,
-    /// The log was used since upkeep last looked at it.
+    /// Whether a maintenance run has been requested and has not started yet.
+    pub(super) run_requested: bool,
+    /// Whether a future maintenance run is already scheduled for this log.
+    pub(super) run_scheduled: bool,
+    /// Whether the log was used since the last maintenance run.
     pub(super) used: bool,
-    /// When retention is enforced next, if there may be something to delete.
+    /// The time of the next retention check, if there may be something to delete.
     pub(super) retention_check_at: Option<Millis>,
-    /// Where the active segment began when compaction last failed.
-    pub(super) not_compacted_at: Option<Offset>,
+    /// The base offset of the active segment when compaction last failed or made no progress.
+    pub(super) compaction_stalled_at: Option<Offset>,
 }
 
 pub(super) enum Role {
     Leading(LeaderState),
     Following(FollowerState),
-    /// Only while a role changes hands, within one call.
+    /// A placeholder used during a role change, which completes within one call.
     Changing,
 }
 
-/// What there is only while this replica leads.
+/// The state that exists only while this replica is the leader.
 pub(super) struct LeaderState {
     pub(super) core: Leader,
-    /// What the core wants done; empty whenever the lock is free.
+    /// The state machine's pending effects. Empty whenever the partition lock is free.
     pub(super) effects: LeaderEffects,
-    pub(super) streams: Vec<Stream>,
-    /// Who waits for a deletion on all replicas.
-    pub(super) deleters: Vec<Deleter>,
+    pub(super) streams: Vec<LeaderStream>,
+    /// The DeleteRecords requests that are waiting for the followers to advance their log start offsets.
+    pub(super) delete_waiters: Vec<DeleteWaiter>,
 }
 
-/// What there is only while it follows, or waits for a leader.
+/// The state that exists only while this replica follows a leader or waits for an election.
 pub(super) struct FollowerState {
     pub(super) core: Follower,
-    /// What the core wants done; empty whenever the lock is free.
+    /// The state machine's pending effects. Empty whenever the partition lock is free.
     pub(super) effects: FollowerEffects,
 }
 
-/// A log's leader epochs, as the cores look them up.
-pub(super) struct Epochs<'a>(pub(super) &'a Log);
+/// An adapter that lets the replica state machines look up a log's leader epochs.
+pub(super) struct LogEpochs<'a>(pub(super) &'a Log);
 
-pub(super) fn ends_of(log: &Log) -> LogEnds {
-    LogEnds { log_start: log.log_start(), end: log.log_end(), flushed_end: log.recovery_point().min(log.log_end()) }
+pub(super) fn log_ends(log: &Log) -> LogOffsets {
+    LogOffsets { log_start: log.log_start(), end: log.log_end(), flushed_end: log.recovery_point().min(log.log_end()) }
 }
 
-/// A follower's open stream.
-pub(super) struct Stream {
+/// The leader's state for one follower's open replication stream.
+pub(super) struct LeaderStream {
     pub(super) id: StreamId,
-    pub(super) lane: Arc<LaneQueue>,
+    pub(super) queue: Arc<SendQueue>,
     pub(super) sent_end: Offset,
-    pub(super) sent: Marks,
-    /// It is in the lane's queue, or what was read for it is being sent: it is not queued again meanwhile.
-    pub(super) offered: bool,
+    pub(super) sent: Watermarks,
+    /// Whether the stream is in the send queue or has a send in progress. Prevents queueing it twice.
+    pub(super) is_queued: bool,
 }
 
-/// Somebody waits until all replicas that are heard have deleted what lies before an offset.
-pub(super) struct Deleter {
+/// A DeleteRecords request that is waiting for all live replicas to delete the records below `before`.
+pub(super) struct DeleteWaiter {
     pub(super) before: Offset,
     pub(super) done: oneshot::Sender<Result<(), PartitionError>>,
 }
 
-impl EpochLookup for Epochs<'_> {
+impl EpochLookup for LogEpochs<'_> {
     fn end_offset_for(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
-        let known = self.0.epochs();
-        let later = known.partition_point(|entry| entry.epoch <= epoch);
-        let found = known.get(later.checked_sub(1)?)?;
-        Some(EpochEnd { epoch: found.epoch, end: known.get(later).map_or(self.0.log_end(), |next| next.start) })
+        let epochs = self.0.epochs();
+        let later = epochs.partition_point(|entry| entry.epoch <= epoch);
+        let found = epochs.get(later.checked_sub(1)?)?;
+        Some(EpochEnd { epoch: found.epoch, end: epochs.get(later).map_or(self.0.log_end(), |next| next.start) })
     }
 
     fn last_epoch(&self) -> Option<LeaderEpoch> {
@@ -153,7 +152,7 @@ impl EpochLookup for Epochs<'_> {
 }
 
 impl Partition {
-    /// A replica with the log as it was opened; it follows nobody yet.
+    /// Creates a partition from an opened log. The replica starts as a follower without a leader.
     pub fn new(
         context: Arc<BrokerContext>,
         (topic, name, index): (TopicId, Arc<str>, PartitionIndex),
@@ -162,7 +161,7 @@ impl Partition {
         high_watermark: Offset,
         settings: TopicSettings,
     ) -> Arc<Self> {
-        let ends = ends_of(&log);
+        let ends = log_ends(&log);
         if ends.end < high_watermark {
             tracing::warn!(
                 event = "log.recovered_below_high_watermark",
@@ -173,21 +172,21 @@ impl Partition {
         }
         let high_watermark = high_watermark.max(ends.log_start).min(ends.end);
         producers.on_high_watermark(high_watermark);
-        let folder = log.folder().to_path_buf();
-        let state = State {
+        let dir = log.dir().to_path_buf();
+        let state = PartitionInner {
             log,
-            tail: TailShare::of(&context.tail_memory),
+            tail: TailShare::new(&context.tail_memory),
             role: Role::follower(Follower::new(ends, high_watermark)),
             settings,
             producers,
             verifications: Verifications::default(),
-            writers: ProduceWaiters::default(),
+            commit_waiters: ProduceWaiters::default(),
             parked: ParkedAppends::default(),
             watches: Watches::default(),
-            held_up: Watches::default(),
-            maintenance: Maintenance::default(),
-            wants_room: false,
-            is_given_up: false,
+            txn_watches: Watches::default(),
+            maintenance: MaintenanceState::default(),
+            is_disk_full: false,
+            failure_reported: false,
             truncations: 0,
             leader_hint: None,
         };
@@ -196,51 +195,53 @@ impl Partition {
             topic,
             name,
             index,
-            folder,
+            dir,
             traffic,
             context,
             state: Mutex::new(state),
-            role_changes: Mutex::default(),
+            role_lock: Mutex::default(),
         })
     }
 
+    /// Locks the partition's state.
+    ///
     /// # Panics
-    /// When somebody has panicked under the lock: what the state promises may be half true, and this ends the node.
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    /// Panics and stops the node if the lock is poisoned, because the state may be inconsistent.
+    pub(super) fn lock(&self) -> MutexGuard<'_, PartitionInner> {
         self.state.lock().unwrap_or_else(|_| {
-            let why = format!("a panic has left partition {}-{} half changed", self.name, self.index);
-            self.context.world.executor.failure().tell(why.clone());
-            panic!("{why}")
+            let reason = format!("a panic left partition {}-{} in an inconsistent state", self.name, self.index);
+            self.context.world.executor.failure().report(reason.clone());
+            panic!("{reason}")
         })
     }
 
-    /// Keeps the role as it is. Waits while the log is started over.
-    pub(super) fn hold_role(&self) -> MutexGuard<'_, ()> {
-        self.role_changes.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Blocks role changes until the guard is dropped. Waits for a log reset in progress to finish.
+    pub(super) fn lock_role(&self) -> MutexGuard<'_, ()> {
+        self.role_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The log dir that its folder is in.
+    /// Returns the log directory that contains this partition's directory.
     pub fn log_dir(&self) -> &Path {
-        self.folder.parent().expect("a partition's folder is in a log dir")
+        self.dir.parent().expect("a partition directory must be inside a log directory")
     }
 
-    /// What the checkpoints keep: high watermark, recovery point, log start, and how far it has been compacted.
+    /// Returns the offsets to checkpoint: high watermark, recovery point, log start offset and cleaner offset.
     pub fn checkpoint(&self) -> [Offset; 4] {
         let state = self.lock();
         let log = &state.log;
         [state.role.high_watermark(), log.recovery_point(), log.log_start(), log.cleaned_to()]
     }
 
-    /// The leader epoch in which this replica leads, if it does.
-    pub fn led_epoch(&self) -> Option<LeaderEpoch> {
+    /// Returns the leader epoch if this replica is the leader.
+    pub fn epoch_if_leader(&self) -> Option<LeaderEpoch> {
         match &self.lock().role {
             Role::Leading(leader) => Some(leader.core.leader_epoch()),
             _ => None,
         }
     }
 
-    pub fn log_ends(&self) -> LogEnds {
-        ends_of(&self.lock().log)
+    pub fn log_ends(&self) -> LogOffsets {
+        log_ends(&self.lock().log)
     }
 
     /// Returns the last leader epoch and the end offset, by which elections compare replicas.
@@ -248,7 +249,7 @@ impl Partition {
         self.lock().log.end_with_epoch()
     }
 
-    /// How many committed offsets an open transaction keeps from `read_committed` consumers.
+    /// Returns how many offsets the last stable offset is behind the high watermark.
     pub fn last_stable_offset_lag(&self) -> i64 {
         let state = self.lock();
         (state.role.high_watermark().0 - state.last_stable_offset().0).max(0)
@@ -259,13 +260,13 @@ impl Partition {
     }
 }
 
-impl State {
-    /// What a leader tells its followers beside the records.
-    pub(super) fn marks(&self) -> Marks {
-        Marks { high_watermark: self.role.high_watermark(), log_start: self.log.log_start() }
+impl PartitionInner {
+    /// Returns the high watermark and log start offset, which a leader sends to its followers with the records.
+    pub(super) fn watermarks(&self) -> Watermarks {
+        Watermarks { high_watermark: self.role.high_watermark(), log_start: self.log.log_start() }
     }
 
-    /// Up to where everything is committed and no transaction is open.
+    /// Returns the offset below which all records are replicated and no transaction is open.
     pub(super) fn last_stable_offset(&self) -> Offset {
         self.producers.last_stable_offset(self.role.high_watermark(), self.log.log_start())
     }

@@ -1,59 +1,59 @@
-//! Memory for the ends of logs, which all partitions of a node share.
+//! Shares a broker-wide memory budget among the logs that cache their most recent records (their tails).
 //!
-//! Each log may keep a part of what is free at present. So while there is plenty, it keeps as much as it can use, and
-//! when thousands are busy, all come to the same little. None has to know of the others: a log that has too much gives
-//! it back with what is done to it next.
+//! Each log may use a fixed fraction of the currently free budget. A few busy logs therefore get all they need, and
+//! thousands converge on equally small shares without coordination. A log that is over its share shrinks on its next
+//! operation.
 //!
-//! Invariants: together they keep no more than `TAIL_BYTES_MAX`, but for what is being appended right now.
+//! The total never exceeds `MAX_TAIL_BYTES`, except for appends in progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::base::limits::TAIL_BYTES_MAX;
+use crate::base::limits::MAX_TAIL_BYTES;
 use crate::log::Log;
 
-/// One log may keep this part of what is free.
-const FREE_PART: usize = 64;
+/// One log may use the free budget divided by this number.
+const SHARE_DIVISOR: usize = 64;
 
-/// How much all logs keep.
+/// The total bytes of tail cache used by all logs.
 #[derive(Clone, Default)]
 pub struct TailMemory(Arc<AtomicUsize>);
 
-/// What one log keeps. Dropping it gives that back.
+/// One log's share of the tail cache budget, released on drop.
 pub(super) struct TailShare {
-    all: TailMemory,
-    own: usize,
+    total: TailMemory,
+    bytes: usize,
 }
 
 impl TailShare {
-    pub(super) fn of(all: &TailMemory) -> Self {
-        Self { all: all.clone(), own: 0 }
+    pub(super) fn new(total: &TailMemory) -> Self {
+        Self { total: total.clone(), bytes: 0 }
     }
 
-    /// Has a log keep so much of its end at most, and no more than its share.
-    pub(super) fn limit(&mut self, log: &mut Log, bytes_max: usize) {
-        log.keep_tail(self.allowed().min(bytes_max));
-        self.note(log.tail_bytes());
+    /// Limits the log's tail cache to the smaller of `max_bytes` and the log's share of the budget.
+    pub(super) fn limit(&mut self, log: &mut Log, max_bytes: usize) {
+        log.limit_tail_cache(self.allowed().min(max_bytes));
+        self.set_usage(log.tail_bytes());
     }
 
     fn allowed(&self) -> usize {
-        let others = self.all.0.load(Ordering::Relaxed).saturating_sub(self.own);
-        TAIL_BYTES_MAX.saturating_sub(others) / FREE_PART
+        let others = self.total.0.load(Ordering::Relaxed).saturating_sub(self.bytes);
+        MAX_TAIL_BYTES.saturating_sub(others) / SHARE_DIVISOR
     }
 
-    fn note(&mut self, bytes: usize) {
-        if bytes > self.own {
-            self.all.0.fetch_add(bytes - self.own, Ordering::Relaxed);
-        } else if bytes < self.own {
-            self.all.0.fetch_sub(self.own - bytes, Ordering::Relaxed);
+    fn set_usage(&mut self, bytes: usize) {
+        if bytes > self.bytes {
+            self.total.0.fetch_add(bytes - self.bytes, Ordering::Relaxed);
+        } else if bytes < self.bytes {
+            self.total.0.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
         }
-        self.own = bytes;
+        self.bytes = bytes;
     }
 }
 
 impl Drop for TailShare {
     fn drop(&mut self) {
-        self.note(0);
+        self.set_usage(0);
     }
 }
 
@@ -61,29 +61,29 @@ impl Drop for TailShare {
 mod tests {
     use super::*;
 
-    /// What each log keeps when so many are busy, one at a time, and each could use this much.
-    fn kept(logs: usize, wanted: usize) -> Vec<usize> {
-        let all = TailMemory::default();
-        let mut shares: Vec<_> = (0..logs).map(|_| TailShare::of(&all)).collect();
+    /// Simulates `logs` busy logs that each want to cache `wanted` bytes, and returns how much each log ends up with.
+    fn simulate(logs: usize, wanted: usize) -> Vec<usize> {
+        let total = TailMemory::default();
+        let mut shares: Vec<_> = (0..logs).map(|_| TailShare::new(&total)).collect();
         let mut random = 1_usize;
         for _ in 0..logs * 20 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let share = &mut shares[(random >> 33) % logs];
-            share.note(wanted.min(share.allowed()));
-            assert!(all.0.load(Ordering::Relaxed) <= TAIL_BYTES_MAX);
+            share.set_usage(wanted.min(share.allowed()));
+            assert!(total.0.load(Ordering::Relaxed) <= MAX_TAIL_BYTES);
         }
-        let kept = shares.iter().map(|share| share.own).collect();
+        let sizes = shares.iter().map(|share| share.bytes).collect();
         drop(shares);
-        assert_eq!(all.0.load(Ordering::Relaxed), 0, "all of it is given back");
-        kept
+        assert_eq!(total.0.load(Ordering::Relaxed), 0, "dropping the shares should release all memory");
+        sizes
     }
 
     #[test]
-    fn busy_logs_share_the_memory_for_their_ends() {
+    fn busy_logs_share_the_tail_memory_fairly() {
         let wanted = 1 << 20;
-        assert_eq!(kept(100, wanted), [wanted; 100], "there is enough for each");
-        let many = kept(5_000, wanted);
-        let (least, most) = (many.iter().min().unwrap(), many.iter().max().unwrap());
-        assert!(*least > TAIL_BYTES_MAX / 5_000 / 2, "the least has {least}, the most {most}");
+        assert_eq!(simulate(100, wanted), [wanted; 100], "every log should get all the memory it wants");
+        let many = simulate(5_000, wanted);
+        let (min, max) = (many.iter().min().unwrap(), many.iter().max().unwrap());
+        assert!(*min > MAX_TAIL_BYTES / 5_000 / 2, "unfair shares: smallest {min}, largest {max}");
     }
 }

@@ -1,31 +1,29 @@
-//! What clients write to a partition and read from it, counted for the metrics of its topic: Kafka's
-//! `BrokerTopicMetrics`, such as `BytesInPerSec`. `server/http/metrics/topics.rs` gives them their names.
+//! Per-partition produce and fetch counters behind Kafka's `BrokerTopicMetrics`, such as `BytesInPerSec`.
+//! `server/http/metrics/topics.rs` exports them.
 //!
-//! The counts lie in the partition itself, which one reactor at a time works on: adding to them costs nothing that
-//! could be measured, where counts of a whole topic would pass from one processor's cache to another's.
-//!
-//! Absent on purpose: counts by consumer group, because a Fetch request does not name one.
+//! One reactor at a time works on a partition, so updates are nearly free, whereas per-topic counters would bounce
+//! between CPU caches. There are no per-group counters, because a Fetch request does not name a consumer group.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::record::Batch;
 
-/// What is counted.
+/// The identifier of a per-partition traffic counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TrafficKind {
     MessagesIn,
     BytesIn,
     BytesOut,
-    /// Counted by the handler (`server/kafka/api/produce.rs`), which refuses some before the partition sees them.
+    /// Counted in `server/kafka/api/produce.rs`, which rejects some requests before they reach the partition.
     ProduceRequests,
-    /// Counted where the handler answers. As in Kafka, a client that is sent to another leader has not failed.
+    /// Counted when the handler responds. As in Kafka, redirecting a client to another leader is not a failure.
     FailedProduceRequests,
     FetchRequests,
     FailedFetchRequests,
 }
 
 impl TrafficKind {
-    /// In the order of their declaration. A new kind belongs here too: to count one that is missing panics.
+    /// All variants in declaration order. Add new variants here too, or counting them will panic.
     pub const ALL: [Self; 7] = [
         Self::MessagesIn,
         Self::BytesIn,
@@ -37,11 +35,11 @@ impl TrafficKind {
     ];
 }
 
-/// The counts of one partition since this node opened it.
+/// The traffic counters of one partition since this broker opened it.
 #[derive(Default)]
 pub struct Traffic([AtomicU64; TrafficKind::ALL.len()]);
 
-/// What has been counted, of one partition or of several.
+/// A snapshot of the traffic counters of one partition, or their sum over several partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TrafficCounts([u64; TrafficKind::ALL.len()]);
 

@@ -1,64 +1,64 @@
-//! Transactions: how they begin in a partition and how they end there. What becomes of them is for coordinators to say.
+//! Verifies transactional appends and writes transaction markers. Transaction coordinators decide the outcome.
 //!
 //! ```text
-//!   produce:  verification_needed? ──► ask the coordinator ──► verified ──► produce, which opens the transaction
-//!   end:      append_marker ──► when_committed ──► `read_committed` consumers get past the transaction
+//!   produce:  begin_verification ──► query the coordinator ──► mark_verified ──► produce opens the transaction
+//!   end:      append_marker ──► commit_waiter ──► `read_committed` consumers can read past the transaction
 //! ```
 //!
-//! Invariants: no client's batch begins a transaction that a coordinator does not know of, or nobody would end it; a
-//! marker is refused if its producer or its coordinator has been replaced since.
+//! A client's batch never opens a transaction that is unknown to its coordinator, because that transaction would never
+//! end. A marker is rejected if its producer or coordinator has been fenced.
 
 use std::slice;
 use std::sync::Arc;
 
 use super::post_unlock::PostUnlock;
-use super::state::{Partition, State};
+use super::state::{Partition, PartitionInner};
 use super::{Moment, PartitionError};
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::record::TransactionMarker;
 use crate::replica::leader::Acks;
-use crate::replica::producers::{BatchInfo, Sequence, Stamp};
+use crate::replica::producers::{BatchInfo, ProducerStamp, Sequence};
 use crate::replica::verifications::VerificationGuard;
 
 impl Partition {
-    /// Appends a marker, and says in which leader epoch and where: the transaction has ended once that is committed
-    /// (`when_committed`). An error means that nothing was appended.
+    /// Appends a transaction marker and returns its leader epoch and offset. The transaction ends once that offset is
+    /// committed (see `commit_waiter`). A retry after a lost response writes the marker again.
     ///
-    /// - `InvalidProducerEpoch`: a later incarnation of the producer has written here;
-    /// - `CoordinatorFenced`: a later coordinator has;
+    /// # Errors
+    /// Nothing is appended on error.
+    /// - `InvalidProducerEpoch`: a newer producer epoch has written to this partition.
+    /// - `CoordinatorFenced`: a newer coordinator has written to this partition.
     /// - `NotLeader`, `NotEnoughReplicas`, `NoSpace`, `Storage`: as for any append.
-    ///
-    /// A marker that was written before, and whose answer was lost, is written again.
     pub fn append_marker(
         self: &Arc<Self>,
         marker: &TransactionMarker,
     ) -> Result<(LeaderEpoch, Offset), PartitionError> {
         let moment = self.context.moment();
-        self.within(|state, after| {
-            let leader = state.writable(self, moment.now)?;
+        self.with_state(|state, after| {
+            let leader = state.active_leader(self, moment.now)?;
             leader.may_append(Acks::All)?;
             let epoch = leader.leader_epoch();
             Ok((epoch, state.append_marker(self, marker, epoch, moment, after)?))
         })
     }
 
-    /// The same for the partition of a coordinator that has loaded its state in this leader epoch. As with `append_in`,
-    /// it is not refused for want of in-sync replicas.
-    pub fn append_marker_in(
+    /// Like `append_marker`, but for the partition of a coordinator that loaded its state in `epoch`. Succeeds even
+    /// with too few in-sync replicas.
+    pub fn append_marker_in_epoch(
         self: &Arc<Self>,
         epoch: LeaderEpoch,
         marker: &TransactionMarker,
     ) -> Result<Offset, PartitionError> {
         let moment = self.context.moment();
-        self.within(|state, after| {
-            state.check_leads_in(self, epoch, moment.now)?;
+        self.with_state(|state, after| {
+            state.check_leader_in(self, epoch, moment.now)?;
             state.append_marker(self, marker, epoch, moment, after)
         })
     }
 
-    /// What the coordinator must be asked before this producer's batch, which begins with this sequence, may begin a
-    /// transaction here: whether the partition is in it. None if the transaction is open here, or confirmed already.
-    pub fn verification_needed(
+    /// Returns a guard if the coordinator must confirm that this partition is in the producer's transaction, or `None`
+    /// if the transaction is already open or verified. `first` is the batch's first sequence number.
+    pub fn begin_verification(
         &self,
         producer: ProducerId,
         epoch: ProducerEpoch,
@@ -68,17 +68,17 @@ impl Partition {
         if state.producers.is_in_transaction(producer, epoch) {
             return None;
         }
-        state.verifications.ask(producer, epoch, first)
+        state.verifications.start(producer, epoch, first)
     }
 
-    /// The coordinator says that the partition is in the transaction. Changes nothing if a marker has come since the
-    /// guard was taken, or a batch of another incarnation.
-    pub fn verified(&self, guard: VerificationGuard) {
+    /// Records the coordinator's confirmation that this partition is in the transaction. Has no effect if a marker or a
+    /// batch of another producer epoch was appended since `guard` was created.
+    pub fn mark_verified(&self, guard: VerificationGuard) {
         self.lock().verifications.confirm(guard);
     }
 }
 
-impl State {
+impl PartitionInner {
     fn append_marker(
         &mut self,
         partition: &Arc<Partition>,
@@ -93,35 +93,35 @@ impl State {
         Ok(at)
     }
 
-    /// Whether these batches may be taken from clients: those of a transaction only if it is open or confirmed, others
-    /// only if their producer has none open.
+    /// Checks that each transactional batch belongs to an open or verified transaction, and that the producer of each
+    /// non-transactional batch has no open transaction.
     pub(super) fn check_transactions(&self, batches: &[BatchInfo]) -> Result<(), PartitionError> {
-        for (place, batch) in batches.iter().enumerate() {
+        for (index, batch) in batches.iter().enumerate() {
             let Some(stamp) = batch.stamp else { continue };
-            let open_in = self.producers.transaction_epoch(stamp.id);
-            let is_open = open_in == Some(stamp.epoch);
-            let is_first = || batches[..place].iter().all(|earlier| earlier.stamp.is_none_or(|it| it.id != stamp.id));
+            let open_epoch = self.producers.transaction_epoch(stamp.id);
+            let is_open = open_epoch == Some(stamp.epoch);
+            let is_first = || batches[..index].iter().all(|earlier| earlier.stamp.is_none_or(|it| it.id != stamp.id));
             match batch.is_transactional {
                 true if !is_open && !self.verifications.is_confirmed(stamp.id, stamp.epoch) => {
                     return Err(PartitionError::UnknownTransaction);
                 }
                 true if !is_open && is_first() => self.check_first_sequence(&stamp)?,
-                false if open_in.is_some() => return Err(PartitionError::OutsideTransaction),
+                false if open_epoch.is_some() => return Err(PartitionError::OutsideTransaction),
                 _ => {}
             }
         }
         Ok(())
     }
 
-    /// An earlier batch of the transaction may have been refused; it comes again, and first.
+    /// Rejects a batch that would overtake an earlier, rejected batch of its transaction, which must be retried first.
     ///
     /// A known producer is already held to its exact next sequence. The lowest sequence that was verified for it may
     /// belong to a late copy of a batch from an earlier transaction, so it must not be used.
-    fn check_first_sequence(&self, stamp: &Stamp) -> Result<(), PartitionError> {
-        if self.producers.knows(stamp.id) {
+    fn check_first_sequence(&self, stamp: &ProducerStamp) -> Result<(), PartitionError> {
+        if self.producers.contains(stamp.id) {
             return Ok(());
         }
-        let lowest = self.verifications.lowest(stamp.id, stamp.epoch);
+        let lowest = self.verifications.min_sequence(stamp.id, stamp.epoch);
         match lowest.filter(|lowest| stamp.first_sequence.is_some_and(|first| lowest.is_before(first))) {
             Some(Sequence(expected)) => Err(PartitionError::OutOfOrderSequence { expected }),
             None => Ok(()),

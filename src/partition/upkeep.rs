@@ -1,9 +1,11 @@
-//! Upkeep: what a partition does for its log now and then, on a worker, and how records are deleted by request.
+//! Periodic log maintenance (retention, producer expiry and releasing idle resources) and DeleteRecords.
 //!
-//! Only the leader decides where the log starts; its followers are told with the marks and delete the same.
+//! Only the leader advances the log start offset. Followers receive it with the high watermark and delete the same
+//! records.
 //!
-//! Upkeep runs for many reasons, but enforces retention only at multiples of `log.retention.check.interval.ms` after
-//! the broker's start, like Kafka's periodic task. A partition skips the checks at which it has nothing to delete.
+//! Maintenance runs on a worker for many reasons, but enforces retention only at multiples of
+//! `log.retention.check.interval.ms` after broker start, like Kafka's periodic task. A partition skips the checks at
+//! which it has nothing to delete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,124 +14,125 @@ use tokio::sync::oneshot;
 
 use super::effects::PartitionEffect;
 use super::post_unlock::PostUnlock;
-use super::state::Deleter;
-use super::state::{Partition, Role, State};
+use super::state::DeleteWaiter;
+use super::state::{Partition, PartitionInner, Role};
 use super::{BrokerContext, Moment, PartitionError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
-use crate::base::limits::{UPKEEP_IDLE_MS, UPKEEP_MS_MAX};
+use crate::base::limits::{MAX_MAINTENANCE_INTERVAL_MS, PARTITION_IDLE_MS};
 use crate::base::time::Millis;
-use crate::log::Retired;
+use crate::log::DeletedFiles;
 
-/// Records before this offset are deleted here.
-pub struct Deleted {
+/// The result of DeleteRecords on the leader.
+pub struct DeleteResult {
     pub log_start: Offset,
-    /// Tells when they are on every replica that is heard; nothing if there is nothing to wait for.
-    pub everywhere: Option<oneshot::Receiver<Result<(), PartitionError>>>,
+    /// A receiver that completes when all live replicas have deleted the records, or `None` if they already have.
+    pub replicated: Option<oneshot::Receiver<Result<(), PartitionError>>>,
 }
 
 impl Partition {
-    /// DeleteRecords: nothing before this offset, or without one before the high watermark, may be read any more.
-    pub fn delete_before(self: &Arc<Self>, offset: Option<Offset>) -> Result<Deleted, PartitionError> {
-        self.within(|state, after| {
-            let committed = state.role.leading(state.leader_hint)?.high_watermark();
+    /// Deletes the records before `offset`, or before the high watermark if `offset` is `None` (DeleteRecords).
+    pub fn delete_before(self: &Arc<Self>, offset: Option<Offset>) -> Result<DeleteResult, PartitionError> {
+        self.with_state(|state, after| {
+            let committed = state.role.as_leader(state.leader_hint)?.high_watermark();
             let before = offset.unwrap_or(committed);
             if before > committed {
                 return Err(PartitionError::OffsetOutOfRange);
             }
-            state.move_start(self, before, after)?;
-            state.upkeep_when_due(self, after);
-            Ok(Deleted { log_start: state.log.log_start(), everywhere: state.wait_for_deletion(before) })
+            state.advance_log_start(self, before, after)?;
+            state.request_maintenance(self, after);
+            Ok(DeleteResult { log_start: state.log.log_start(), replicated: state.wait_for_deletion(before) })
         })
     }
 
-    /// Where the log starts on every replica that is heard.
+    /// Returns the smallest log start offset among the live replicas.
     pub fn low_watermark(&self) -> Result<Offset, PartitionError> {
         let state = self.lock();
-        Ok(state.role.leading(state.leader_hint)?.low_watermark())
+        Ok(state.role.as_leader(state.leader_hint)?.low_watermark())
     }
 
-    /// First step of upkeep: enforces retention if a check is due. Returns whether there are segments to delete.
-    pub fn expire(self: &Arc<Self>) -> Result<bool, PartitionError> {
+    /// Enforces retention if a check is due, and returns whether there are segments to delete. Maintenance step 1.
+    pub fn enforce_retention(self: &Arc<Self>) -> Result<bool, PartitionError> {
         let Moment { now, wall } = self.context.moment();
-        self.within(|state, after| {
-            state.maintenance.upkeep_is_due = false;
+        self.with_state(|state, after| {
+            state.maintenance.run_requested = false;
             let is_check_due = state.maintenance.retention_check_at.take_if(|at| *at <= now).is_some();
-            if is_check_due && let (Role::Leading(leader), Some(retention)) = (&state.role, state.settings.keep.delete)
+            if is_check_due
+                && let (Role::Leading(leader), Some(retention)) = (&state.role, state.settings.cleanup.delete)
             {
-                let mut start = state.log.kept_from(&retention, leader.core.high_watermark(), wall)?;
+                let mut start = state.log.retention_start(&retention, leader.core.high_watermark(), wall)?;
                 if start == state.log.log_end() && start > state.log.log_start() {
                     match state.roll(self, wall, after) {
-                        Err(PartitionError::NoSpace) => start = state.log.active_base(), // what is closed can go
+                        Err(PartitionError::NoSpace) => start = state.log.active_base(), // keep the active segment
                         rolled => rolled?,
                     }
                 }
-                state.move_start(self, start, after)?;
+                state.advance_log_start(self, start, after)?;
             }
             if state.log.is_all_deleted() {
                 match state.roll(self, wall, after) {
-                    Err(PartitionError::NoSpace) => {} // what is closed can go all the same
+                    Err(PartitionError::NoSpace) => {} // closed segments can still be deleted
                     rolled => rolled?,
                 }
             }
-            Ok(state.log.has_dead_segments())
+            Ok(state.log.has_deletable_segments())
         })
     }
 
-    /// Second step, once the log dir's checkpoint says that the log starts here: segments below are no longer part of
-    /// it. Their files are to be removed after `file.delete.delay.ms`.
-    pub fn retire(&self, start: Offset) -> Result<(Retired, Duration), PartitionError> {
+    /// Removes the segments below `start` from the log, and returns them with the delay before their files are deleted.
+    /// Maintenance step 2, which must run after `start` has been checkpointed as the log start offset.
+    pub fn remove_segments(&self, start: Offset) -> Result<(DeletedFiles, Duration), PartitionError> {
         let mut state = self.lock();
         let start = start.min(state.log.log_start());
-        let delay = Duration::from_millis(state.settings.keep.delete_delay_ms);
-        Ok((state.log.retire_segments(start)?, delay))
+        let delay = Duration::from_millis(state.settings.cleanup.delete_delay_ms);
+        Ok((state.log.delete_segments(start)?, delay))
     }
 
-    /// `file.delete.delay.ms`
+    /// Returns the topic's `file.delete.delay.ms`.
     pub fn delete_delay(&self) -> Duration {
-        Duration::from_millis(self.lock().settings.keep.delete_delay_ms)
+        Duration::from_millis(self.lock().settings.cleanup.delete_delay_ms)
     }
 
-    /// Whether the log has not been used lately, and keeps files open only because not all of it is durable.
+    /// Returns whether the log is idle and keeps its files open only because it has unflushed data.
     pub fn is_idle_and_unflushed(&self) -> bool {
         let state = self.lock();
         !state.maintenance.used && !state.log.is_flushed()
     }
 
-    /// Last step: forgets producers, and gives back what an idle partition need not hold. Says after how long to look
-    /// again, if ever.
-    pub fn rest(self: &Arc<Self>, check: Duration, backoff: Duration) -> Option<Duration> {
+    /// Expires idle producers and releases the resources of an idle log. Returns the delay until the next maintenance
+    /// run, if one is needed. This is the last maintenance step.
+    pub fn finish_maintenance(self: &Arc<Self>, interval: Duration, backoff: Duration) -> Option<Duration> {
         let moment @ Moment { now, .. } = self.context.moment();
-        self.within(|state, _| {
+        self.with_state(|state, _| {
             let producer_idle_ms = state.settings.producer_idle_ms;
             state.producers.expire(now, producer_idle_ms, state.role.high_watermark());
-            let retention_check_at = state.schedule_retention_check(moment, check);
-            // What is closed may not be durable or old enough yet to be compacted.
-            let is_dirty = state.settings.keep.compact.is_some() && state.log.cleaned_to() < state.log.active_base();
+            let retention_check_at = state.schedule_retention_check(moment, interval);
+            // Closed segments may not be flushed or old enough for compaction yet, so check them again later.
+            let is_dirty = state.settings.cleanup.compact.is_some() && state.log.cleaned_to() < state.log.active_base();
             let was_used = std::mem::take(&mut state.maintenance.used);
             if !was_used && let Err(error) = state.log.release() {
-                tracing::debug!(event = "log.not_released", %error, "an idle log keeps its memory");
+                tracing::debug!(event = "log.release_failed", %error, "failed to release the memory of an idle log");
             }
             let keeps_files = was_used || !state.log.is_flushed();
-            let reasons = [
+            let delays = [
                 retention_check_at.map(|at| at.since(now)),
                 is_dirty.then_some(backoff),
                 (!state.producers.is_empty()).then(|| Duration::from_millis(producer_idle_ms)),
-                keeps_files.then_some(Duration::from_millis(UPKEEP_IDLE_MS)),
+                keeps_files.then_some(Duration::from_millis(PARTITION_IDLE_MS)),
             ];
-            let next = reasons.into_iter().flatten().min();
-            state.maintenance.in_upkeep = next.is_some();
-            // Producers may come meanwhile, and are not to be remembered for much longer than they should be.
-            next.map(|next| next.min(Duration::from_millis(UPKEEP_MS_MAX.min(producer_idle_ms / 4))))
+            let next = delays.into_iter().flatten().min();
+            state.maintenance.run_scheduled = next.is_some();
+            // Cap the delay so that producers that appear before the next run are not expired much too late.
+            next.map(|next| next.min(Duration::from_millis(MAX_MAINTENANCE_INTERVAL_MS.min(producer_idle_ms / 4))))
         })
     }
 }
 
-impl State {
+impl PartitionInner {
     /// Schedules the first retention check at which there may be something to delete, and returns its time.
     fn schedule_retention_check(&mut self, Moment { now, wall }: Moment, interval: Duration) -> Option<Millis> {
-        let deletable_at = self.settings.keep.delete.and_then(|retention| {
-            // A log in use may get old records, or outgrow its limit, before upkeep runs again.
+        let deletable_at = self.settings.cleanup.delete.and_then(|retention| {
+            // An active log may receive old records or exceed its size limit before the next maintenance run.
             if self.maintenance.used || retention.bytes.is_some_and(|limit| self.log.size() > limit) {
                 return Some(now);
             }
@@ -142,8 +145,8 @@ impl State {
         *scheduled
     }
 
-    /// The log may start here now: a leader that is told so tells its followers.
-    fn move_start(
+    /// Advances the log start offset and notifies readers and followers.
+    fn advance_log_start(
         &mut self,
         partition: &Arc<Partition>,
         start: Offset,
@@ -156,8 +159,8 @@ impl State {
         if let Role::Leading(leader) = &mut self.role {
             leader.core.on_log_start(start);
         }
-        self.tell_readers(after);
-        self.offer_to_followers(partition, after);
+        self.wake_readers(after);
+        self.notify_followers(partition, after);
         Ok(())
     }
 
@@ -168,49 +171,49 @@ impl State {
         after: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
         self.log.roll(wall)?;
-        self.keep_snapshot();
-        self.flush_when_due(partition, after);
+        self.write_snapshot();
+        self.request_flush(partition, after);
         Ok(())
     }
 
-    /// A receiver that is told when every replica that is heard has deleted what lies before an offset; none if they
-    /// have.
+    /// Returns a receiver that completes when all live replicas have deleted the records below `before`, or `None` if
+    /// they already have.
     fn wait_for_deletion(&mut self, before: Offset) -> Option<oneshot::Receiver<Result<(), PartitionError>>> {
         let Role::Leading(leader) = &mut self.role else { return None };
         if leader.core.low_watermark() >= before {
             return None;
         }
-        let (done, everywhere) = oneshot::channel();
-        leader.deleters.retain(|deleter| !deleter.done.is_closed());
-        leader.deleters.push(Deleter { before, done });
-        Some(everywhere)
+        let (done, replicated) = oneshot::channel();
+        leader.delete_waiters.retain(|waiter| !waiter.done.is_closed());
+        leader.delete_waiters.push(DeleteWaiter { before, done });
+        Some(replicated)
     }
 
-    /// Answers who waited for a deletion that has now reached every replica that is heard.
-    pub(super) fn answer_deleters(&mut self, after: &mut PostUnlock) {
+    /// Completes the DeleteRecords requests that all live replicas have now applied.
+    pub(super) fn complete_deletions(&mut self, after: &mut PostUnlock) {
         let Role::Leading(leader) = &mut self.role else { return };
-        if leader.deleters.is_empty() {
+        if leader.delete_waiters.is_empty() {
             return;
         }
         let low = leader.core.low_watermark();
-        for deleter in leader.deleters.extract_if(.., |deleter| deleter.before <= low) {
-            after.answer(deleter.done, Ok(()));
+        for waiter in leader.delete_waiters.extract_if(.., |waiter| waiter.before <= low) {
+            after.reply(waiter.done, Ok(()));
         }
     }
 
-    /// The log is in use: makes sure that upkeep looks at it one day.
-    pub(super) fn enter_upkeep(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    /// Marks the log as used, and requests maintenance unless a run is already scheduled.
+    pub(super) fn mark_used(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
         self.maintenance.used = true;
-        if !self.maintenance.in_upkeep {
-            self.upkeep_when_due(partition, after);
+        if !self.maintenance.run_scheduled {
+            self.request_maintenance(partition, after);
         }
     }
 
-    /// Something may be deleted: the partition is to be looked at soon.
-    pub(super) fn upkeep_when_due(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        self.maintenance.in_upkeep = true;
-        if !std::mem::replace(&mut self.maintenance.upkeep_is_due, true) {
-            after.effect(PartitionEffect::Upkeep(Arc::clone(partition)));
+    /// Requests a maintenance run as soon as possible, unless one is already requested.
+    pub(super) fn request_maintenance(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        self.maintenance.run_scheduled = true;
+        if !std::mem::replace(&mut self.maintenance.run_requested, true) {
+            after.effect(PartitionEffect::Maintenance(Arc::clone(partition)));
         }
     }
 }

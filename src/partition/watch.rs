@@ -1,13 +1,13 @@
-//! Watching: a reader of many partitions learns which of them have changed, and looks at no others.
+//! Notifies a reader of many partitions which of them changed, so that it need not poll the rest.
 //!
 //! ```text
-//!   reader:     look, and watch ──► nothing there          partition: the high watermark moves, the leader goes
-//!                    ▲                                                         │ once for each watch
-//!                    └──── look again at what has news ◄──── news: the tags ◄──┘
+//!   reader:  fetch, arm a watch ──► no records        partition: high watermark or leader changes
+//!                  ▲                                                        │ fires each watch once
+//!                  └─── refetch the changed partitions ◄─── watch tags ◄────┘
 //! ```
 //!
-//! Invariants: a watch begins under the lock of the look it belongs to, so that no change falls between the two; it
-//! fires once; one that its reader has dropped costs nothing but a place in a list that is swept as it grows.
+//! A watch is armed under the same lock as its fetch, so no change is missed, and it fires once. A dropped watch only
+//! occupies a slot in a list that is pruned as it grows.
 
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,30 +15,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// The list of dropped watches is swept when it is at least so long.
-const SWEPT_LEN_MIN: usize = 16;
+/// The minimum length of a watch list before dropped watches are pruned from it.
+const MIN_PRUNE_LEN: usize = 16;
 
-/// What has changed since one reader last asked.
+/// One reader's queue of fired watches, which identify the partitions that changed.
 #[derive(Default)]
-pub struct News {
+pub struct WatchQueue {
     tags: Mutex<Vec<u32>>,
-    arrived: Notify,
+    notify: Notify,
 }
 
-impl News {
-    /// The tags of the watches that have fired.
+impl WatchQueue {
+    /// Removes and returns the tags of the watches that have fired.
     pub fn take(&self) -> Vec<u32> {
         mem::take(&mut *self.tags())
     }
 
-    /// Waits for some; perhaps there are none when it returns.
-    pub async fn arrive(&self) {
-        self.arrived.notified().await;
+    /// Waits for a watch to fire. May return spuriously, with no tags queued.
+    pub async fn wait(&self) {
+        self.notify.notified().await;
     }
 
     fn push(&self, tag: u32) {
         self.tags().push(tag);
-        self.arrived.notify_one();
+        self.notify.notify_one();
     }
 
     fn tags(&self) -> MutexGuard<'_, Vec<u32>> {
@@ -46,21 +46,21 @@ impl News {
     }
 }
 
-/// A reader's interest in one partition; the tag tells the reader which.
+/// A reader's subscription to changes in one partition, which the reader identifies by `tag`.
 pub struct Watch {
     tag: u32,
     is_armed: AtomicBool,
-    news: Arc<News>,
+    queue: Arc<WatchQueue>,
 }
 
 impl Watch {
-    pub fn new(tag: u32, news: &Arc<News>) -> Arc<Self> {
-        Arc::new(Self { tag, is_armed: AtomicBool::new(false), news: Arc::clone(news) })
+    pub fn new(tag: u32, queue: &Arc<WatchQueue>) -> Arc<Self> {
+        Arc::new(Self { tag, is_armed: AtomicBool::new(false), queue: Arc::clone(queue) })
     }
 
     pub(super) fn fire(&self) {
         self.is_armed.store(false, Ordering::Release);
-        self.news.push(self.tag);
+        self.queue.push(self.tag);
     }
 }
 
@@ -68,7 +68,7 @@ impl Watch {
 #[derive(Default)]
 pub(super) struct Watches {
     armed: Vec<Arc<Watch>>,
-    swept_len: usize,
+    pruned_len: usize,
 }
 
 impl Watches {
@@ -76,14 +76,14 @@ impl Watches {
         if watch.is_armed.swap(true, Ordering::AcqRel) {
             return;
         }
-        if self.armed.len() >= (2 * self.swept_len).max(SWEPT_LEN_MIN) {
+        if self.armed.len() >= (2 * self.pruned_len).max(MIN_PRUNE_LEN) {
             self.armed.retain(|watch| Arc::strong_count(watch) > 1);
-            self.swept_len = self.armed.len();
+            self.pruned_len = self.armed.len();
         }
         self.armed.push(Arc::clone(watch));
     }
 
-    /// All of them; none is armed any more.
+    /// Removes and returns all armed watches.
     pub fn take(&mut self) -> impl Iterator<Item = Arc<Watch>> {
         self.armed.drain(..)
     }
@@ -102,28 +102,28 @@ mod tests {
 
     #[test]
     fn a_watch_fires_once_and_can_be_armed_again() {
-        let news = Arc::new(News::default());
-        let (first, second) = (Watch::new(1, &news), Watch::new(2, &news));
+        let queue = Arc::new(WatchQueue::default());
+        let (first, second) = (Watch::new(1, &queue), Watch::new(2, &queue));
         let mut watches = Watches::default();
         watches.arm(&first);
         watches.arm(&second);
         watches.arm(&first);
         drop(watches);
-        assert_eq!(news.take(), [1, 2]);
+        assert_eq!(queue.take(), [1, 2]);
         let mut elsewhere = Watches::default();
         elsewhere.arm(&first);
         drop(elsewhere);
-        assert_eq!(news.take(), [1]);
+        assert_eq!(queue.take(), [1]);
     }
 
     #[test]
-    fn watches_of_readers_that_are_gone_do_not_gather() {
-        let news = Arc::new(News::default());
-        let kept = Watch::new(0, &news);
+    fn dropped_watches_are_pruned() {
+        let queue = Arc::new(WatchQueue::default());
+        let kept = Watch::new(0, &queue);
         let mut watches = Watches::default();
         watches.arm(&kept);
-        (1..10_000).for_each(|tag| watches.arm(&Watch::new(tag, &news)));
-        assert!(watches.armed.len() <= SWEPT_LEN_MIN, "{} watches are kept", watches.armed.len());
+        (1..10_000).for_each(|tag| watches.arm(&Watch::new(tag, &queue)));
+        assert!(watches.armed.len() <= MIN_PRUNE_LEN, "{} watches were not pruned", watches.armed.len());
         assert!(Arc::ptr_eq(&watches.armed[0], &kept));
     }
 }

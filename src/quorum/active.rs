@@ -1,18 +1,18 @@
-//! The active controller's decision loop: takes queued commands, decides each on a draft, has the facts committed,
-//! answers.
+//! The active controller's main loop, which turns queued commands into metadata records and commits them.
 //!
 //! ```text
-//!  commands ─► queue ─► draft = image + facts so far ─► one entry ─► Raft ─► committed and applied ─► answers
-//!                │                                                │
-//!                └── not active: refused at once                  └── failed: the draft is dropped, all hear of it
+//!  commands ─► queue ─► draft = image + new records ─► one entry ─► Raft ─► committed and applied ─► responses
+//!                │                                                   │
+//!                └── not active: rejected immediately                └── failed: all commands in the draft fail
 //! ```
 //!
-//! One entry is in flight at a time; meanwhile the next one gathers. So a draft always starts from the committed image,
-//! and a batch costs one round of Raft whatever its size.
+//! Only one Raft entry is in flight at a time, while commands queue up for the next one. A draft therefore always
+//! starts from the committed image, and a batch of any size costs one Raft round trip.
 //!
-//! Invariants: a leader term begins with everything committed before it applied, and its first fact says so; facts are
-//! proposed only in the term they were decided in; an answer waits for its place in the log, and one that changed
-//! nothing until a quorum has confirmed that this controller still leads.
+//! - A new leader applies all earlier entries first, and then writes a record that marks its activation.
+//! - Records are proposed only in the term in which they were created.
+//! - A response is sent once the command is committed. If the command changed nothing, the response is sent once a
+//!   quorum has confirmed that this controller is still the leader.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,40 +22,40 @@ use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tracing::{info, warn};
 
 use super::handle::{LeaderTerm, ProposeError, Quorum};
-use super::image::Published;
+use super::image::ImageReceiver;
 use super::log::RaftLog;
-use super::presence::Presence;
+use super::presence::LastContacts;
 use super::settings;
-use super::voters::Voters;
+use super::voters::VoterReconciler;
 use crate::base::World;
 use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
 use crate::base::limits::{
-    ACTIVATION_RETRY_MS, COMMAND_BYTES_MAX, COMMANDS_PER_ENTRY_MAX, ENTRY_BYTES_MAX, VOTER_SILENCE_MS_MAX,
-    VOTERS_REVIEW_MS,
+    ACTIVATION_RETRY_MS, MAX_COMMAND_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_ENTRY_BYTES, MAX_VOTER_SILENCE_MS,
+    VOTER_CHECK_INTERVAL_MS,
 };
-use crate::config::Resolved;
-use crate::controller::{Command, CreateCluster, Defaults, Env, Refusal, Refused, Reply, decide};
-use crate::metadata::record::{Header, Origin};
-use crate::metadata::{Batch, Fact, Image, StateHash, codec};
+use crate::config::ResolvedConfig;
+use crate::controller::{Command, CreateCluster, Defaults, Env, Rejection, RejectionCode, Reply, decide};
+use crate::metadata::record::{MetadataHeader, RecordOrigin};
+use crate::metadata::{Image, MetadataBatch, MetadataRecord, StateHash, codec};
 
-/// What was decided, and where in the metadata log it is true.
+/// The reply to a command, with the metadata log index at which the reply is valid.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answer {
+pub struct CommittedReply {
     pub reply: Reply,
     pub index: MetadataIndex,
 }
 
-/// Why a command was not carried out, or perhaps not.
+/// The reason why a command failed or has an unknown outcome.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SubmitError {
-    /// Certainly not done.
-    #[error("this controller is not active{}", .leader.as_ref().map(|at| format!(", {at} is")).unwrap_or_default())]
+    /// This controller is not the active one, so the command was not executed.
+    #[error("this controller is not active{}", .leader.as_ref().map(|at| format!("; try {at}")).unwrap_or_default())]
     NotActive { leader: Option<String> },
-    /// Decided, on what is so up to `index`: no.
-    #[error("{refused}")]
-    Refused { refused: Refused, index: MetadataIndex },
-    /// Perhaps done, perhaps not; the metadata log will tell.
-    #[error("it is unknown whether it was done: {0}")]
+    /// The command was rejected, based on the metadata up to `index`.
+    #[error("{rejection}")]
+    Rejected { rejection: Rejection, index: MetadataIndex },
+    /// The command may or may not have been executed. The metadata log will show which.
+    #[error("the outcome of the command is unknown: {0}")]
     Unknown(String),
 }
 
@@ -63,110 +63,115 @@ impl From<ProposeError> for SubmitError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { leader } => Self::NotActive { leader },
-            ProposeError::Unknown(why) => Self::Unknown(why),
+            ProposeError::Unknown(reason) => Self::Unknown(reason),
         }
     }
 }
 
-/// What a controller decides by, besides the image.
+/// The configuration that the controller uses to decide commands.
 #[derive(Clone, Debug)]
 pub struct ControllerConfig {
     pub node: NodeId,
-    /// The first command of all, given by the first active controller.
-    pub founding: CreateCluster,
-    /// What a topic gets that does not ask for anything else.
+    /// The command with which the first active controller creates the cluster.
+    pub create_cluster: CreateCluster,
+    /// The settings for new topics that do not specify their own.
     pub defaults: Defaults,
-    /// Hold the bounds of what is set while the cluster runs.
-    pub settings: Resolved,
+    /// The node's static configuration, which sets the bounds for dynamic configuration values.
+    pub settings: ResolvedConfig,
 }
 
-/// A command on its way to a decision.
+/// A command that is queued for the decision loop.
 pub(super) struct PendingCommand {
     pub command: Command,
-    pub origin: Origin,
-    pub answer: Option<oneshot::Sender<Result<Answer, SubmitError>>>,
+    pub origin: RecordOrigin,
+    pub responder: Option<oneshot::Sender<Result<CommittedReply, SubmitError>>>,
 }
 
 impl PendingCommand {
-    /// A command that the controller gives itself: no caller waits for the answer.
-    pub fn own(command: Command, api: &str) -> Self {
-        Self { command, origin: own_origin(api), answer: None }
+    /// Creates a command that the controller issues itself, so no caller waits for the response.
+    pub fn internal(command: Command, api: &str) -> Self {
+        Self { command, origin: internal_origin(api), responder: None }
     }
 
-    fn answer(self, answer: Result<Answer, SubmitError>) {
-        // A caller that has gone away needs no answer.
-        let _ = self.answer.map(|waiting| waiting.send(answer));
+    fn respond(self, result: Result<CommittedReply, SubmitError>) {
+        // The send fails only if the caller is no longer waiting.
+        let _ = self.responder.map(|waiting| waiting.send(result));
     }
 }
 
-/// The origin of the commands that the controller gives itself.
-pub(super) fn own_origin(api: &str) -> Origin {
-    Origin { api: api.to_owned(), ..Origin::default() }
+/// Returns the origin to record for a command that the controller issues itself.
+pub(super) fn internal_origin(api: &str) -> RecordOrigin {
+    RecordOrigin { api: api.to_owned(), ..RecordOrigin::default() }
 }
 
-/// The decision loop of one node. It also runs while another node leads: then it refuses every command.
-pub(super) struct Active {
+/// The task that decides and commits commands. It rejects all commands while another node is the leader.
+pub(super) struct DecisionLoop {
     pub world: World,
     pub quorum: Quorum,
     pub log: RaftLog,
-    pub image: Published,
-    pub presence: Presence,
+    pub image: ImageReceiver,
+    pub contacts: LastContacts,
     pub session_timeout: Duration,
-    pub voters: Voters,
+    pub reconciler: VoterReconciler,
     pub controller_config: ControllerConfig,
     pub commands: mpsc::Receiver<PendingCommand>,
 }
 
-/// Decided, not yet committed.
-struct Drafted {
-    /// Of the committed image that it starts from.
+/// The commands and records of a Raft entry that has not been committed yet.
+struct PendingEntry {
+    /// The hash of the committed image on which this entry is based.
     state_hash: StateHash,
-    /// With all the facts so far.
+    /// The committed image with `records` applied.
     image: Image,
-    facts: Vec<Fact>,
-    origins: Vec<Origin>,
-    parked: Vec<(PendingCommand, Result<Reply, Refused>)>,
+    records: Vec<MetadataRecord>,
+    origins: Vec<RecordOrigin>,
+    replies: Vec<(PendingCommand, Result<Reply, Rejection>)>,
     bytes: usize,
 }
 
-impl Active {
-    /// Decides in the terms that this node leads and refuses commands in all others, until every sender is gone.
+impl DecisionLoop {
+    /// Decides commands while this node is the leader and rejects them otherwise, until all senders are dropped.
     pub async fn run(mut self) {
         loop {
             let leader_term = self.quorum.leader_term();
-            let goes_on = if leader_term.is_ours {
+            let is_running = if leader_term.is_leader {
                 self.lead(leader_term).await
             } else {
-                self.refuse_until_changed(leader_term).await
+                self.reject_commands(leader_term).await
             };
-            if !goes_on {
+            if !is_running {
                 return;
             }
         }
     }
 
-    /// Refuses every command, naming the leader, until the term changes; false once every sender is gone.
-    async fn refuse_until_changed(&mut self, leader_term: LeaderTerm) -> bool {
+    /// Rejects commands with `NotActive` until the leader or term changes. Returns `false` on shutdown.
+    async fn reject_commands(&mut self, leader_term: LeaderTerm) -> bool {
         loop {
             tokio::select! {
                 biased;
                 alive = self.quorum.leader_term_changed(leader_term) => return alive,
-                asked = self.commands.recv() => match asked {
-                    Some(asked) => asked.answer(Err(self.not_active())),
+                pending = self.commands.recv() => match pending {
+                    Some(pending) => pending.respond(Err(self.not_active())),
                     None => return false,
                 },
             }
         }
     }
 
-    /// Decides for one leader term. After a failure the draft is dropped, and it starts anew in this term or the next.
+    /// Runs the active controller for one term. On failure, drops the draft and returns `true` for a retry.
     async fn lead(&mut self, leader_term: LeaderTerm) -> bool {
-        match self.rule(leader_term).await {
-            Ok(goes_on) => goes_on,
+        match self.run_term(leader_term).await {
+            Ok(is_running) => is_running,
             Err(error) => {
-                warn!(event = "controller.stumbled", term = leader_term.term, %error, "a term did not go on");
-                while let Ok(asked) = self.commands.try_recv() {
-                    asked.answer(Err(self.not_active()));
+                warn!(
+                    event = "controller.activation_failed",
+                    term = leader_term.term,
+                    %error,
+                    "controller failed to lead, retrying"
+                );
+                while let Ok(pending) = self.commands.try_recv() {
+                    pending.respond(Err(self.not_active()));
                 }
                 sleep(Duration::from_millis(ACTIVATION_RETRY_MS)).await;
                 true
@@ -174,42 +179,45 @@ impl Active {
         }
     }
 
-    async fn rule(&mut self, leader_term: LeaderTerm) -> Result<bool, ProposeError> {
+    async fn run_term(&mut self, leader_term: LeaderTerm) -> Result<bool, ProposeError> {
         self.catch_up(leader_term).await?;
-        let mut opening =
-            VecDeque::from([PendingCommand::own(Command::Activate { node: self.controller_config.node }, "Activate")]);
+        let mut initial = VecDeque::from([PendingCommand::internal(
+            Command::Activate { node: self.controller_config.node },
+            "Activate",
+        )]);
         if self.image.borrow().cluster().id.is_none() {
-            // A founder that stays silent counts as the oldest release that it could be.
-            drop(timeout(Duration::from_millis(VOTER_SILENCE_MS_MAX), self.quorum.all_levels_told()).await);
-            opening.push_front(PendingCommand::own(
-                Command::CreateCluster(self.controller_config.founding.clone()),
+            // An initial voter that has not reported its feature level in time is assumed to run the oldest release.
+            drop(timeout(Duration::from_millis(MAX_VOTER_SILENCE_MS), self.quorum.wait_for_all_levels()).await);
+            initial.push_front(PendingCommand::internal(
+                Command::CreateCluster(self.controller_config.create_cluster.clone()),
                 "Found",
             ));
         }
-        let opened = self.decide(&mut opening);
-        let epoch = self.commit(leader_term, 0, opened).await?;
-        info!(event = "controller.activated", term = leader_term.term, %epoch, "this controller is active");
+        let first_entry = self.build_entry(&mut initial);
+        let epoch = self.commit(leader_term, 0, first_entry).await?;
+        info!(event = "controller.activated", term = leader_term.term, %epoch, "became the active controller");
         let mut waiting = VecDeque::new();
-        self.voters.begin();
-        let mut reviews = interval(Duration::from_millis(VOTERS_REVIEW_MS));
+        self.reconciler.on_elected();
+        let mut reviews = interval(Duration::from_millis(VOTER_CHECK_INTERVAL_MS));
         reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for sequence in 1.. {
-            if !self.gather(leader_term, &mut waiting, &mut reviews).await {
+            if !self.collect_commands(leader_term, &mut waiting, &mut reviews).await {
                 return Ok(!self.commands.is_closed());
             }
-            let drafted = self.decide(&mut waiting);
-            if let Err(error) = self.commit(leader_term, sequence, drafted).await {
-                waiting.into_iter().for_each(|asked| asked.answer(Err(self.not_active())));
+            let entry = self.build_entry(&mut waiting);
+            if let Err(error) = self.commit(leader_term, sequence, entry).await {
+                waiting.into_iter().for_each(|pending| pending.respond(Err(self.not_active())));
                 return Err(error);
             }
         }
         Ok(true)
     }
 
-    /// Waits until there is something to decide, and takes all there is; false when there will be nothing. Meanwhile
-    /// the members of the quorum may change: no entry is in flight, and none will get an index that another one was to
-    /// have.
-    async fn gather(
+    /// Waits for a command, then moves the queued commands to `waiting`. Returns `false` if the term has ended or the
+    /// queue is closed.
+    ///
+    /// Membership changes are made during this wait, when they cannot take the log index of an in-flight entry.
+    async fn collect_commands(
         &mut self,
         leader_term: LeaderTerm,
         waiting: &mut VecDeque<PendingCommand>,
@@ -219,28 +227,28 @@ impl Active {
             tokio::select! {
                 biased;
                 _ = self.quorum.leader_term_changed(leader_term) => return false,
-                _ = reviews.tick() => self.voters.review().await,
-                asked = self.commands.recv() => match asked {
-                    Some(asked) => waiting.push_back(asked),
+                _ = reviews.tick() => self.reconciler.reconcile().await,
+                pending = self.commands.recv() => match pending {
+                    Some(pending) => waiting.push_back(pending),
                     None => return false,
                 },
             }
         }
-        while waiting.len() < COMMANDS_PER_ENTRY_MAX {
-            let Ok(asked) = self.commands.try_recv() else { break };
-            waiting.push_back(asked);
+        while waiting.len() < MAX_COMMANDS_PER_ENTRY {
+            let Ok(pending) = self.commands.try_recv() else { break };
+            waiting.push_back(pending);
         }
         true
     }
 
-    /// Decides the waiting commands, each on a draft that holds what was decided before it, until an entry is full.
-    fn decide(&self, waiting: &mut VecDeque<PendingCommand>) -> Drafted {
+    /// Decides commands until the entry is full. Each command sees the records of the previous ones.
+    fn build_entry(&self, waiting: &mut VecDeque<PendingCommand>) -> PendingEntry {
         let image = Image::clone(&self.image.borrow());
-        let (facts, origins, parked) = (Vec::new(), Vec::new(), Vec::new());
-        let mut drafted = Drafted { state_hash: image.hash(), image, facts, origins, parked, bytes: 0 };
+        let (records, origins, replies) = (Vec::new(), Vec::new(), Vec::new());
+        let mut entry = PendingEntry { state_hash: image.hash(), image, records, origins, replies, bytes: 0 };
         let controllers = self.quorum.levels();
-        while drafted.bytes < ENTRY_BYTES_MAX
-            && let Some(asked) = waiting.pop_front()
+        while entry.bytes < MAX_ENTRY_BYTES
+            && let Some(pending) = waiting.pop_front()
         {
             let mut seed = [0; 16];
             self.world.entropy.fill(&mut seed);
@@ -251,48 +259,48 @@ impl Active {
                 defaults: self.controller_config.defaults,
                 recovery: self.quorum.cluster.recovery,
                 controllers: &controllers,
-                hears: &|node| self.presence.has(node.id, node.epoch, self.session_timeout),
-                check_config: &settings::check,
-                check_together: &|scope, set| settings::check_together(&self.controller_config.settings, scope, set),
+                is_connected: &|node| self.contacts.is_recent(node.id, node.epoch, self.session_timeout),
+                check_config: &settings::validate,
+                check_combined: &|scope, set| settings::validate_together(&self.controller_config.settings, scope, set),
                 list_default: &settings::list_default,
             };
-            drafted.take(asked, &env);
+            entry.add(pending, &env);
         }
-        drafted
+        entry
     }
 
-    /// Has a draft committed, and answers all that is in it.
+    /// Commits an entry through Raft, and responds to each of its commands.
     async fn commit(
         &self,
         leader_term: LeaderTerm,
         sequence: u64,
-        drafted: Drafted,
+        entry: PendingEntry,
     ) -> Result<ControllerEpoch, ProposeError> {
-        let Drafted { state_hash, image: draft, facts, origins, parked, .. } = drafted;
+        let PendingEntry { state_hash, image: draft, records, origins, replies, .. } = entry;
         let epoch = draft.cluster().controller.map(|controller| controller.epoch).unwrap_or_default();
-        let placed = if facts.is_empty() {
+        let committed = if records.is_empty() {
             self.catch_up(leader_term).await.map(|()| self.image.borrow().applied())
         } else {
             let feature_level = draft.cluster().feature_level;
             let wall = self.world.clock.now();
-            let header = Header { controller_epoch: epoch, sequence, wall, state_hash, feature_level, origins };
-            self.quorum.propose(leader_term, codec::encode(&Batch { header, facts })).await
+            let header = MetadataHeader { controller_epoch: epoch, sequence, wall, state_hash, feature_level, origins };
+            self.quorum.propose(leader_term, codec::encode(&MetadataBatch { header, records })).await
         };
-        for (asked, reply) in parked {
-            asked.answer(match &placed {
+        for (pending, reply) in replies {
+            pending.respond(match &committed {
                 Ok(index) => match reply {
-                    Ok(reply) => Ok(Answer { reply, index: *index }),
-                    Err(refused) => Err(SubmitError::Refused { refused, index: *index }),
+                    Ok(reply) => Ok(CommittedReply { reply, index: *index }),
+                    Err(rejection) => Err(SubmitError::Rejected { rejection, index: *index }),
                 },
                 Err(error) => Err(error.clone().into()),
             });
         }
-        placed.map(|_| epoch)
+        committed.map(|_| epoch)
     }
 
     async fn catch_up(&self, leader_term: LeaderTerm) -> Result<(), ProposeError> {
-        let late = |_| ProposeError::Unknown("no quorum confirms the term".to_owned());
-        timeout(self.quorum.commit_timeout(), self.quorum.catch_up(leader_term)).await.map_err(late)?
+        let timed_out = |_| ProposeError::Unknown("timed out waiting for a quorum to confirm the leader".to_owned());
+        timeout(self.quorum.commit_timeout(), self.quorum.catch_up(leader_term)).await.map_err(timed_out)?
     }
 
     fn not_active(&self) -> SubmitError {
@@ -300,21 +308,20 @@ impl Active {
     }
 }
 
-impl Drafted {
-    fn take(&mut self, asked: PendingCommand, env: &Env<'_>) {
-        let decision = decide(&self.image, &asked.command, env);
-        let bytes = codec::encode_chunk(&decision.facts).len();
-        if bytes > COMMAND_BYTES_MAX {
-            let message =
-                format!("this would take {bytes} bytes of metadata at once, {COMMAND_BYTES_MAX} is the limit");
-            return self.parked.push((asked, Err(Refused { refusal: Refusal::PolicyViolation, message })));
+impl PendingEntry {
+    fn add(&mut self, pending: PendingCommand, env: &Env<'_>) {
+        let decision = decide(&self.image, &pending.command, env);
+        let bytes = codec::encode_chunk(&decision.records).len();
+        if bytes > MAX_COMMAND_BYTES {
+            let message = format!("the change needs {bytes} bytes of metadata, but the limit is {MAX_COMMAND_BYTES}");
+            return self.replies.push((pending, Err(Rejection { code: RejectionCode::PolicyViolation, message })));
         }
-        if !decision.facts.is_empty() {
-            decision.facts.iter().for_each(|fact| self.image.apply(env.index, fact));
+        if !decision.records.is_empty() {
+            decision.records.iter().for_each(|record| self.image.apply(env.index, record));
             self.bytes += bytes;
-            self.origins.push(Origin { facts: decision.facts.len() as u32, ..asked.origin.clone() });
-            self.facts.extend(decision.facts);
+            self.origins.push(RecordOrigin { record_count: decision.records.len() as u32, ..pending.origin.clone() });
+            self.records.extend(decision.records);
         }
-        self.parked.push((asked, decision.reply));
+        self.replies.push((pending, decision.reply));
     }
 }

@@ -1,23 +1,23 @@
-//! How a node without a cluster comes to one: it founds one with its seeds, or joins the one they have.
+//! Cluster discovery: a new node either bootstraps a cluster with its seeds or joins their existing cluster.
 //!
 //! ```text
-//!   EMPTY ── all seeds empty; we are first ──► plan, kept ──► Prepare to all ──► most keep it ──► Raft is founded
-//!     │ └─── somebody prepares us ───────────► plan, kept ──► Raft waits to be told; the founder is gone: our turn
-//!     └───── a seed has a cluster ───────────► join it, as the founder that the plan has a place for, or as a broker
+//!   EMPTY ── all seeds empty, we are first ──► persist plan ──► Prepare to all ──► majority has it ──► initialize Raft
+//!     │ └─── a Prepare arrives ──────────────► persist plan ──► wait for Raft; take over if the first seed is down
+//!     └───── a seed has a cluster ───────────► join it, as an initial voter if the plan lists us, else as a broker
 //! ```
 //!
-//! Founding goes on whichever node crashes when: one that comes back has the directory id it had, and with it its place
-//! in the plan; a plan that most founders keep needs neither the others nor the one who made it.
+//! The plan lists the cluster's identity and initial voters. Bootstrapping survives a crash of any node at any time: a
+//! restarted node keeps its directory id, and so its slot in the plan. Once a majority has persisted the plan, neither
+//! its author nor the other voters are needed.
 //!
-//! Invariants: a plan is made only while every seed is there and empty, so that a wiped founder can never make a second
-//! one beside the first; it is durable on most founders before Raft is founded on one, and a node follows one plan
-//! only, so that of two plans at most one becomes a cluster; a founder that was never prepared has never voted.
+//! - A plan is created only while all seeds are reachable and empty, so a wiped voter cannot create a second one.
+//! - A majority persists the plan before Raft is initialized, and each node accepts only one plan. So at most one of
+//!   two competing plans becomes a cluster.
+//! - An initial voter that has not received the plan has never voted.
 //!
-//! A sole seed has no other seed to ask, so after a wipe it could bootstrap next to its former cluster. It therefore
+//! A sole seed has no other seed to query, so after a wipe it could bootstrap next to its former cluster. It therefore
 //! waits briefly for calls from that cluster's nodes, and rejoins if it gets one. A call that arrives after the
 //! bootstrap is reported by [`Bootstrap::wait_for_older_cluster`], and the node stops.
-//!
-//! Absent on purpose: the file in which all that is kept (`node` passes in the function that writes it).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,80 +29,80 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::joining::Said;
+use super::joining::WaitLogger;
 use super::recovery::find_recovery;
-use super::roster::{Roster, directory, id};
+use super::roster::{Roster, decode_directory, encode_uuid};
 use super::seeds::Seeds;
 use super::types::Member;
 use crate::base::World;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
-use crate::base::limits::{FOUNDERS_MAX, SEED_ANSWER_MS_MAX, SEED_ROUND_MS, SOLE_SEED_WAIT_MS};
+use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY_MS, SEED_TIMEOUT_MS, SOLE_SEED_WAIT_MS};
 use crate::base::mutants::Mutant;
 use crate::metadata::record::FeatureLevel;
 use crate::rpc::controller as proto;
 use proto::probe_reply::State;
 
-/// A node that is looking for a cluster.
+/// The identity and configuration of this node, as needed for cluster discovery.
 #[derive(Clone, Debug)]
-pub struct Newcomer {
+pub struct LocalNode {
     pub directory: DirectoryId,
-    /// A number that no other process has.
-    pub run: u64,
-    /// Where others find it.
+    /// A number that is unique to this process.
+    pub incarnation: u64,
+    /// The address at which other nodes reach this node.
     pub address: String,
-    /// Unset: its place among the seeds.
+    /// The configured node id. Defaults to the node's position in the seed list.
     pub node: Option<NodeId>,
-    /// The id of the cluster that it founds. Unset: a random one.
+    /// The cluster id to use when bootstrapping. Defaults to a random id.
     pub cluster: Option<ClusterId>,
     pub seeds: Vec<String>,
     pub is_controller: bool,
     /// The highest feature level that this node supports.
-    pub level_max: FeatureLevel,
+    pub max_level: FeatureLevel,
 }
 
-/// How far a node has come on its way into a cluster.
+/// A node's progress towards becoming a cluster member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum BootstrapState {
     Empty,
-    /// The plan is kept. `is_listening`: Raft answers here.
-    Founding {
+    /// The bootstrap plan has been persisted. `is_listening` is set once Raft accepts requests on this node.
+    Bootstrapping {
         plan: Roster,
         is_listening: bool,
     },
     Member(Roster),
 }
 
-/// What a newcomer has found.
+/// The result of cluster discovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Discovery {
-    /// It is a founder.
+    /// This node is an initial voter in a bootstrap plan.
     Plan(Roster),
-    /// There is a cluster. `node` is who this node is to it, if the cluster knows that already.
+    /// The cluster already exists. `node` is this node's id, if the cluster has already assigned one.
     Cluster { roster: Roster, node: Option<NodeId> },
 }
 
-/// What the seeds of a node that has a cluster say.
+/// The result of checking whether the seeds belong to the same cluster as this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Confirmed {
-    /// One of them is of the same cluster, and has these controllers.
-    Ours(Roster),
-    /// They are of another cluster, such as this seed.
-    Others { seed: String, cluster: ClusterIdentity },
+pub enum SeedCheck {
+    /// A seed belongs to the same cluster, and reported these controllers.
+    SameCluster(Roster),
+    /// The seeds belong to another cluster. `seed` is one of them.
+    OtherCluster { seed: String, cluster: ClusterIdentity },
     /// This seed was a controller of our cluster, and has since bootstrapped another one.
     Rebootstrapped { seed: String },
-    /// None of them has said anything.
-    Unanswered,
+    /// No seed gave a usable response.
+    NoResponse,
 }
 
-/// Makes a plan durable.
-pub type Keep = Box<dyn Fn(&Roster) -> io::Result<()> + Send + Sync>;
+/// A callback that persists the bootstrap plan. The `node` module provides it.
+pub type PersistPlan = Box<dyn Fn(&Roster) -> io::Result<()> + Send + Sync>;
 
-/// A node on its way into a cluster; once it is a member, it answers other newcomers. Clones share one state.
+/// Finds or creates this node's cluster, and responds to probes from other nodes. Clones share their state.
 #[derive(Clone)]
 pub struct Bootstrap {
-    me: Newcomer,
-    keep: Arc<Keep>,
-    standing: Arc<watch::Sender<Standing>>,
+    me: LocalNode,
+    persist: Arc<PersistPlan>,
+    state: Arc<watch::Sender<BootstrapState>>,
     /// Whether this process started with an empty data directory.
     started_empty: bool,
     /// The address of a node that called while this one had no cluster. Empty if the call did not include one.
@@ -112,16 +112,16 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    pub fn new(me: Newcomer, standing: Standing, keep: Keep) -> Self {
-        let started_empty = standing == Standing::Empty;
-        let (keep, standing) = (Arc::new(keep), Arc::new(watch::Sender::new(standing)));
-        Self { me, keep, standing, started_empty, early_caller: Arc::default(), older_caller: watch::Sender::new(None) }
+    pub fn new(me: LocalNode, state: BootstrapState, persist: PersistPlan) -> Self {
+        let started_empty = state == BootstrapState::Empty;
+        let (persist, state) = (Arc::new(persist), Arc::new(watch::Sender::new(state)));
+        Self { me, persist, state, started_empty, early_caller: Arc::default(), older_caller: watch::Sender::new(None) }
     }
 
     /// Creates the identity of a new cluster whose initial voters all support `level`.
     pub fn new_identity(&self, world: &World, level: FeatureLevel) -> ClusterIdentity {
         let id = self.me.cluster.unwrap_or_else(|| ClusterId(world.entropy.uuid()));
-        let bootstrap = match level >= FeatureLevel::DATA_PROTECTION && !Mutant::BootstrapIdOmitted.lives() {
+        let bootstrap = match level >= FeatureLevel::DATA_PROTECTION && !Mutant::BootstrapIdOmitted.is_enabled() {
             true => BootstrapId::new(world.clock.now().0, world.entropy.uuid()),
             false => BootstrapId::default(),
         };
@@ -137,15 +137,15 @@ impl Bootstrap {
             return;
         }
         let theirs = theirs.unwrap_or_default();
-        match &*self.standing.borrow() {
-            Standing::Empty => {
+        match &*self.state.borrow() {
+            BootstrapState::Empty => {
                 let mut caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner);
                 if caller.as_ref().is_none_or(String::is_empty) {
                     *caller = Some(address.to_owned());
                 }
             }
             // A cluster that has gained other voters is not an accident, and must not be stopped from outside.
-            Standing::Founding { plan: roster, .. } | Standing::Member(roster) => {
+            BootstrapState::Bootstrapping { plan: roster, .. } | BootstrapState::Member(roster) => {
                 let is_sole_voter = matches!(&roster.controllers[..], [only] if only.directory == self.me.directory);
                 // After a restart, a caller with another cluster id has probably just met a reused address.
                 let is_related = self.started_empty || theirs.id == roster.cluster.id;
@@ -168,134 +168,138 @@ impl Bootstrap {
         self.me.directory
     }
 
-    /// Follows a plan of its own, without asking other nodes: a cluster of one.
-    pub fn follow(&self, plan: &Roster) -> io::Result<()> {
-        (self.keep)(plan)?;
-        self.standing.send_replace(Standing::Founding { plan: plan.clone(), is_listening: false });
+    /// Persists a bootstrap plan and commits this node to it, without contacting other nodes.
+    pub fn adopt_plan(&self, plan: &Roster) -> io::Result<()> {
+        (self.persist)(plan)?;
+        self.state.send_replace(BootstrapState::Bootstrapping { plan: plan.clone(), is_listening: false });
         Ok(())
     }
 
-    /// Notes that Raft answers on this node: `on_prepare` waits for that.
-    pub fn is_listening(&self) {
-        self.standing.send_if_modified(|standing| match standing {
-            Standing::Founding { is_listening, .. } => !std::mem::replace(is_listening, true),
-            Standing::Empty | Standing::Member(_) => false,
+    /// Records that Raft accepts requests on this node, which `on_prepare` waits for.
+    pub fn mark_listening(&self) {
+        self.state.send_if_modified(|state| match state {
+            BootstrapState::Bootstrapping { is_listening, .. } => !std::mem::replace(is_listening, true),
+            BootstrapState::Empty | BootstrapState::Member(_) => false,
         });
     }
 
-    /// Notes that the node is a member of its cluster: from now on newcomers are told so.
-    pub fn is_member(&self, roster: Roster) {
-        self.standing.send_replace(Standing::Member(roster));
+    /// Records that this node has joined its cluster, so that probe responses report the cluster from now on.
+    pub fn mark_member(&self, roster: Roster) {
+        self.state.send_replace(BootstrapState::Member(roster));
     }
 
-    /// The cluster that this node belongs to, and its controllers as they are known here.
+    /// Returns this node's cluster and its known controllers, or `None` if the node is not a member yet.
     pub fn roster(&self) -> Option<Roster> {
-        match &*self.standing.borrow() {
-            Standing::Member(roster) => Some(roster.clone()),
-            Standing::Founding { .. } | Standing::Empty => None,
+        match &*self.state.borrow() {
+            BootstrapState::Member(roster) => Some(roster.clone()),
+            BootstrapState::Bootstrapping { .. } | BootstrapState::Empty => None,
         }
     }
 
-    /// The cluster that this node belongs to, or is a founder of.
+    /// Returns the cluster that this node belongs to or is bootstrapping.
     pub(super) fn cluster(&self) -> Option<ClusterIdentity> {
-        match &*self.standing.borrow() {
-            Standing::Member(roster) | Standing::Founding { plan: roster, .. } => Some(roster.cluster),
-            Standing::Empty => None,
+        match &*self.state.borrow() {
+            BootstrapState::Member(roster) | BootstrapState::Bootstrapping { plan: roster, .. } => Some(roster.cluster),
+            BootstrapState::Empty => None,
         }
     }
 
-    /// Answers a newcomer, maybe ourselves.
+    /// Handles a discovery probe, which may come from this node itself.
     pub fn on_probe(&self) -> proto::ProbeReply {
-        let uninitialized = |founding: Option<ClusterIdentity>| {
+        let uninitialized = |planned: Option<ClusterIdentity>| {
             State::Uninitialized(proto::Uninitialized {
-                directory_id: id(self.me.directory.0),
+                directory_id: encode_uuid(self.me.directory.0),
                 node_id: self.me.node.map(|node| node.0),
-                seeds_hash: hash(&self.me.seeds),
+                seeds_hash: hash_seeds(&self.me.seeds),
                 is_controller: self.me.is_controller,
-                founding_cluster_id: founding.map(ClusterIdentity::encode),
-                feature_level_max: self.me.level_max.0,
+                pending_cluster_id: planned.map(ClusterIdentity::encode),
+                max_feature_level: self.me.max_level.0,
             })
         };
-        let state = match &*self.standing.borrow() {
-            Standing::Empty => uninitialized(None),
-            Standing::Founding { plan, .. } => uninitialized(Some(plan.cluster)),
-            Standing::Member(roster) => State::Initialized(proto::Initialized {
+        let reply_state = match &*self.state.borrow() {
+            BootstrapState::Empty => uninitialized(None),
+            BootstrapState::Bootstrapping { plan, .. } => uninitialized(Some(plan.cluster)),
+            BootstrapState::Member(roster) => State::Initialized(proto::Initialized {
                 cluster_id: roster.cluster.encode(),
                 controllers: roster.controllers.iter().map(Member::to_message).collect(),
-                directory_id: id(self.me.directory.0),
-                run: self.me.run,
+                directory_id: encode_uuid(self.me.directory.0),
+                run_id: self.me.incarnation,
             }),
         };
-        proto::ProbeReply { state: Some(state) }
+        proto::ProbeReply { state: Some(reply_state) }
     }
 
-    /// Takes a founder's plan, or says why not; answers when the plan is durable and Raft listens.
+    /// Accepts or rejects a bootstrap plan. Succeeds once the plan is durable and Raft accepts requests.
     pub async fn on_prepare(&self, request: proto::PrepareRequest) -> Result<(), String> {
-        let plan = Roster::read(&request.cluster_id, &request.members).ok_or("the plan makes no sense")?;
-        self.check(&plan)?;
-        let standing = self.standing.borrow().clone();
-        match standing {
-            Standing::Empty => self.follow(&plan).map_err(|error| format!("the plan cannot be kept: {error}"))?,
-            Standing::Founding { plan: kept, .. } if kept == plan => {}
-            Standing::Member(Roster { cluster, .. }) if cluster == plan.cluster => {
-                return Err("the cluster is there already, and its leader will come".to_owned());
+        let plan =
+            Roster::from_message(&request.cluster_id, &request.members).ok_or("the bootstrap plan is invalid")?;
+        self.check_plan(&plan)?;
+        let state = self.state.borrow().clone();
+        match state {
+            BootstrapState::Empty => {
+                self.adopt_plan(&plan).map_err(|error| format!("failed to persist the bootstrap plan: {error}"))?
             }
-            Standing::Founding { plan: Roster { cluster, .. }, .. } | Standing::Member(Roster { cluster, .. }) => {
-                return Err(format!("this node follows cluster {cluster} already"));
+            BootstrapState::Bootstrapping { plan: adopted, .. } if adopted == plan => {}
+            BootstrapState::Member(Roster { cluster, .. }) if cluster == plan.cluster => {
+                return Err("the cluster already exists; its leader will contact the node".to_owned());
+            }
+            BootstrapState::Bootstrapping { plan: Roster { cluster, .. }, .. }
+            | BootstrapState::Member(Roster { cluster, .. }) => {
+                return Err(format!("this node already belongs to cluster {cluster}"));
             }
         }
-        let listening = |standing: &Standing| match standing {
-            Standing::Founding { is_listening, .. } => *is_listening,
-            Standing::Empty | Standing::Member(_) => true,
+        let listening = |state: &BootstrapState| match state {
+            BootstrapState::Bootstrapping { is_listening, .. } => *is_listening,
+            BootstrapState::Empty | BootstrapState::Member(_) => true,
         };
-        let mut standing = self.standing.subscribe();
-        let patience = Duration::from_millis(SEED_ANSWER_MS_MAX);
-        match timeout(patience, standing.wait_for(listening)).await {
+        let mut state = self.state.subscribe();
+        let max_wait = Duration::from_millis(SEED_TIMEOUT_MS);
+        match timeout(max_wait, state.wait_for(listening)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err("the plan is kept, Raft is still starting".to_owned()),
+            Ok(Err(_)) | Err(_) => Err("the bootstrap plan was persisted, but Raft is still starting".to_owned()),
         }
     }
 
-    /// Whether a plan has the right place for this node.
-    fn check(&self, plan: &Roster) -> Result<(), String> {
+    /// Checks that the plan lists this node's directory, with the configured node id if there is one.
+    fn check_plan(&self, plan: &Roster) -> Result<(), String> {
         let directory = self.me.directory;
-        let stranger = || format!("directory {directory} is not in the plan; it can join once there is a cluster");
-        let place = plan.in_directory(directory).ok_or_else(stranger)?;
+        let not_listed = || format!("directory {directory} is not an initial voter; it can join after the bootstrap");
+        let member = plan.by_directory(directory).ok_or_else(not_listed)?;
         match self.me.node {
-            Some(asked) if asked != place.node => {
-                Err(format!("the plan makes this node {}, it was started as {asked}", place.node))
+            Some(configured) if configured != member.node => {
+                Err(format!("the plan assigns node id {}, but the node was started with id {configured}", member.node))
             }
             _ => Ok(()),
         }
     }
 
-    /// Asks the seeds until there is a plan or a cluster. May take for ever: seeds that are not there are waited for.
-    pub async fn find(&self, world: &World) -> io::Result<Discovery> {
+    /// Probes the seeds until there is a bootstrap plan or a cluster. Waits indefinitely for unreachable seeds.
+    pub async fn discover(&self, world: &World) -> io::Result<Discovery> {
         let seeds = Seeds::new(world, &self.me.seeds);
-        let mut standing = self.standing.subscribe();
-        let mut said = Said::default();
+        let mut state = self.state.subscribe();
+        let mut wait_log = WaitLogger::default();
         loop {
-            if let Standing::Founding { plan, .. } = &*standing.borrow_and_update() {
+            if let BootstrapState::Bootstrapping { plan, .. } = &*state.borrow_and_update() {
                 return Ok(Discovery::Plan(plan.clone()));
             }
-            let mut round = self.judge(&seeds.probe().await, world);
-            if self.me.seeds.len() == 1 && matches!(round, Round::Discovery(Discovery::Plan(_))) {
+            let mut round = self.evaluate_replies(&seeds.probe().await, world);
+            if self.me.seeds.len() == 1 && matches!(round, RoundOutcome::Discovery(Discovery::Plan(_))) {
                 round = self.look_for_former_cluster(world).await.unwrap_or(round);
             }
             match round {
-                Round::Discovery(Discovery::Plan(plan)) => {
-                    // Another founder's plan may have come meanwhile: then that one counts.
-                    if *self.standing.borrow() == Standing::Empty {
-                        self.follow(&plan)?;
+                RoundOutcome::Discovery(Discovery::Plan(plan)) => {
+                    // A plan that arrived from another seed during the probes takes precedence.
+                    if *self.state.borrow() == BootstrapState::Empty {
+                        self.adopt_plan(&plan)?;
                     }
                 }
-                Round::Discovery(found) => return Ok(found),
-                Round::Wait(missing) => {
-                    said.still_waiting(&missing);
-                    let pause = sleep(Duration::from_millis(SEED_ROUND_MS));
+                RoundOutcome::Discovery(found) => return Ok(found),
+                RoundOutcome::Wait(missing) => {
+                    wait_log.log(&missing);
+                    let pause = sleep(Duration::from_millis(SEED_RETRY_MS));
                     tokio::select! {
                         biased;
-                        _ = standing.changed() => {}
+                        _ = state.changed() => {}
                         () = pause => {}
                     }
                 }
@@ -305,71 +309,73 @@ impl Bootstrap {
 
     /// Waits for calls from a cluster to which this sole seed belonged before it was wiped. Returns `None` if there are
     /// none.
-    async fn look_for_former_cluster(&self, world: &World) -> Option<Round> {
+    async fn look_for_former_cluster(&self, world: &World) -> Option<RoundOutcome> {
         sleep(Duration::from_millis(SOLE_SEED_WAIT_MS)).await;
         let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
-        if let Some(Ok(State::Initialized(there))) = Seeds::new(world, &[caller]).probe().await.pop()
-            && let Some(roster) = Roster::read(&there.cluster_id, &there.controllers)
+        if let Some(Ok(State::Initialized(remote))) = Seeds::new(world, &[caller]).probe().await.pop()
+            && let Some(roster) = Roster::from_message(&remote.cluster_id, &remote.controllers)
         {
-            return Some(Round::Discovery(Discovery::Cluster { node: self.node_in(&roster, Some(0)), roster }));
+            return Some(RoundOutcome::Discovery(Discovery::Cluster {
+                node: self.node_id_in(&roster, Some(0)),
+                roster,
+            }));
         }
         let reason = "the data directory is empty, but nodes of an existing cluster expect a controller at this \
                       address. Restore the directory, or stop those nodes to bootstrap a new cluster";
-        Some(Round::Wait(reason.to_owned()))
+        Some(RoundOutcome::Wait(reason.to_owned()))
     }
 
-    /// Has the founders keep the plan, until most of them do: the others find the cluster when they come. May take for
-    /// ever, too.
+    /// Sends the plan to the initial voters, retrying indefinitely until a majority has persisted it. The remaining
+    /// voters discover the cluster when they come up.
     pub async fn prepare(&self, world: &World, plan: &Roster) {
         let addresses: Vec<String> = plan.controllers.iter().map(|member| member.address.clone()).collect();
         let seeds = Seeds::new(world, &addresses);
-        let most = addresses.len() / 2 + 1;
-        let mut said = Said::default();
+        let majority = addresses.len() / 2 + 1;
+        let mut wait_log = WaitLogger::default();
         loop {
-            let missing = seeds.prepare(&plan_out(plan)).await;
-            if addresses.len() - missing.len() >= most {
+            let missing = seeds.prepare(&prepare_request(plan)).await;
+            if addresses.len() - missing.len() >= majority {
                 return;
             }
-            said.still_waiting(&missing.join("; "));
-            sleep(Duration::from_millis(SEED_ROUND_MS)).await;
+            wait_log.log(&missing.join("; "));
+            sleep(Duration::from_millis(SEED_RETRY_MS)).await;
         }
     }
 
-    /// Whether another process answers at this address with the same directory id: one of the two directories is a
-    /// copy.
-    pub async fn has_twin_at(&self, world: &World, address: &str) -> bool {
-        let is_twin = |reply| {
-            let State::Initialized(there) = reply else { return false };
-            there.directory_id.as_ref() == self.me.directory.0.0 && there.run != self.me.run
+    /// Returns whether another process at `address` has our directory id, which means that a directory was copied.
+    pub async fn has_duplicate_at(&self, world: &World, address: &str) -> bool {
+        let is_duplicate = |reply| {
+            let State::Initialized(remote) = reply else { return false };
+            remote.directory_id.as_ref() == self.me.directory.0.0 && remote.run_id != self.me.incarnation
         };
-        let asked = Seeds::new(world, &[address.to_owned()]);
-        let replies = timeout(Duration::from_millis(SEED_ANSWER_MS_MAX), asked.probe()).await;
-        replies.is_ok_and(|replies| replies.into_iter().flatten().any(is_twin))
+        let peer = Seeds::new(world, &[address.to_owned()]);
+        let replies = timeout(Duration::from_millis(SEED_TIMEOUT_MS), peer.probe()).await;
+        replies.is_ok_and(|replies| replies.into_iter().flatten().any(is_duplicate))
     }
 
-    /// Asks the seeds, once, whether they are of this cluster. The first one that is settles it; the node itself does
-    /// not count, and who does not answer soon is not waited for.
-    pub async fn confirm(&self, world: &World, ours: &Roster) -> Confirmed {
+    /// Probes the seeds once to check that they belong to this node's cluster. One matching seed is enough. This node
+    /// itself and seeds that time out are ignored.
+    pub async fn check_seeds(&self, world: &World, ours: &Roster) -> SeedCheck {
         let seeds = Seeds::new(world, &self.me.seeds);
         let mut replies: FuturesUnordered<_> =
             seeds.iter().map(|seed| async { (&seed.address, seed.probe().await) }).collect();
-        let mut confirmed = Confirmed::Unanswered;
-        let deadline = Instant::now() + Duration::from_millis(SEED_ANSWER_MS_MAX);
+        let mut result = SeedCheck::NoResponse;
+        let deadline = Instant::now() + Duration::from_millis(SEED_TIMEOUT_MS);
         while let Ok(Some((seed, reply))) = timeout_at(deadline, replies.next()).await {
-            let Ok(State::Initialized(there)) = reply else { continue };
-            let is_me = there.directory_id.as_ref() == self.me.directory.0.0;
-            match Roster::read(&there.cluster_id, &there.controllers).filter(|_| !is_me) {
-                Some(roster) if roster.cluster == ours.cluster => return Confirmed::Ours(roster),
+            let Ok(State::Initialized(remote)) = reply else { continue };
+            let is_me = remote.directory_id.as_ref() == self.me.directory.0.0;
+            match Roster::from_message(&remote.cluster_id, &remote.controllers).filter(|_| !is_me) {
+                Some(roster) if roster.cluster == ours.cluster => return SeedCheck::SameCluster(roster),
                 // One of the two nodes has yet to learn of a recovery.
                 Some(roster) if roster.cluster.has_same_origin(ours.cluster) => {}
                 Some(roster) if has_replaced_controller(ours, &roster, seed) => {
-                    confirmed = Confirmed::Rebootstrapped { seed: seed.clone() };
+                    result = SeedCheck::Rebootstrapped { seed: seed.clone() };
                 }
-                Some(roster) => confirmed = Confirmed::Others { seed: seed.clone(), cluster: roster.cluster },
+                Some(roster) => result = SeedCheck::OtherCluster { seed: seed.clone(), cluster: roster.cluster },
                 None => {}
             }
         }
-        confirmed
+        result
     }
 
     /// Looks for a recovery that this node has missed, among its seeds and the controllers in `ours`.
@@ -379,113 +385,121 @@ impl Bootstrap {
         find_recovery(world, ours.cluster, addresses.filter(|it| **it != self.me.address).cloned().collect()).await
     }
 
-    /// The controllers of this node's cluster that answer at its seeds, each where it says that it is.
+    /// Returns the seeds that are controllers of this node's cluster, each with its self-reported address.
     pub async fn controllers_among_seeds(&self, world: &World) -> Vec<Member> {
         let Some(cluster) = self.cluster() else { return Vec::new() };
         let replies = Seeds::new(world, &self.me.seeds).probe().await;
-        let itself = |reply| {
-            let State::Initialized(there) = reply else { return None };
-            let roster =
-                Roster::read(&there.cluster_id, &there.controllers).filter(|there| there.cluster == cluster)?;
-            roster.in_directory(directory(&there.directory_id)?).cloned()
+        let own_entry = |reply| {
+            let State::Initialized(remote) = reply else { return None };
+            let roster = Roster::from_message(&remote.cluster_id, &remote.controllers)
+                .filter(|remote| remote.cluster == cluster)?;
+            roster.by_directory(decode_directory(&remote.directory_id)?).cloned()
         };
-        replies.into_iter().flatten().filter_map(itself).collect()
+        replies.into_iter().flatten().filter_map(own_entry).collect()
     }
 
-    /// Tells newcomers from now on that these are the controllers, where they are found now.
-    pub fn note_controllers(&self, controllers: Vec<Member>) {
-        self.standing.send_if_modified(|standing| match standing {
-            Standing::Member(roster) if !controllers.is_empty() && roster.controllers != controllers => {
+    /// Updates the controllers, and their addresses, that are reported to joining nodes.
+    pub fn update_controllers(&self, controllers: Vec<Member>) {
+        self.state.send_if_modified(|state| match state {
+            BootstrapState::Member(roster) if !controllers.is_empty() && roster.controllers != controllers => {
                 roster.controllers = controllers;
                 true
             }
-            Standing::Member(_) | Standing::Founding { .. } | Standing::Empty => false,
+            BootstrapState::Member(_) | BootstrapState::Bootstrapping { .. } | BootstrapState::Empty => false,
         });
     }
 
-    /// The controllers, once they are others than these or elsewhere.
-    pub async fn controllers_after(&self, known: &[Member]) -> Vec<Member> {
-        let mut standing = self.standing.subscribe();
-        let is_news = |standing: &Standing| matches!(standing, Standing::Member(it) if it.controllers != known);
-        let newer = standing.wait_for(is_news).await.map(|standing| standing.clone());
-        let Ok(Standing::Member(roster)) = newer else { unreachable!("the sender lives in this very struct") };
+    /// Waits until the controllers or their addresses differ from `known`, and returns the new list.
+    pub async fn wait_for_new_controllers(&self, known: &[Member]) -> Vec<Member> {
+        let mut state = self.state.subscribe();
+        let has_changed =
+            |state: &BootstrapState| matches!(state, BootstrapState::Member(it) if it.controllers != known);
+        let newer = state.wait_for(has_changed).await.map(|state| state.clone());
+        let Ok(BootstrapState::Member(roster)) = newer else { unreachable!("`self` holds the sender") };
         roster.controllers
     }
 
-    /// What one round of answers means.
-    fn judge(&self, replies: &[Result<State, String>], world: &World) -> Round {
-        let place = replies.iter().position(|reply| match reply {
+    /// Decides the next step from one round of probe replies.
+    fn evaluate_replies(&self, replies: &[Result<State, String>], world: &World) -> RoundOutcome {
+        let position = replies.iter().position(|reply| match reply {
             Ok(State::Uninitialized(it)) => it.directory_id.as_ref() == self.me.directory.0.0,
             Ok(State::Initialized(_)) | Err(_) => false,
         });
         let rosters = replies.iter().flatten().filter_map(|reply| match reply {
-            State::Initialized(there) => Some(Roster::read(&there.cluster_id, &there.controllers)),
+            State::Initialized(remote) => Some(Roster::from_message(&remote.cluster_id, &remote.controllers)),
             State::Uninitialized(_) => None,
         });
         // A seed that has missed a recovery names controllers that no longer exist.
         match rosters.rev().max_by_key(|roster| roster.as_ref().map(|roster| roster.cluster.recovery)) {
             Some(Some(roster)) => {
-                return Round::Discovery(Discovery::Cluster { node: self.node_in(&roster, place), roster });
+                return RoundOutcome::Discovery(Discovery::Cluster {
+                    node: self.node_id_in(&roster, position),
+                    roster,
+                });
             }
-            Some(None) => return Round::Wait("a seed sent an invalid description of its cluster".to_owned()),
+            Some(None) => return RoundOutcome::Wait("a seed sent an invalid description of its cluster".to_owned()),
             None => {}
         }
-        match (self.plan(replies, world), place) {
-            (Err(missing), _) => Round::Wait(missing),
-            (Ok(plan), Some(0)) => Round::Discovery(Discovery::Plan(plan)),
-            (Ok(_), Some(_)) => Round::Wait(format!("{} founds the cluster", self.me.seeds[0])),
-            (Ok(_), None) => Round::Wait("this node is not among the seeds, which have no cluster yet".to_owned()),
+        match (self.create_plan(replies, world), position) {
+            (Err(missing), _) => RoundOutcome::Wait(missing),
+            (Ok(plan), Some(0)) => RoundOutcome::Discovery(Discovery::Plan(plan)),
+            (Ok(_), Some(_)) => {
+                RoundOutcome::Wait(format!("waiting for {} to bootstrap the cluster", self.me.seeds[0]))
+            }
+            (Ok(_), None) => {
+                RoundOutcome::Wait("this node is not a seed, and the seeds have no cluster yet".to_owned())
+            }
         }
     }
 
-    /// Who this node is to a cluster that exists: the founder that has this directory or, if its disk was replaced, the
-    /// one that others look for at our address. A place among our seeds says nothing: the list may be in another order
-    /// than the founders'.
-    fn node_in(&self, roster: &Roster, place: Option<usize>) -> Option<NodeId> {
-        // Founders know each other by their seeds at first, and later by what each says of itself.
+    /// Returns this node's id in an existing cluster: that of the controller with our directory or, after a disk
+    /// replacement, with our address. Our position in the seed list cannot be used, because the initial voters may have
+    /// had the seeds in a different order.
+    fn node_id_in(&self, roster: &Roster, position: Option<usize>) -> Option<NodeId> {
+        // A controller is known by its seed address at first, and later by the address that it advertises.
         let is_ours =
-            |address: &String| place.is_some_and(|at| [&self.me.seeds[at], &self.me.address].contains(&address));
+            |address: &String| position.is_some_and(|at| [&self.me.seeds[at], &self.me.address].contains(&address));
         let at_our_address = || roster.controllers.iter().find(|member| is_ours(&member.address));
-        roster.in_directory(self.me.directory).or_else(at_our_address).map(|member| member.node)
+        roster.by_directory(self.me.directory).or_else(at_our_address).map(|member| member.node)
     }
 
-    /// The plan to follow if every seed is there and empty, else what is missing.
-    fn plan(&self, replies: &[Result<State, String>], world: &World) -> Result<Roster, String> {
-        let mut founders = Vec::with_capacity(replies.len());
+    /// Creates a bootstrap plan if all seeds are reachable and empty. Otherwise, returns the list of problems.
+    fn create_plan(&self, replies: &[Result<State, String>], world: &World) -> Result<Roster, String> {
+        let mut voters = Vec::with_capacity(replies.len());
         let mut problems = Vec::new();
-        for (place, (reply, address)) in replies.iter().zip(&self.me.seeds).enumerate() {
-            match founder(place, reply, address, hash(&self.me.seeds)) {
-                Ok(founder) => founders.push(founder),
+        for (position, (reply, address)) in replies.iter().zip(&self.me.seeds).enumerate() {
+            match to_initial_voter(position, reply, address, hash_seeds(&self.me.seeds)) {
+                Ok(voter) => voters.push(voter),
                 Err(problem) => problems.push(problem),
             }
         }
-        let nodes: BTreeSet<_> = founders.iter().map(|founder| founder.node).collect();
-        let directories: BTreeSet<_> = founders.iter().map(|founder| founder.directory).collect();
-        if nodes.len() < founders.len() {
+        let nodes: BTreeSet<_> = voters.iter().map(|voter| voter.node).collect();
+        let directories: BTreeSet<_> = voters.iter().map(|voter| voter.directory).collect();
+        if nodes.len() < voters.len() {
             problems.push("two seeds have the same node id".to_owned());
         }
-        if directories.len() < founders.len() {
+        if directories.len() < voters.len() {
             problems.push("two seeds are the same node".to_owned());
         }
-        if founders.len() > FOUNDERS_MAX {
-            problems.push(format!("more than {FOUNDERS_MAX} seeds cannot found a cluster together"));
+        if voters.len() > MAX_INITIAL_VOTERS {
+            problems.push(format!("cannot bootstrap a cluster with more than {MAX_INITIAL_VOTERS} seeds"));
         }
         if problems.is_empty() {
             let levels = replies.iter().flatten().filter_map(|reply| match reply {
-                State::Uninitialized(seed) => Some(FeatureLevel(seed.feature_level_max)),
+                State::Uninitialized(seed) => Some(FeatureLevel(seed.max_feature_level)),
                 State::Initialized(_) => None,
             });
             let cluster = self.new_identity(world, levels.min().unwrap_or_default());
-            return Ok(Roster { cluster, controllers: founders });
+            return Ok(Roster { cluster, controllers: voters });
         }
         Err(problems.join("; "))
     }
 }
 
-/// What a round of questions came to.
-enum Round {
+/// The outcome of one round of seed probes.
+enum RoundOutcome {
     Discovery(Discovery),
-    /// What is missing.
+    /// Discovery must be retried, for the given reason.
     Wait(String),
 }
 
@@ -496,41 +510,46 @@ fn has_replaced_controller(ours: &Roster, theirs: &Roster, seed: &str) -> bool {
     was_ours && theirs.cluster.bootstrap > ours.cluster.bootstrap
 }
 
-/// A seed as a founder, or why it cannot be one.
-fn founder(place: usize, reply: &Result<State, String>, address: &str, seeds: u64) -> Result<Member, String> {
+/// Converts a seed's probe reply into an initial voter, or returns why the seed cannot be one.
+fn to_initial_voter(
+    position: usize,
+    reply: &Result<State, String>,
+    address: &str,
+    seeds: u64,
+) -> Result<Member, String> {
     let seed = match reply {
         Ok(State::Uninitialized(seed)) => seed,
-        Ok(State::Initialized(_)) => return Err(format!("{address} has a cluster")),
+        Ok(State::Initialized(_)) => return Err(format!("{address} already belongs to a cluster")),
         Err(problem) => return Err(problem.clone()),
     };
     if seed.seeds_hash != seeds {
-        return Err(format!("{address} was started with other seeds, or in another order"));
+        return Err(format!("{address} was started with different seeds or a different seed order"));
     }
     if !seed.is_controller {
-        return Err(format!("{address} is not to be a controller"));
+        return Err(format!("{address} does not have the controller role"));
     }
-    if seed.founding_cluster_id.is_some() {
+    if seed.pending_cluster_id.is_some() {
         return Err(format!(
-            "{address} is founding a cluster with others; if most of those are gone for good, empty its data directory"
+            "{address} is bootstrapping another cluster; if most of its voters are lost, empty its data directory"
         ));
     }
-    let directory = directory(&seed.directory_id).ok_or_else(|| format!("{address} has no directory id"))?;
-    let node = seed.node_id.map_or(node_at(place), NodeId);
+    let directory = decode_directory(&seed.directory_id).ok_or_else(|| format!("{address} has no directory id"))?;
+    let node = seed.node_id.map_or(default_node_id(position), NodeId);
     Ok(Member { node, directory, address: address.to_owned() })
 }
 
-/// The node id of a seed that has none configured: its place among the seeds, counted from 1.
-fn node_at(place: usize) -> NodeId {
-    NodeId(place as i32 + 1)
+/// Returns the default node id of a seed, which is its position in the seed list, counted from 1.
+fn default_node_id(position: usize) -> NodeId {
+    NodeId(position as i32 + 1)
 }
 
-/// A number that differs when the seeds or their order do (FNV-1a).
-fn hash(seeds: &[String]) -> u64 {
+/// Returns an order-sensitive FNV-1a hash of the seed list.
+fn hash_seeds(seeds: &[String]) -> u64 {
     let bytes = seeds.iter().flat_map(|seed| seed.bytes().chain([0]));
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash_seeds, byte| (hash_seeds ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-fn plan_out(plan: &Roster) -> proto::PrepareRequest {
+fn prepare_request(plan: &Roster) -> proto::PrepareRequest {
     let members = plan.controllers.iter().map(Member::to_message).collect();
     proto::PrepareRequest { cluster_id: plan.cluster.encode(), members }
 }

@@ -1,4 +1,4 @@
-//! A controller as the API sees it: commands, the metadata feed, sessions.
+//! The public interface of a controller: submitting commands, the metadata feed, and broker sessions.
 
 use std::io;
 use std::sync::Arc;
@@ -9,102 +9,102 @@ use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
 
-use super::active::{Active, Answer, ControllerConfig, PendingCommand, SubmitError};
-use super::failovers::Failovers;
-use super::feed::Subscriber;
+use super::active::{CommittedReply, ControllerConfig, DecisionLoop, PendingCommand, SubmitError};
+use super::failovers::FailoverStats;
+use super::feed::FeedSubscriber;
 use super::handle::{LeaderTerm, Quorum};
-use super::image::Published;
-use super::inquiries::{Inquiries, Silent};
+use super::image::ImageReceiver;
+use super::inquiries::{SuspectProber, SuspectsReceiver};
 use super::log::RaftLog;
-use super::members::{Progress, VoterSets};
-use super::presence::Presence;
-use super::sessions::{Event, Session, Sessions, StreamId};
+use super::members::{MemberProgress, VoterSets};
+use super::presence::LastContacts;
+use super::sessions::{Session, SessionEvent, SessionMonitor, StreamId};
 use super::types::{Member, RaftId};
-use super::voters::Voters;
+use super::voters::VoterReconciler;
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
-use crate::base::limits::{COMMANDS_QUEUE_MAX, SESSION_EVENTS_QUEUE_MAX, VOTER_SILENCE_MS_MAX};
+use crate::base::limits::{MAX_QUEUED_COMMANDS, MAX_QUEUED_SESSION_EVENTS, MAX_VOTER_SILENCE_MS};
 use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::metadata::Image;
-use crate::metadata::record::Origin;
+use crate::metadata::record::RecordOrigin;
 use crate::rpc::controller as proto;
 
-/// One controller of the quorum, active or not. Clones are the same one.
+/// A cloneable handle to this node's controller, which may be active or a standby.
 #[derive(Clone)]
 pub struct Controller {
     quorum: Quorum,
     log: RaftLog,
-    image: Published,
-    patience: FailureDetectorConfig,
+    image: ImageReceiver,
+    detector_config: FailureDetectorConfig,
     commands: mpsc::Sender<PendingCommand>,
-    events: mpsc::Sender<Event>,
-    silent: Silent,
-    voters: Voters,
-    failovers: Failovers,
-    streams: Arc<AtomicU64>,
+    events: mpsc::Sender<SessionEvent>,
+    suspects: SuspectsReceiver,
+    reconciler: VoterReconciler,
+    failovers: FailoverStats,
+    next_stream_id: Arc<AtomicU64>,
 }
 
-/// What runs for a controller; dropping it stops that.
-#[must_use = "a controller decides nothing without its tasks"]
+/// The background tasks of a controller. Dropping this value stops them.
+#[must_use = "dropping the tasks stops the controller"]
 pub struct ControllerTasks {
-    _haste: Task,
+    _crash_election: Task,
     _sessions: Task,
     _active: Task,
 }
 
 impl Controller {
-    /// Starts deciding and listening, on the quorum's log and image.
+    /// Starts the controller's tasks on top of the quorum's log and metadata image.
     pub fn start(
         world: &World,
         quorum: &Quorum,
         log: RaftLog,
-        image: Published,
+        image: ImageReceiver,
         controller_config: ControllerConfig,
-        patience: FailureDetectorConfig,
+        detector_config: FailureDetectorConfig,
     ) -> (Self, ControllerTasks) {
-        let (commands, asked) = mpsc::channel(COMMANDS_QUEUE_MAX);
-        let (events, told) = mpsc::channel(SESSION_EVENTS_QUEUE_MAX);
-        let (list, silent) = watch::channel(Vec::new());
-        let voters = Voters::new(quorum.clone(), image.clone(), controller_config.settings.clone());
+        let (commands, command_rx) = mpsc::channel(MAX_QUEUED_COMMANDS);
+        let (events, event_rx) = mpsc::channel(MAX_QUEUED_SESSION_EVENTS);
+        let (suspects_tx, suspects) = watch::channel(Vec::new());
+        let reconciler = VoterReconciler::new(quorum.clone(), image.clone(), controller_config.settings.clone());
         let controller = Self {
             quorum: quorum.clone(),
             log: log.clone(),
             image: image.clone(),
-            patience,
+            detector_config,
             commands: commands.clone(),
             events,
-            silent,
-            voters: voters.clone(),
-            failovers: Failovers::default(),
-            streams: Arc::default(),
+            suspects,
+            reconciler: reconciler.clone(),
+            failovers: FailoverStats::default(),
+            next_stream_id: Arc::default(),
         };
-        let presence = Presence::default();
-        let active = Active {
+        let contacts = LastContacts::default();
+        let active = DecisionLoop {
             world: world.clone(),
             quorum: quorum.clone(),
             log,
             image: image.clone(),
-            presence: presence.clone(),
-            session_timeout: patience.session_timeout,
-            voters,
+            contacts: contacts.clone(),
+            session_timeout: detector_config.session_timeout,
+            reconciler,
             controller_config,
-            commands: asked,
+            commands: command_rx,
         };
-        let sessions = Sessions {
+        let sessions = SessionMonitor {
             network: Arc::clone(&world.network),
             quorum: quorum.clone(),
             image,
-            presence,
+            contacts,
             commands,
-            events: told,
-            inquiries: Inquiries::new(quorum.me().node(), Arc::clone(&world.network), list),
+            events: event_rx,
+            prober: SuspectProber::new(quorum.me().node(), Arc::clone(&world.network), suspects_tx),
             failovers: controller.failovers.clone(),
-            patience,
+            detector_config,
         };
         let tasks = ControllerTasks {
-            _haste: quorum.hasten(world),
+            _crash_election: quorum.spawn_crash_watcher(world),
             _sessions: world.executor.spawn_essential("controller.sessions", Box::pin(sessions.run())),
             _active: world.executor.spawn_essential("controller.active", Box::pin(active.run())),
         };
@@ -115,50 +115,50 @@ impl Controller {
         self.quorum.cluster
     }
 
-    /// The newest image that is applied here.
+    /// Returns the latest metadata image on this controller.
     pub fn image(&self) -> Arc<Image> {
         Arc::clone(&self.image.borrow())
     }
 
-    /// Every image that is applied here, as it comes.
-    pub fn images(&self) -> Published {
+    /// Returns a receiver that is notified of each new metadata image.
+    pub fn watch_image(&self) -> ImageReceiver {
         self.image.clone()
     }
 
-    /// Whether the image here reaches up to the present leader term: its active controller is the quorum's leader.
+    /// Returns whether the local image has reached the current term: its active controller is the Raft leader.
     pub fn is_current(&self) -> bool {
         let active = self.image.borrow().cluster().controller.map(|controller| controller.node);
         active.is_some() && active == self.leader_term().leader.map(RaftId::node)
     }
 
-    /// Whether this controller leads, and a quorum has heard so a moment ago.
-    pub fn rules(&self) -> bool {
-        self.quorum.rules()
+    /// Returns whether this controller is the leader and a quorum has recently confirmed that.
+    pub fn is_active(&self) -> bool {
+        self.quorum.is_confirmed_leader()
     }
 
-    /// Whether this controller leads the quorum or is led, and not only remembers it.
-    pub fn takes_part(&self) -> bool {
-        self.quorum.takes_part()
+    /// Returns whether this controller is the active one or has had recent contact with the leader.
+    pub fn is_participating(&self) -> bool {
+        self.quorum.is_participating()
     }
 
-    /// The other controllers that are not reached, each with the address that is dialled.
-    pub fn unreached(&self) -> Vec<String> {
-        self.quorum.unreached()
+    /// Returns a description, including the address, of each voter to which there is no connection.
+    pub fn unreachable_voters(&self) -> Vec<String> {
+        self.quorum.unreachable_voters()
     }
 
     /// Returns whether this controller leads and has lost contact with another voter.
     pub fn has_silent_voter(&self) -> bool {
-        let limit = Duration::from_millis(VOTER_SILENCE_MS_MAX);
-        let is_silent = |it: &Progress| it.is_voter && it.heard.is_none_or(|silence| silence > limit);
-        self.leader_term().is_ours && self.quorum.progress().iter().any(is_silent)
+        let limit = Duration::from_millis(MAX_VOTER_SILENCE_MS);
+        let is_silent = |it: &MemberProgress| it.is_voter && it.last_contact.is_none_or(|silence| silence > limit);
+        self.leader_term().is_leader && self.quorum.progress().iter().any(is_silent)
     }
 
-    /// How quickly dead nodes were replaced, as far as this controller had it done.
-    pub fn failovers(&self) -> &Failovers {
+    /// Returns the durations of the failovers that this controller has performed.
+    pub fn failovers(&self) -> &FailoverStats {
         &self.failovers
     }
 
-    /// Waits until the image or the leader term is another than `since`; false once neither will be.
+    /// Waits until the image or the leader term differs from `since`. Returns `false` on shutdown.
     pub async fn changed(&self, since: (MetadataIndex, LeaderTerm)) -> bool {
         let mut image = self.image.clone();
         tokio::select! {
@@ -172,107 +172,107 @@ impl Controller {
         self.quorum.leader_term()
     }
 
-    /// Who leads the quorum: whom to ask.
+    /// Returns the current Raft leader, if it is known.
     pub fn leader(&self) -> Option<Member> {
         self.quorum.leader()
     }
 
-    /// Has a command decided, and answers when what was decided is committed and applied here.
-    pub async fn submit(&self, command: Command, origin: Origin) -> Result<Answer, SubmitError> {
-        let (answer, answered) = oneshot::channel();
-        let stops = || SubmitError::NotActive { leader: None };
-        let asked = PendingCommand { command, origin, answer: Some(answer) };
-        self.commands.send(asked).await.map_err(|_| stops())?;
-        answered.await.unwrap_or_else(|_| Err(SubmitError::Unknown("this controller stops".to_owned())))
+    /// Submits a command, and waits until its records are committed and applied on this node.
+    pub async fn submit(&self, command: Command, origin: RecordOrigin) -> Result<CommittedReply, SubmitError> {
+        let (responder, response) = oneshot::channel();
+        let shutting_down = || SubmitError::NotActive { leader: None };
+        let pending = PendingCommand { command, origin, responder: Some(responder) };
+        self.commands.send(pending).await.map_err(|_| shutting_down())?;
+        response.await.unwrap_or_else(|_| Err(SubmitError::Unknown("the controller is shutting down".to_owned())))
     }
 
-    /// The address of the active controller, if this one is not.
+    /// Fails unless this controller is active. The error holds the active controller's address, if it is known.
     fn check_active(&self) -> Result<(), Option<String>> {
-        if self.quorum.rules() {
+        if self.quorum.is_confirmed_leader() {
             return Ok(());
         }
-        Err(self.leader().map(|leader| leader.address).filter(|_| !self.leader_term().is_ours))
+        Err(self.leader().map(|leader| leader.address).filter(|_| !self.leader_term().is_leader))
     }
 
-    /// A node asks for a place among the controllers. Whether there is one, if this controller is the active one; the
-    /// address of the one that is, if not.
-    pub fn apply(&self, member: Member, runs_raft: bool) -> Result<bool, Option<String>> {
+    /// Handles a node's request to join the quorum, and returns whether there is a voter slot for the node. If this
+    /// controller is not active, fails with the active controller's address.
+    pub fn on_join(&self, member: Member, runs_raft: bool) -> Result<bool, Option<String>> {
         self.check_active()?;
         if self.image().nodes().directory_of(member.node).is_none() {
             let reserve = Command::ReserveNodeId { node: member.node, directory: member.directory };
-            // If there is no room for it now: a node asks more than once before it has a place.
-            drop(self.commands.try_send(PendingCommand::own(reserve, "ReserveNodeId")));
+            // A full queue is harmless, because a node repeats its request before it becomes a voter.
+            drop(self.commands.try_send(PendingCommand::internal(reserve, "ReserveNodeId")));
         }
-        Ok(self.voters.apply(member, runs_raft))
+        Ok(self.reconciler.on_join(member, runs_raft))
     }
 
-    /// The controllers that vote, where they are found now.
+    /// Returns the voters with their current addresses.
     pub fn voters(&self) -> Vec<Member> {
         self.quorum.voters()
     }
 
-    /// Whose votes count for this controller.
+    /// Returns the voter sets in this controller's current Raft membership.
     pub fn voter_sets(&self) -> Option<VoterSets> {
         self.quorum.voter_sets()
     }
 
-    /// Who this controller is to the others.
+    /// Returns this controller's Raft id.
     pub fn id(&self) -> RaftId {
         self.quorum.me()
     }
 
-    /// Whether this controller has a vote, and does not only hear what the others decide.
-    pub fn votes(&self) -> bool {
-        self.quorum.votes()
+    /// Returns whether this controller is a voter rather than a learner.
+    pub fn is_voter(&self) -> bool {
+        self.quorum.is_voter()
     }
 
-    /// How the quorum stands, if this controller is the active one; the address of the one that is, if not.
+    /// Returns the state of the quorum. If this controller is not active, fails with the active one's address.
     pub fn describe(&self) -> Result<proto::QuorumState, Option<String>> {
         self.check_active()?;
         let leader_term = self.leader_term();
-        let state = |Progress { member, is_voter: _, last, heard }| proto::MemberState {
-            feature_level_max: self.quorum.level_of(Member::raft_id(&member)).map(|level| level.0),
+        let state = |MemberProgress { member, is_voter: _, last, last_contact }| proto::MemberState {
+            max_feature_level: self.quorum.level_of(Member::raft_id(&member)).map(|level| level.0),
             member: Some(proto::Member {
                 node_id: member.node.0,
                 directory_id: member.directory.0.0.to_vec().into(),
                 address: member.address,
             }),
-            last: last.map(|index| index.0),
-            heard_ms_ago: heard.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+            last_index: last.map(|index| index.0),
+            last_contact_ms_ago: last_contact.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         };
-        let settled = self.quorum.settled_voters();
+        let settled = self.quorum.committed_voters();
         let (voters, learners): (Vec<_>, Vec<_>) =
             self.quorum.progress().into_iter().partition(|it| settled.contains(&it.member.raft_id()));
         Ok(proto::QuorumState {
             leader: self.quorum.me().node().0,
             term: leader_term.term,
             committed: self.image.borrow().applied().0,
-            is_changing: voters.iter().any(|it| !it.is_voter) || learners.iter().any(|it| it.is_voter),
+            is_reconfiguring: voters.iter().any(|it| !it.is_voter) || learners.iter().any(|it| it.is_voter),
             voters: voters.into_iter().map(state).collect(),
             learners: learners.into_iter().map(state).collect(),
         })
     }
 
-    /// The metadata log from this entry on.
+    /// Streams the metadata log, starting at index `next`.
     pub fn feed(&self, next: MetadataIndex) -> impl Stream<Item = io::Result<proto::FeedFrame>> + use<> {
-        Subscriber::new(self.quorum.clone(), self.log.clone(), self.image.clone(), next).frames()
+        FeedSubscriber::new(self.quorum.clone(), self.log.clone(), self.image.clone(), next).frames()
     }
 
-    /// Serves one node's stream: counts what it says, and answers each message.
-    pub fn session<Up>(&self, up: Up) -> impl Stream<Item = Result<proto::SessionDown, Status>> + use<Up>
+    /// Serves a node's session stream, recording each message and responding to it.
+    pub fn session<S>(&self, requests: S) -> impl Stream<Item = Result<proto::SessionReply, Status>> + use<S>
     where
-        Up: Stream<Item = Result<proto::SessionUp, Status>> + Unpin,
+        S: Stream<Item = Result<proto::SessionRequest, Status>> + Unpin,
     {
         let session = Session {
-            up,
+            requests,
             quorum: self.quorum.clone(),
             events: self.events.clone(),
-            silent: self.silent.clone(),
-            stream: StreamId(self.streams.fetch_add(1, Ordering::Relaxed)),
-            session_timeout: self.patience.session_timeout,
+            suspects: self.suspects.clone(),
+            stream: StreamId(self.next_stream_id.fetch_add(1, Ordering::Relaxed)),
+            session_timeout: self.detector_config.session_timeout,
             cluster: self.quorum.cluster,
             open: None,
         };
-        session.answers()
+        session.into_responses()
     }
 }

@@ -1,11 +1,11 @@
-//! Elections hurried by evidence: a follower that sees its leader's process die does not wait for timers.
+//! Starts an election as soon as the leader's process is seen to die, without waiting for the election timeout.
 //!
-//! Each voter holds a connection to each other, which an election then finds open. The operating system closes it when
-//! the process at the other end dies, however it dies; if the port then refuses, twice, and it was the leader's, there
-//! is nothing to wait for. A leader that merely cannot be reached is no evidence: then Raft's own timeout decides.
+//! Each voter keeps a connection open to every other voter, which elections also reuse. The operating system closes the
+//! connection when the remote process dies. If the leader's port then refuses two connection attempts, an election
+//! starts immediately. If the leader is only unreachable, the normal Raft timeout applies.
 //!
-//! Invariants: this only chooses the moment of an election. Who may be elected, and what is committed, is Raft's alone,
-//! so evidence that deceives costs an election and nothing else. That is also why nothing may rely on a leader's lease.
+//! This only affects when an election starts. Raft still decides who wins and what is committed, so a false alarm costs
+//! no more than an election. Because of these early elections, nothing may rely on a leader lease.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,33 +16,33 @@ use tokio::time::sleep;
 use tracing::info;
 
 use super::handle::Quorum;
-use super::members::Fellow;
-use super::probe::{Probed, probe};
+use super::members::PeerVoter;
+use super::probe::{PortStatus, probe_port};
 use crate::base::World;
 use crate::base::executor::Task;
-use crate::base::limits::{FELLOW_DIAL_MS_MAX, FELLOW_REDIAL_MS};
+use crate::base::limits::{VOTER_CONNECT_TIMEOUT_MS, VOTER_RECONNECT_MS};
 use crate::base::network::Network;
 
 impl Quorum {
-    /// Keeps the connections to the other voters up, and has elections not wait for a leader that is seen to die.
-    pub fn hasten(&self, world: &World) -> Task {
+    /// Spawns the task that keeps connections to the other voters and starts an election when the leader dies.
+    pub fn spawn_crash_watcher(&self, world: &World) -> Task {
         world
             .executor
-            .spawn_essential("quorum.crash_election", Box::pin(watch(Arc::clone(&world.network), self.clone())))
+            .spawn_essential("quorum.crash_election", Box::pin(watch_voters(Arc::clone(&world.network), self.clone())))
     }
 }
 
 /// Watches the other voters, for as long as this node is a controller.
-async fn watch(network: Arc<dyn Network>, quorum: Quorum) {
+async fn watch_voters(network: Arc<dyn Network>, quorum: Quorum) {
     loop {
-        let fellows = quorum.fellows();
+        let voters = quorum.other_voters();
         let watching = async {
-            join_all(fellows.iter().map(|fellow| watch_one(&network, &quorum, fellow))).await;
+            join_all(voters.iter().map(|voter| watch_voter(&network, &quorum, voter))).await;
             pending::<()>().await
         };
         tokio::select! {
             biased;
-            goes_on = quorum.fellows_changed(&fellows) => if !goes_on {
+            is_running = quorum.other_voters_changed(&voters) => if !is_running {
                 return;
             },
             () = watching => {}
@@ -50,17 +50,17 @@ async fn watch(network: Arc<dyn Network>, quorum: Quorum) {
     }
 }
 
-async fn watch_one(network: &Arc<dyn Network>, quorum: &Quorum, fellow: &Fellow) -> Infallible {
-    let mut broke_off = false;
+async fn watch_voter(network: &Arc<dyn Network>, quorum: &Quorum, voter: &PeerVoter) -> Infallible {
+    let mut disconnected = false;
     loop {
         // A connection that was never made is no evidence that a process died.
-        broke_off |= fellow.peer.hold(Duration::from_millis(FELLOW_DIAL_MS_MAX)).await.is_ok();
-        // A process that is dying takes connections for a moment longer: then its port is probed again.
-        if broke_off && probe(Arc::clone(network), fellow.address.clone()).await == Probed::Refused {
-            info!(event = "quorum.fellow_died", fellow = %fellow.id, "the process of another controller is gone");
-            quorum.stand_against(fellow.id).await;
-            broke_off = false;
+        disconnected |= voter.peer.wait_for_close(Duration::from_millis(VOTER_CONNECT_TIMEOUT_MS)).await.is_ok();
+        // A dying process may still accept connections briefly. In that case, the next iteration probes again.
+        if disconnected && probe_port(Arc::clone(network), voter.address.clone()).await == PortStatus::Refused {
+            info!(event = "quorum.peer_died", voter = %voter.id, "detected that another controller's process died");
+            quorum.campaign_against(voter.id).await;
+            disconnected = false;
         }
-        sleep(Duration::from_millis(FELLOW_REDIAL_MS)).await;
+        sleep(Duration::from_millis(VOTER_RECONNECT_MS)).await;
     }
 }

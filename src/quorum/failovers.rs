@@ -1,31 +1,31 @@
-//! How long the cluster went without a node that died, until others led what it had led.
+//! Statistics on the time from a node's failure until its partitions have new leaders.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::controller::liveness::Why;
+use crate::controller::liveness::FenceReason;
 
-/// What this controller has seen since it started, by the evidence. Clones count together.
+/// The failover times since this controller started, grouped by how the failure was detected. Clones share them.
 #[derive(Clone, Default)]
-pub struct Failovers(Arc<Mutex<BTreeMap<Why, FailoverTimes>>>);
+pub struct FailoverStats(Arc<Mutex<BTreeMap<FenceReason, FailoverTimes>>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct FailoverTimes {
     pub count: u64,
-    /// From the last sign of life until the next leaders were committed, summed.
+    /// The sum of the times from last contact with a node until the new leaders were committed.
     pub total: Duration,
 }
 
-impl Failovers {
-    pub(super) fn note(&self, why: Why, took: Duration) {
+impl FailoverStats {
+    pub(super) fn record(&self, reason: FenceReason, duration: Duration) {
         let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let times = times.entry(why).or_default();
+        let times = times.entry(reason).or_default();
         times.count += 1;
-        times.total += took;
+        times.total += duration;
     }
 
-    pub fn times(&self) -> BTreeMap<Why, FailoverTimes> {
+    pub fn times(&self) -> BTreeMap<FenceReason, FailoverTimes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -1,11 +1,9 @@
-//! The metadata feed: committed entries, from any place on, for as long as the subscriber reads.
+//! The metadata feed, which streams committed entries to a subscriber from any index.
 //!
-//! A subscriber is a position and nothing else. It is answered when it asks for more, from the Raft log: the newest
-//! entries lie in memory, older ones are read from the store. So a slow subscriber holds nothing, and one that is so
-//! far behind that the log has been purged gets the image.
+//! Entries are read from the Raft log on demand: recent ones from memory and older ones from the store. A slow
+//! subscriber therefore holds no buffers. If its entries have been purged, it receives a snapshot instead.
 //!
-//! Invariants: entries come in their order, without gaps but for those that Raft keeps for itself; only what is
-//! applied here is sent.
+//! Entries are sent in order, and only after they have been applied locally. Only Raft's internal entries are skipped.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,35 +16,35 @@ use openraft::{EntryPayload, RaftLogReader};
 use tokio::time::timeout;
 
 use super::handle::Quorum;
-use super::image::Published;
+use super::image::ImageReceiver;
 use super::log::RaftLog;
 use super::types::Member;
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{FEED_ENTRIES_MAX, FEED_QUIET_MS_MAX, FEED_REPLAY_ENTRIES_MAX, FEED_SNAPSHOT_FACTS_MAX};
-use crate::metadata::{Fact, Image, codec, snapshot};
+use crate::base::limits::{FEED_KEEPALIVE_MS, MAX_FEED_ENTRIES, MAX_FEED_REPLAY_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
+use crate::metadata::{Image, MetadataRecord, codec, snapshot};
 use crate::rpc::controller as proto;
 use proto::feed_frame::Frame;
 
-/// Where one subscriber stands.
-pub(super) struct Subscriber {
+/// The state of one metadata feed stream.
+pub(super) struct FeedSubscriber {
     quorum: Quorum,
     log: RaftLog,
-    image: Published,
-    /// The first entry it does not have.
+    image: ImageReceiver,
+    /// The index of the next entry to send.
     next: MetadataIndex,
     ready: VecDeque<Frame>,
-    /// It has been told who leads and how far the log reaches.
-    is_told: bool,
-    /// The controllers that it was told.
+    /// Whether the subscriber has been sent the current leader and committed index.
+    progress_sent: bool,
+    /// The list of controllers that was last sent to the subscriber.
     controllers: Vec<Member>,
 }
 
-impl Subscriber {
-    pub fn new(quorum: Quorum, log: RaftLog, image: Published, next: MetadataIndex) -> Self {
-        Self { quorum, log, image, next, ready: VecDeque::new(), is_told: false, controllers: Vec::new() }
+impl FeedSubscriber {
+    pub fn new(quorum: Quorum, log: RaftLog, image: ImageReceiver, next: MetadataIndex) -> Self {
+        Self { quorum, log, image, next, ready: VecDeque::new(), progress_sent: false, controllers: Vec::new() }
     }
 
-    /// What it is sent, one frame each time it asks; ends when this controller does.
+    /// Returns the stream of frames, which are produced on demand. The stream ends when the controller stops.
     pub fn frames(self) -> impl Stream<Item = io::Result<proto::FeedFrame>> {
         stream::try_unfold(self, |mut subscriber| async move {
             let frame = subscriber.next_frame().await?;
@@ -62,7 +60,7 @@ impl Subscriber {
             let image = Arc::clone(&self.image.borrow_and_update());
             if self.next <= image.applied() {
                 self.read(&image).await?;
-            } else if !std::mem::replace(&mut self.is_told, true) {
+            } else if !std::mem::replace(&mut self.progress_sent, true) {
                 return Ok(Some(self.progress(&image)));
             } else if !self.wait().await {
                 return Ok(None);
@@ -70,43 +68,43 @@ impl Subscriber {
         }
     }
 
-    /// Fetches the next entries, or the whole image if they are purged or too many.
+    /// Queues the next entries, or a snapshot if those entries are purged or the subscriber is too far behind.
     async fn read(&mut self, image: &Image) -> io::Result<()> {
         let (from, applied) = (self.next.0, image.applied().0);
-        let until = (applied + 1).min(from + FEED_ENTRIES_MAX);
-        let is_far_behind = applied - from > FEED_REPLAY_ENTRIES_MAX;
+        let until = (applied + 1).min(from + MAX_FEED_ENTRIES);
+        let is_far_behind = applied - from > MAX_FEED_REPLAY_ENTRIES;
         let entries = if is_far_behind { Vec::new() } else { self.log.limited_get_log_entries(from, until).await? };
-        self.is_told = false;
+        self.progress_sent = false;
         if entries.first().is_none_or(|first| first.index() != from) {
-            self.ready = whole(image);
+            self.ready = snapshot_frames(image);
             self.next = MetadataIndex(applied + 1);
             return Ok(());
         }
         self.next = MetadataIndex(entries.last().map_or(until, |last| last.index() + 1));
-        let told = entries.iter().filter_map(|entry| match &entry.payload {
-            EntryPayload::Normal(facts) => Some(proto::Entry { index: entry.index(), batch: facts.0.clone() }),
-            _ => None, // Raft's own
+        let batches = entries.iter().filter_map(|entry| match &entry.payload {
+            EntryPayload::Normal(records) => Some(proto::Entry { index: entry.index(), batch: records.0.clone() }),
+            _ => None, // Raft's internal entries
         });
-        let frame = proto::Batches { entries: told.collect() };
+        let frame = proto::Batches { entries: batches.collect() };
         if !frame.entries.is_empty() {
             self.ready.push_back(Frame::Batches(frame));
         }
         Ok(())
     }
 
-    /// Waits for news of any kind, or until it is time to say that there is none; false when nothing can come.
+    /// Waits for a new image, leader or voter list, or until a keep-alive is due. Returns `false` on shutdown.
     async fn wait(&mut self) -> bool {
-        let (leader_term, fellows) = (self.quorum.leader_term(), self.quorum.fellows());
-        let quiet = Duration::from_millis(FEED_QUIET_MS_MAX);
+        let (leader_term, voters) = (self.quorum.leader_term(), self.quorum.other_voters());
+        let keep_alive = Duration::from_millis(FEED_KEEPALIVE_MS);
         tokio::select! {
             biased;
             changed = self.image.changed() => changed.is_ok(),
-            goes_on = self.quorum.fellows_changed(&fellows) => {
-                self.is_told = false;
-                goes_on
+            is_running = self.quorum.other_voters_changed(&voters) => {
+                self.progress_sent = false;
+                is_running
             }
-            waited = timeout(quiet, self.quorum.leader_term_changed(leader_term)) => {
-                self.is_told = false;
+            waited = timeout(keep_alive, self.quorum.leader_term_changed(leader_term)) => {
+                self.progress_sent = false;
                 waited != Ok(false)
             }
         }
@@ -117,12 +115,12 @@ impl Subscriber {
         let active = active.map(|member| proto::ControllerAddress { node_id: member.node.0, address: member.address });
         let is_stale = !self.quorum.is_fresh();
         let controllers = self.quorum.voters();
-        let news = if is_stale || controllers == self.controllers { &[] } else { controllers.as_slice() };
+        let changed = if is_stale || controllers == self.controllers { &[] } else { controllers.as_slice() };
         let progress = proto::Progress {
             committed: image.applied().0,
             active,
             is_stale,
-            controllers: news.iter().map(Member::to_message).collect(),
+            controllers: changed.iter().map(Member::to_message).collect(),
         };
         if !is_stale {
             self.controllers = controllers;
@@ -131,16 +129,16 @@ impl Subscriber {
     }
 }
 
-/// The whole image, in frames.
-fn whole(image: &Image) -> VecDeque<Frame> {
+/// Splits a snapshot of the image into feed frames.
+fn snapshot_frames(image: &Image) -> VecDeque<Frame> {
     let mut frames = VecDeque::new();
-    let mut facts = snapshot::facts(image).peekable();
-    while facts.peek().is_some() {
-        let some: Vec<Fact> = facts.by_ref().take(FEED_SNAPSHOT_FACTS_MAX).collect();
+    let mut records = snapshot::records(image).peekable();
+    while records.peek().is_some() {
+        let chunk: Vec<MetadataRecord> = records.by_ref().take(MAX_SNAPSHOT_FRAME_RECORDS).collect();
         frames.push_back(Frame::Snapshot(proto::Snapshot {
             index: image.applied().0,
-            chunk: codec::encode_chunk(&some),
-            is_last: facts.peek().is_none(),
+            chunk: codec::encode_chunk(&chunk),
+            is_last: records.peek().is_none(),
             state_hash: image.hash().0,
         }));
     }

@@ -1,26 +1,25 @@
-//! How fresh the metadata of a controller is: one that hears its leader has all that was committed a moment ago.
+//! Tracks how up to date a follower controller's metadata is.
 //!
-//! Each message of the leader names what is committed. Once that is applied here, the metadata here is as fresh as the
-//! message was. So a controller that is cut off grows stale, and one that hears everything but cannot keep up does,
-//! too.
+//! Each message from the leader carries the commit index. Once that index has been applied, the local metadata is as
+//! fresh as the message. A follower becomes stale if it is disconnected or cannot apply entries fast enough.
 
 use tokio::time::{Duration, Instant};
 
-/// What a follower has heard of its leader.
+/// The times at which a follower last had contact with the leader and was last up to date.
 #[derive(Default)]
 pub(super) struct Freshness {
-    /// When the leader last said anything, be it nothing new.
-    heard_at: Option<Instant>,
-    /// Everything that was committed then is applied here.
+    /// When the last message from the leader arrived, including heartbeats.
+    contact_at: Option<Instant>,
+    /// The latest time for which all entries committed by then have been applied locally.
     fresh_at: Option<Instant>,
-    /// When the leader named what is committed, and up to where.
+    /// The arrival time and commit index of a leader message that has not been matched by applied entries yet.
     awaited: Option<(Instant, u64)>,
 }
 
 impl Freshness {
-    /// The leader says that the log is committed up to here, while so much is applied.
-    pub fn on_word(&mut self, committed: u64, applied: u64, now: Instant) {
-        self.heard_at = Some(now);
+    /// Records a message from the leader with commit index `committed`, given the local `applied` index.
+    pub fn on_leader_message(&mut self, committed: u64, applied: u64, now: Instant) {
+        self.contact_at = Some(now);
         if let Some((at, _)) = self.awaited.take_if(|(_, awaited)| *awaited <= applied) {
             self.fresh_at = Some(at);
         }
@@ -30,14 +29,14 @@ impl Freshness {
         self.awaited.get_or_insert((now, committed));
     }
 
-    /// Whether the leader was heard no longer ago than this, however far behind this controller is.
-    pub fn was_heard_within(&self, moment: Duration, now: Instant) -> bool {
-        self.heard_at.is_some_and(|at| now - at < moment)
+    /// Returns whether the leader sent a message within `window`, regardless of how far behind this follower is.
+    pub fn had_contact_within(&self, window: Duration, now: Instant) -> bool {
+        self.contact_at.is_some_and(|at| now - at < window)
     }
 
-    /// Whether everything is applied that was committed no longer ago than this.
-    pub fn is_within(&self, moment: Duration, now: Instant) -> bool {
-        self.fresh_at.is_some_and(|at| now - at < moment)
+    /// Returns whether this follower has applied everything that was committed at some time within `window`.
+    pub fn is_fresh_within(&self, window: Duration, now: Instant) -> bool {
+        self.fresh_at.is_some_and(|at| now - at < window)
     }
 }
 
@@ -45,23 +44,23 @@ impl Freshness {
 mod tests {
     use super::*;
 
-    const MOMENT: Duration = Duration::from_millis(1_000);
+    const WINDOW: Duration = Duration::from_millis(1_000);
 
     #[test]
-    fn what_was_committed_a_moment_ago_and_is_applied_is_fresh() {
+    fn a_follower_is_fresh_while_it_applies_recent_commits() {
         let (start, mut freshness) = (Instant::now(), Freshness::default());
         let at = |ms| start + Duration::from_millis(ms);
-        assert!(!freshness.is_within(MOMENT, start), "nobody was heard");
-        freshness.on_word(5, 5, at(0));
-        assert!(freshness.is_within(MOMENT, at(999)) && !freshness.is_within(MOMENT, at(1_000)));
+        assert!(!freshness.is_fresh_within(WINDOW, start), "no message from the leader yet");
+        freshness.on_leader_message(5, 5, at(0));
+        assert!(freshness.is_fresh_within(WINDOW, at(999)) && !freshness.is_fresh_within(WINDOW, at(1_000)));
 
-        // Under load there is always a little that is not applied yet.
-        (1..50).for_each(|step| freshness.on_word(5 + step, 4 + step, at(step * 100)));
-        assert!(freshness.is_within(MOMENT, at(5_000)));
+        // Under load, the applied index always lags slightly.
+        (1..50).for_each(|step| freshness.on_leader_message(5 + step, 4 + step, at(step * 100)));
+        assert!(freshness.is_fresh_within(WINDOW, at(5_000)));
 
-        // A follower that hears everything and applies nothing is stale.
-        (50..100).for_each(|step| freshness.on_word(5 + step, 54, at(step * 100)));
-        assert!(!freshness.is_within(MOMENT, at(10_000)));
-        assert!(freshness.was_heard_within(MOMENT, at(10_000)) && !freshness.was_heard_within(MOMENT, at(11_000)));
+        // A follower that receives messages but applies nothing is stale.
+        (50..100).for_each(|step| freshness.on_leader_message(5 + step, 54, at(step * 100)));
+        assert!(!freshness.is_fresh_within(WINDOW, at(10_000)));
+        assert!(freshness.had_contact_within(WINDOW, at(10_000)) && !freshness.had_contact_within(WINDOW, at(11_000)));
     }
 }

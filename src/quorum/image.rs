@@ -1,7 +1,7 @@
-//! The image of a controller: Raft's committed facts are applied to it, and each new one is published.
+//! Applies committed Raft entries to the controller's metadata image, and publishes each new image.
 //!
-//! Invariants: every entry is applied whole or ends the node with its position: an unknown kind of fact, a feature
-//! level above ours and a wrong state hash are never passed over.
+//! An entry is either applied completely or stops the node with an error that gives its index. Unknown record types,
+//! unsupported feature levels and state hash mismatches are never skipped.
 
 use std::io;
 use std::sync::Arc;
@@ -10,38 +10,38 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::watch;
 
-use super::machine::{Encode, State};
-use super::types::Facts;
+use super::machine::{ReplicatedState, SnapshotEncoder};
+use super::types::EncodedRecords;
 use crate::base::ids::MetadataIndex;
 use crate::metadata::{Image, StateHash, codec, snapshot};
 use crate::rpc::controller as proto;
 
-/// The newest image that is applied here, for all who read or watch it.
-pub type Published = watch::Receiver<Arc<Image>>;
+/// A receiver for the latest metadata image on this controller.
+pub type ImageReceiver = watch::Receiver<Arc<Image>>;
 
-/// The image as Raft's state.
-pub struct Metadata {
+/// The metadata image in its role as Raft's replicated state.
+pub struct ImageState {
     image: watch::Sender<Arc<Image>>,
 }
 
-impl Metadata {
-    /// An empty image, and where its successors appear.
-    pub fn new() -> (Self, Published) {
-        let (image, published) = watch::channel(Arc::default());
-        (Self { image }, published)
+impl ImageState {
+    /// Creates an empty image, and a receiver for its later versions.
+    pub fn new() -> (Self, ImageReceiver) {
+        let (image, receiver) = watch::channel(Arc::default());
+        (Self { image }, receiver)
     }
 }
 
-impl State for Metadata {
-    fn apply(&mut self, index: MetadataIndex, facts: &Facts) -> io::Result<()> {
-        let batch = codec::decode(index, facts.0.clone()).map_err(damaged)?;
+impl ReplicatedState for ImageState {
+    fn apply(&mut self, index: MetadataIndex, records: &EncodedRecords) -> io::Result<()> {
+        let batch = codec::decode(index, records.0.clone()).map_err(invalid_data)?;
         let mut image = Image::clone(&self.image.borrow());
-        image.apply_batch(index, &batch).map_err(damaged)?;
+        image.apply_batch(index, &batch).map_err(invalid_data)?;
         self.image.send_replace(Arc::new(image));
         Ok(())
     }
 
-    fn snapshot(&self) -> Encode {
+    fn snapshot(&self) -> SnapshotEncoder {
         let image = Arc::clone(&self.image.borrow());
         Box::new(move || encode_image(&image))
     }
@@ -54,19 +54,19 @@ impl State for Metadata {
 
 /// Encodes an image for a Raft snapshot or a backup.
 pub(super) fn encode_image(image: &Image) -> Bytes {
-    let facts: Vec<_> = snapshot::facts(image).collect();
+    let records: Vec<_> = snapshot::records(image).collect();
     let (index, state_hash) = (image.applied().0, image.hash().0);
-    proto::Snapshot { index, chunk: codec::encode_chunk(&facts), is_last: true, state_hash }.encode_to_vec().into()
+    proto::Snapshot { index, chunk: codec::encode_chunk(&records), is_last: true, state_hash }.encode_to_vec().into()
 }
 
 /// Decodes the output of [`encode_image`], and checks its hash.
 pub(super) fn decode_image(bytes: Bytes) -> io::Result<Image> {
-    let whole = proto::Snapshot::decode(bytes)?;
-    let index = MetadataIndex(whole.index);
-    let facts = codec::decode_chunk(index, whole.chunk).map_err(damaged)?;
-    snapshot::rebuild(index, StateHash(whole.state_hash), facts).map_err(damaged)
+    let message = proto::Snapshot::decode(bytes)?;
+    let index = MetadataIndex(message.index);
+    let records = codec::decode_chunk(index, message.chunk).map_err(invalid_data)?;
+    snapshot::rebuild(index, StateHash(message.state_hash), records).map_err(invalid_data)
 }
 
-pub(super) fn damaged(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+pub(super) fn invalid_data(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }

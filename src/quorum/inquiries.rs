@@ -1,7 +1,7 @@
-//! Inquiries after silent nodes: this controller's own, and the list of whom others are asked to look for.
+//! Probes nodes that have missed heartbeats, and publishes the list of these suspects for indirect probes.
 //!
-//! Invariants: one inquiry after a node at a time; the list is what every session tells its node.
-//! Absent on purpose: what an answer means (`controller/liveness.rs`).
+//! Each node has at most one probe in flight. Every session sends the list to its broker. The probe results are
+//! interpreted in `controller/liveness.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,56 +10,56 @@ use tokio::sync::watch;
 use tracing::info;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::INQUIRIES_MAX;
+use crate::base::limits::MAX_PROBES;
 use crate::base::network::Network;
-use crate::net::{Inquiring, Inquiry};
+use crate::net::{LivenessResult, Prober};
 
-/// Nodes that have not been heard of late, as sessions tell them.
-pub(super) type Silent = watch::Receiver<Vec<NodeId>>;
+/// A receiver for the nodes that have missed heartbeats, which sessions forward to the brokers.
+pub(super) type SuspectsReceiver = watch::Receiver<Vec<NodeId>>;
 
-/// The inquiries of one controller.
-pub(super) struct Inquiries {
+/// The prober that checks on nodes that have missed heartbeats.
+pub(super) struct SuspectProber {
     me: NodeId,
-    silent: watch::Sender<Vec<NodeId>>,
-    inquiring: Inquiring,
-    /// Whose silence was logged, until they are heard again.
-    told: BTreeSet<NodeId>,
+    suspects_tx: watch::Sender<Vec<NodeId>>,
+    probes: Prober,
+    /// The nodes that have been logged as suspects since their last heartbeat.
+    logged: BTreeSet<NodeId>,
 }
 
-impl Inquiries {
-    pub fn new(me: NodeId, network: Arc<dyn Network>, silent: watch::Sender<Vec<NodeId>>) -> Self {
-        Self { me, silent, inquiring: Inquiring::new(network), told: BTreeSet::new() }
+impl SuspectProber {
+    pub fn new(me: NodeId, network: Arc<dyn Network>, suspects_tx: watch::Sender<Vec<NodeId>>) -> Self {
+        Self { me, suspects_tx, probes: Prober::new(network), logged: BTreeSet::new() }
     }
 
-    /// A node was heard: its next silence is news.
-    pub fn heard(&mut self, node: NodeId) {
-        self.told.remove(&node);
+    /// Records a heartbeat from `node`, so that the node is logged again if it becomes a suspect.
+    pub fn on_heartbeat(&mut self, node: NodeId) {
+        self.logged.remove(&node);
     }
 
-    /// Inquires after these, who are found at these addresses, and has others do it too.
-    pub fn inquire(&mut self, mut suspects: Vec<(NodeId, String)>) {
-        suspects.truncate(INQUIRIES_MAX);
+    /// Probes each suspect at its address, and publishes the list so that the brokers probe them too.
+    pub fn probe(&mut self, mut suspects: Vec<(NodeId, String)>) {
+        suspects.truncate(MAX_PROBES);
         let list: Vec<NodeId> = suspects.iter().map(|(node, _)| *node).collect();
-        // A node that answers inquiries without being heard is a suspect again and again. That this very node is one
-        // only means that its broker has no session yet.
+        // Log each node once, because a node that responds to probes without sending heartbeats is suspected
+        // repeatedly. If this node is a suspect, its broker just has no session yet.
         for node in list.iter().filter(|node| **node != self.me) {
-            if self.told.insert(*node) {
-                info!(event = "node.silent", %node, "a node is not heard and is looked for");
+            if self.logged.insert(*node) {
+                info!(event = "node.unresponsive", %node, "node missed heartbeats, probing it");
             }
         }
-        self.silent.send_if_modified(|told| {
-            *told != list && {
-                *told = list;
+        self.suspects_tx.send_if_modified(|current| {
+            *current != list && {
+                *current = list;
                 true
             }
         });
         for (node, address) in suspects {
-            self.inquiring.begin(node, address);
+            self.probes.start(node, address);
         }
     }
 
-    /// The next inquiry that has ended, and its outcome; waits for ever while none is under way.
-    pub async fn next(&mut self) -> (NodeId, Inquiry) {
-        self.inquiring.next().await
+    /// Waits for the next probe result. Stays pending while no probe is in flight.
+    pub async fn next(&mut self) -> (NodeId, LivenessResult) {
+        self.probes.next().await
     }
 }

@@ -1,69 +1,78 @@
-//! Has the cluster's own topics get the replicas that they are to have, as brokers come.
+//! Raises the replication factor of the internal topics to the configured value as brokers join.
 //!
-//! They are made when they are first needed, which may be before the second broker is there. Without this, the groups
-//! of a cluster that began with one node would be lost with that node for ever.
+//! These topics are created on first use, possibly while there is only one broker. Without this task, losing that
+//! broker would permanently lose all consumer groups.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::active::own_origin;
+use super::active::internal_origin;
 use super::controller::Controller;
-use crate::base::limits::{REASSIGNED_AT_ONCE, REBALANCE_MS};
-use crate::config::Resolved;
+use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL_MS};
+use crate::config::ResolvedConfig;
 use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
-use crate::controller::{AlterConfigs, AlterReassignments, Command, ConfigOperation, ConfigTarget, replicate};
+use crate::controller::{AlterConfigs, AlterReassignments, Command, ConfigOperation, ConfigTarget, plan_replication};
 use crate::metadata::Image;
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::metadata::topics::Topic;
 
-pub(super) struct InternalTopics {
+pub(super) struct InternalTopicExpander {
     pub controller: Controller,
-    pub settings: Resolved,
+    pub settings: ResolvedConfig,
 }
 
-impl InternalTopics {
+impl InternalTopicExpander {
     pub async fn run(self) {
         loop {
-            sleep(Duration::from_millis(REBALANCE_MS)).await;
-            if self.controller.leader_term().is_ours {
-                self.look_after(&CONSUMER_OFFSETS).await;
-                self.look_after(&TRANSACTION_STATE).await;
+            sleep(Duration::from_millis(REBALANCE_INTERVAL_MS)).await;
+            if self.controller.leader_term().is_leader {
+                self.expand(&CONSUMER_OFFSETS).await;
+                self.expand(&TRANSACTION_STATE).await;
             }
         }
     }
 
-    async fn look_after(&self, internal: &InternalTopic) {
+    async fn expand(&self, internal: &InternalTopic) {
         let command = next_step(&self.controller.image(), internal, &self.settings);
         let Some(command) = command else { return };
-        info!(event = "internal_topic.grows", topic = internal.name, "it gets what it is configured to have");
-        // Whatever keeps it from being decided, the next look finds the same.
-        if let Err(error) = self.controller.submit(command, own_origin("GrowInternalTopic")).await {
-            warn!(event = "internal_topic.not_grown", topic = internal.name, %error, "it stays as it is for now");
+        info!(
+            event = "internal_topic.replicas_added",
+            topic = internal.name,
+            "started raising an internal topic to its configured replication"
+        );
+        // If the command fails, the next check retries it.
+        if let Err(error) = self.controller.submit(command, internal_origin("GrowInternalTopic")).await {
+            warn!(
+                event = "internal_topic.add_replicas_failed",
+                topic = internal.name,
+                %error,
+                "failed to raise the replication of an internal topic"
+            );
         }
     }
 }
 
-/// What the topic needs next: more replicas for some partitions, or, once all have them, more of them in sync.
-fn next_step(image: &Image, internal: &InternalTopic, settings: &Resolved) -> Option<Command> {
+/// Returns the next command for the topic: first add replicas, then raise `min.insync.replicas`.
+fn next_step(image: &Image, internal: &InternalTopic, settings: &ResolvedConfig) -> Option<Command> {
     let topic = image.topics().named(internal.name)?;
-    if topic.partitions().any(|(_, partition)| partition.is_reassigned()) {
+    if topic.partitions().any(|(_, partition)| partition.is_reassigning()) {
         return None;
     }
     let configured = usize::try_from(settings.number(internal.replicas)).unwrap_or(1);
-    let mut partitions = replicate(image, topic.id, configured);
+    let mut partitions = plan_replication(image, topic.id, configured);
     if partitions.is_empty() {
-        return min_isr(image, internal, topic, settings);
+        return raise_min_isr(image, internal, topic, settings);
     }
-    partitions.truncate(REASSIGNED_AT_ONCE);
+    partitions.truncate(REASSIGNMENT_BATCH_SIZE);
     Some(Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: false }))
 }
 
-fn min_isr(image: &Image, internal: &InternalTopic, topic: &Topic, settings: &Resolved) -> Option<Command> {
+fn raise_min_isr(image: &Image, internal: &InternalTopic, topic: &Topic, settings: &ResolvedConfig) -> Option<Command> {
     let replicas = topic.partitions().map(|(_, partition)| partition.replicas.len()).min()?;
     let wanted = internal.min_isr_with(replicas, settings)?;
-    // Whoever has lowered it in an outage is left alone until that is over.
+    // An operator may have lowered the value during an outage, so do not raise it until the outage is over.
     if topic.partitions().any(|(_, partition)| partition.is_under_replicated()) {
         return None;
     }
@@ -72,5 +81,5 @@ fn min_isr(image: &Image, internal: &InternalTopic, topic: &Topic, settings: &Re
     }
     let operations = vec![(MIN_INSYNC_REPLICAS.to_owned(), ConfigOperation::Set(wanted.to_string()))];
     let target = ConfigTarget::Topic(topic.name.to_string());
-    Some(Command::AlterConfigs(AlterConfigs::of(target, operations)))
+    Some(Command::AlterConfigs(AlterConfigs::new(target, operations)))
 }

@@ -1,98 +1,104 @@
-//! What a node asks of the controllers of a cluster that it joins: an id, and a place among them.
+//! The requests with which a joining node obtains a node id and membership in the controller quorum.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
-use super::roster::{Roster, id};
+use super::roster::{Roster, encode_uuid};
 use super::seeds::{Seed, Seeds, call};
 use super::types::Member;
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId};
-use crate::base::limits::{SEED_ROUND_MS, STILL_WAITING_MS};
+use crate::base::limits::{SEED_RETRY_MS, WAIT_LOG_INTERVAL_MS};
 use crate::net::Peer;
 use crate::rpc::controller as proto;
 use proto::controller_client::ControllerClient;
 
-/// Asks a cluster for a node id. Asked again, it gives the same one: it belongs to the directory.
+/// Requests a node id from the cluster, retrying until it succeeds. A directory always gets the same id.
 pub async fn allocate_node_id(world: &World, roster: &Roster, directory: DirectoryId) -> NodeId {
     let addresses: Vec<String> = roster.controllers.iter().map(|member| member.address.clone()).collect();
     let controllers = Seeds::new(world, &addresses);
-    let mut said = Said::default();
+    let mut wait_log = WaitLogger::default();
     loop {
         for controller in controllers.iter() {
-            if let Some(node) = ask_for_node_id(&controller.peer, roster.cluster, directory).await {
+            if let Some(node) = request_node_id(&controller.peer, roster.cluster, directory).await {
                 return node;
             }
         }
-        said.still_waiting(&format!(
-            "no active controller gives out a node id at {}; if they are elsewhere, set dohle.peer.advertised there",
+        wait_log.log(&format!(
+            "no active controller assigned a node id at {}; if these addresses are wrong, set dohle.peer.advertised on \
+             the controllers",
             addresses.join(", ")
         ));
-        sleep(Duration::from_millis(SEED_ROUND_MS)).await;
+        sleep(Duration::from_millis(SEED_RETRY_MS)).await;
     }
 }
 
-async fn ask_for_node_id(peer: &Peer, cluster: ClusterIdentity, directory: DirectoryId) -> Option<NodeId> {
+async fn request_node_id(peer: &Peer, cluster: ClusterIdentity, directory: DirectoryId) -> Option<NodeId> {
     let request = proto::SubmitRequest {
         cluster_id: cluster.encode(),
         origin: None,
         command: Some(proto::submit_request::Command::AllocateNodeId(proto::AllocateNodeId {
-            directory_id: id(directory.0),
+            directory_id: encode_uuid(directory.0),
         })),
     };
-    let ask = |channel| async { ControllerClient::new(channel).submit(request).await };
-    match call(peer, ask).await {
+    let send = |channel| async { ControllerClient::new(channel).submit(request).await };
+    match call(peer, send).await {
         Ok(proto::SubmitReply { result: Some(proto::submit_reply::Result::NodeId(node)), .. }) => Some(NodeId(node)),
         Ok(_) | Err(_) => None,
     }
 }
 
-/// Asks for a place among the controllers, at these addresses and wherever those who answer see the active one.
-/// `runs_raft`: the node can be let in. Whether there is a place for it to vote; nothing if no active controller was
-/// reached.
-pub async fn ask_for_place(
+/// Requests to join the quorum, trying each address and following redirects to the active controller.
+///
+/// `runs_raft` means that the node can be added as a learner. Returns whether there is a voter slot for the node, or
+/// `None` if no active controller was reached.
+pub async fn request_join(
     world: &World,
     cluster: ClusterIdentity,
     mut addresses: Vec<String>,
     me: &Member,
     runs_raft: bool,
 ) -> Option<bool> {
-    use proto::apply_reply::Result as Applied;
-    let request = proto::ApplyRequest { cluster_id: cluster.encode(), member: Some(me.to_message()), runs_raft };
-    let mut asked = 0;
-    while let Some(address) = addresses.get(asked).cloned() {
-        asked += 1;
+    use proto::join_quorum_reply::Result as JoinResult;
+    let request = proto::JoinQuorumRequest {
+        cluster_id: cluster.encode(),
+        member: Some(me.to_message()),
+        is_raft_running: runs_raft,
+    };
+    let mut tried = 0;
+    while let Some(address) = addresses.get(tried).cloned() {
+        tried += 1;
         let controllers = Seeds::new(world, std::slice::from_ref(&address));
         for Seed { peer, .. } in controllers.iter().filter(|_| address != me.address) {
-            let ask = |channel| async { ControllerClient::new(channel).apply(request.clone()).await };
-            match call(peer, ask).await.ok().and_then(|reply| reply.result) {
-                Some(Applied::HasPlace(has_place)) => return Some(has_place),
-                Some(Applied::NotActive(proto::NotActive { leader_address }))
+            let send = |channel| async { ControllerClient::new(channel).apply(request.clone()).await };
+            match call(peer, send).await.ok().and_then(|reply| reply.result) {
+                Some(JoinResult::HasVoterSlot(has_slot)) => return Some(has_slot),
+                Some(JoinResult::NotActive(proto::NotActive { leader_address }))
                     if !leader_address.is_empty() && !addresses.contains(&leader_address) =>
                 {
                     addresses.push(leader_address);
                 }
-                Some(Applied::NotActive(_)) | None => {}
+                Some(JoinResult::NotActive(_)) | None => {}
             }
         }
     }
     None
 }
 
-/// When waiting was last logged: it is at once, but not in every round.
+/// A rate limiter for the log message that a node is still waiting for its cluster.
 #[derive(Default)]
-pub(super) struct Said {
-    last: Option<Instant>,
+pub(super) struct WaitLogger {
+    logged_at: Option<Instant>,
 }
 
-impl Said {
-    pub(super) fn still_waiting(&mut self, missing: &str) {
-        debug!(missing, "waiting");
-        if self.last.is_none_or(|last| last.elapsed() >= Duration::from_millis(STILL_WAITING_MS)) {
-            self.last = Some(Instant::now());
-            info!(event = "bootstrap.waiting", missing, "looking for the cluster");
+impl WaitLogger {
+    pub(super) fn log(&mut self, missing: &str) {
+        debug!(missing, "waiting for the cluster");
+        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= Duration::from_millis(WAIT_LOG_INTERVAL_MS)) {
+            self.logged_at = Some(Instant::now());
+            info!(event = "bootstrap.waiting", missing, "still waiting for the cluster");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Applies committed facts, one entry after another, and keeps the newest snapshot of what they made.
+//! The Raft state machine, which applies committed entries in order and stores the latest snapshot.
 //!
-//! The state lives in memory. A start restores the snapshot and applies the log behind it.
-//!
-//! Invariants: a snapshot is on the disk, whole, before it is reported to Raft or sent to others; there is one at most.
+//! The state is kept in memory. At startup, it is rebuilt from the snapshot and the log entries that follow it. At most
+//! one snapshot is stored, and it is fully synced before it is reported to Raft or sent to a peer.
 
 use std::io;
 use std::sync::Arc;
@@ -16,47 +15,47 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
 
 use super::codec;
-use super::types::{Facts, Types};
+use super::types::{EncodedRecords, Types};
 use crate::base::executor::Worker;
 use crate::base::ids::MetadataIndex;
 use crate::base::mutants::Mutant;
-use crate::base::store::{Batch, Store, Table};
+use crate::base::store::{Store, StoreBatch, Table};
 use crate::rpc::raft as proto;
 
-pub(super) const SNAPSHOT: &[u8] = b"snapshot";
+pub(super) const SNAPSHOT_KEY: &[u8] = b"snapshot";
 
-/// What the facts are applied to.
-pub trait State: Send + Sync + 'static {
-    /// Applies one committed entry. Called in the order of the log, without gaps, on every controller. What cannot be
-    /// applied ends this node: it must not go on without it.
-    fn apply(&mut self, index: MetadataIndex, facts: &Facts) -> io::Result<()>;
+/// The application state that Raft replicates.
+pub trait ReplicatedState: Send + Sync + 'static {
+    /// Applies one committed entry. Every controller calls this in log order, without gaps. An error stops the node,
+    /// because an entry must never be skipped.
+    fn apply(&mut self, index: MetadataIndex, records: &EncodedRecords) -> io::Result<()>;
 
-    /// The state as it is now; encoded later, when there is time.
-    fn snapshot(&self) -> Encode;
+    /// Captures the current state, and returns a closure that encodes it later.
+    fn snapshot(&self) -> SnapshotEncoder;
 
-    /// Becomes what an encoded snapshot says.
+    /// Replaces the state with the contents of an encoded snapshot.
     fn restore(&mut self, snapshot: &Bytes) -> io::Result<()>;
 }
 
-/// Encodes a state that was captured before.
-pub type Encode = Box<dyn FnOnce() -> Bytes + Send + Sync>;
+/// A closure that encodes a previously captured state.
+pub type SnapshotEncoder = Box<dyn FnOnce() -> Bytes + Send + Sync>;
 
-/// The applying end of Raft.
-pub struct Machine {
-    state: Box<dyn State>,
+/// The adapter between openraft's state machine interface and a `ReplicatedState`.
+pub struct StateMachine {
+    state: Box<dyn ReplicatedState>,
     applied: Option<LogIdOf<Types>>,
     membership: StoredMembershipOf<Types>,
-    shelf: Shelf,
+    snapshots: SnapshotStore,
 }
 
-impl Machine {
-    pub fn new(store: Arc<dyn Store>, worker: Arc<dyn Worker>, state: impl State) -> Self {
+impl StateMachine {
+    pub fn new(store: Arc<dyn Store>, worker: Arc<dyn Worker>, state: impl ReplicatedState) -> Self {
         let membership = StoredMembershipOf::<Types>::default();
         Self {
             state: Box::new(state),
             applied: None,
             membership,
-            shelf: Shelf { store, worker, reaches: Arc::default() },
+            snapshots: SnapshotStore { store, worker, last_index: Arc::default() },
         }
     }
 
@@ -65,9 +64,9 @@ impl Machine {
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = Bytes;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>), io::Error> {
         Ok((self.applied, self.membership.clone()))
@@ -80,7 +79,7 @@ impl RaftStateMachine<Types> for Machine {
         while let Some((entry, responder)) = entries.try_next().await? {
             self.applied = Some(entry.log_id);
             match entry.payload {
-                EntryPayload::Normal(facts) => self.state.apply(MetadataIndex(entry.log_id.index()), &facts)?,
+                EntryPayload::Normal(records) => self.state.apply(MetadataIndex(entry.log_id.index()), &records)?,
                 EntryPayload::Membership(members) => {
                     self.membership = StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
                 }
@@ -93,12 +92,12 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { meta: self.meta(), encode: Some(self.state.snapshot()), shelf: self.shelf.clone() }
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder { meta: self.meta(), encode: Some(self.state.snapshot()), snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, state: Bytes) -> Result<(), io::Error> {
-        self.shelf.put(SnapshotOf::<Types, Bytes> { meta: meta.clone(), snapshot: state.clone() }).await?;
+        self.snapshots.save(SnapshotOf::<Types, Bytes> { meta: meta.clone(), snapshot: state.clone() }).await?;
         self.state.restore(&state)?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -106,64 +105,66 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, Bytes>>, io::Error> {
-        self.shelf.newest().await
+        self.snapshots.load().await
     }
 }
 
-/// Makes a snapshot of a state that was captured, while the machine applies on.
-pub struct Builder {
+/// Builds a snapshot from a captured state, while the state machine continues to apply entries.
+pub struct SnapshotBuilder {
     meta: SnapshotMetaOf<Types>,
-    encode: Option<Encode>,
-    shelf: Shelf,
+    encode: Option<SnapshotEncoder>,
+    snapshots: SnapshotStore,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, Bytes>, io::Error> {
-        let encode = self.encode.take().ok_or_else(|| io::Error::other("a snapshot is built once"))?;
+        let encode = self.encode.take().ok_or_else(|| io::Error::other("this snapshot was already built"))?;
         let built = SnapshotOf::<Types, Bytes> { meta: self.meta.clone(), snapshot: encode() };
-        self.shelf.put(built.clone()).await?;
+        self.snapshots.save(built.clone()).await?;
         Ok(built)
     }
 }
 
-/// Where the newest snapshot is kept.
+/// Storage for the latest Raft snapshot.
 #[derive(Clone)]
-struct Shelf {
+struct SnapshotStore {
     store: Arc<dyn Store>,
     worker: Arc<dyn Worker>,
-    /// The last entry of the newest snapshot of this run.
-    reaches: Arc<AtomicU64>,
+    /// The last log index in the newest snapshot that this process has saved.
+    last_index: Arc<AtomicU64>,
 }
 
-impl Shelf {
-    async fn put(&self, snapshot: SnapshotOf<Types, Bytes>) -> io::Result<()> {
-        if Mutant::HalfSnapshotKept.lives() {
+impl SnapshotStore {
+    async fn save(&self, snapshot: SnapshotOf<Types, Bytes>) -> io::Result<()> {
+        if Mutant::HalfSnapshotKept.is_enabled() {
             let half = snapshot.snapshot.slice(..snapshot.snapshot.len() / 2);
-            self.put_whole(SnapshotOf::<Types, Bytes> { meta: snapshot.meta.clone(), snapshot: half }).await?;
+            self.write(SnapshotOf::<Types, Bytes> { meta: snapshot.meta.clone(), snapshot: half }).await?;
         }
-        self.put_whole(snapshot).await
+        self.write(snapshot).await
     }
 
-    async fn put_whole(&self, snapshot: SnapshotOf<Types, Bytes>) -> io::Result<()> {
-        let (store, reaches) = (Arc::clone(&self.store), Arc::clone(&self.reaches));
-        let put = move || {
+    async fn write(&self, snapshot: SnapshotOf<Types, Bytes>) -> io::Result<()> {
+        let (store, last_index) = (Arc::clone(&self.store), Arc::clone(&self.last_index));
+        let save = move || {
             let last = snapshot.meta.last_log_id.map_or(0, |id| id.index());
-            if reaches.fetch_max(last, Ordering::Relaxed) > last {
-                return Ok(()); // the leader has sent a newer one while this was being built
+            if last_index.fetch_max(last, Ordering::Relaxed) > last {
+                return Ok(()); // the leader sent a newer snapshot while this one was being built
             }
-            let mut batch = Batch::default();
-            batch.put(Table::Image, SNAPSHOT, codec::snapshot_out(snapshot).encode_to_vec());
+            let mut batch = StoreBatch::default();
+            batch.put(Table::Image, SNAPSHOT_KEY, codec::encode_snapshot(snapshot).encode_to_vec());
             store.write(batch)?;
             store.sync()
         };
-        self.worker.call(put).await
+        self.worker.call(save).await
     }
 
-    async fn newest(&self) -> io::Result<Option<SnapshotOf<Types, Bytes>>> {
+    async fn load(&self) -> io::Result<Option<SnapshotOf<Types, Bytes>>> {
         let store = Arc::clone(&self.store);
-        let Some(bytes) = self.worker.call(move || store.read(Table::Image, SNAPSHOT)).await? else { return Ok(None) };
-        codec::snapshot_in(proto::Snapshot::decode(Bytes::from(bytes))?).map(Some)
+        let Some(bytes) = self.worker.call(move || store.read(Table::Image, SNAPSHOT_KEY)).await? else {
+            return Ok(None);
+        };
+        codec::decode_snapshot(proto::Snapshot::decode(Bytes::from(bytes))?).map(Some)
     }
 }

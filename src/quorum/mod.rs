@@ -1,20 +1,17 @@
-//! The controller quorum: Raft keeps one log of facts on every controller; these are the services around it.
+//! The controller quorum: the Raft-replicated metadata log, and the controller services that are built on it.
 //!
-//! openraft decides; we give it a log on the metadata store (`log`), a way to its peers (`network`) and a state that
-//! the committed facts are applied to (`machine`). Its types never leave this module, and neither the disk nor the wire
-//! knows them (`codec`).
+//! - `raft` adapts openraft to our storage and network. The disk and wire formats are independent of its types.
+//! - `active` decides commands on the leader with `controller::decide`, and runs periodic maintenance.
+//! - `liveness` tracks broker sessions, and fences nodes that have failed.
+//! - `membership` adds, removes and replaces controllers.
+//! - `bootstrap` creates a cluster, or finds and joins an existing one.
+//! - `image` holds the committed metadata, and `feed` streams it to subscribers. [`Controller`] is the entry point.
 //!
-//! On top of it a [`Controller`]: its state is the metadata image (`image`); on the leader, `active` judges commands by
-//! `controller::decide` and proposes the facts; `feed` hands committed entries to subscribers; `sessions` hears who is
-//! alive, `inquiries` looks for those it does not hear; `crash_election` sees a leader die; `voters` has nodes become
-//! controllers and cease to be. `bootstrap` is how a node without a cluster comes to one, `joining` how it asks for a
-//! place among the controllers; `relocation` finds controllers that have all moved.
+//! Votes and entries are synced, in order, before they are acknowledged. A [`RaftId`] is tied to one disk, so a wiped
+//! voter cannot vote again under its old id.
 //!
-//! Invariants: a vote or an entry is acknowledged only after it has been synced, in the order they were made; a Raft id
-//! belongs to one disk ([`RaftId`]), so that a wiped voter cannot vote again under its old name.
-//!
-//! Absent on purpose: reading by lease. Elections are hurried by evidence, so a lease proves nothing; reads that must
-//! be current ask the quorum.
+//! There are no lease reads, because crash detection can start an election before a lease expires. Reads that must be
+//! current are confirmed by a quorum.
 
 mod codec;
 mod freshness;
@@ -55,20 +52,20 @@ mod roster;
 mod seeds;
 mod set_once;
 
-pub use active::{Answer, ControllerConfig, SubmitError};
-pub use bootstrap::{Bootstrap, Confirmed, Discovery, Keep, Newcomer, Standing};
+pub use active::{CommittedReply, ControllerConfig, SubmitError};
+pub use bootstrap::{Bootstrap, BootstrapState, Discovery, LocalNode, PersistPlan, SeedCheck};
 pub use controller::{Controller, ControllerTasks};
-pub use failovers::Failovers;
-pub use handle::{LeaderTerm, ProposeError, Quorum, QuorumError, Tuning};
+pub use failovers::FailoverStats;
+pub use handle::{LeaderTerm, ProposeError, Quorum, QuorumError, RaftTuning};
 pub use hard_state::{HARD_STATE_FILE, HardState};
-pub use housekeeping::housekeeping;
-pub use image::{Metadata, Published};
-pub use joining::{allocate_node_id, ask_for_place};
+pub use housekeeping::spawn_maintenance;
+pub use image::{ImageReceiver, ImageState};
+pub use joining::{allocate_node_id, request_join};
 pub use log::RaftLog;
-pub use machine::{Encode, Machine, State};
+pub use machine::{ReplicatedState, SnapshotEncoder, StateMachine};
 pub use members::VoterSets;
 pub use recovery::{Backup, StoredMetadata, create_store, find_recovery};
 pub use relocation::follow_controllers;
 pub use roster::Roster;
 pub use set_once::SetOnce;
-pub use types::{Facts, Member, RaftId, Types};
+pub use types::{EncodedRecords, Member, RaftId, Types};

@@ -1,14 +1,12 @@
-//! Raft's calls to the other controllers, over gRPC.
+//! The gRPC transport for Raft requests to other controllers.
 //!
-//! Whatever openraft makes a client for, there is one connection to a member and it is kept up (`crash_election`), so
-//! that an election finds it open: a cold one costs more round trips than the election itself. Only bulk has its own:
-//! large appends and snapshots.
+//! All of openraft's clients for a member share one connection. `crash_election` keeps it open, because connecting
+//! takes more round trips than an election does. Large appends and snapshots use a second connection.
 //!
-//! A member is found where it said last: every request tells where its sender is. So one that comes back with another
-//! address is heard as soon as it asks the others for their votes. To be wrong about it does no harm, because a request
-//! names the voter that it is for.
+//! Requests carry the sender's address, so a member that restarts at a new address is located as soon as it requests
+//! votes. A wrong address is harmless, because each request also names its intended recipient.
 //!
-//! Requests time out as `timeouts` says. Appends and snapshots get extra time for each byte, because a member that
+//! Request timeouts come from `timeouts`. Appends and snapshots get extra time for each byte, because a member that
 //! returns after a long absence would otherwise never catch up over a slow link.
 
 use std::collections::BTreeMap;
@@ -36,8 +34,8 @@ use super::timeouts::SharedTimeouts;
 use super::types::{Member, RaftId, Types};
 use crate::base::ids::ClusterIdentity;
 use crate::base::limits::{
-    PEER_MESSAGE_BYTES_MAX, RAFT_BULK_BYTES_MIN, RAFT_BYTES_PER_SECOND_MIN, RAFT_INSTALLED_BYTES_PER_SECOND_MIN,
-    RAFT_SNAPSHOT_STALL_MS_MAX,
+    MAX_PEER_MESSAGE_BYTES, MIN_INSTALL_BYTES_PER_SECOND, MIN_RAFT_BULK_BYTES, MIN_RAFT_BYTES_PER_SECOND,
+    SNAPSHOT_STALL_TIMEOUT_MS,
 };
 use crate::base::network::Network;
 use crate::metadata::record::FeatureLevel;
@@ -46,144 +44,144 @@ use crate::rpc::raft as proto;
 use proto::install_part::Part;
 use proto::raft_client::RaftClient;
 
-/// The ways to the members. Clones share their connections.
+/// The connections to the other quorum members. Clones share them.
 #[derive(Clone)]
-pub(super) struct Ways {
+pub(super) struct RaftConnections {
     network: Arc<dyn Network>,
-    pub(super) sender: Arc<codec::Sender>,
+    pub(super) sender: Arc<codec::RequestSender>,
     pub(super) timeouts: SharedTimeouts,
-    peers: Arc<Mutex<Peers>>,
-    /// Like `peers`, but for large appends and snapshots.
-    bulk: Arc<Mutex<Peers>>,
-    /// Members that are not found where the membership says.
-    moved: watch::Sender<BTreeMap<RaftId, String>>,
-    /// The highest feature level that members understand, as each has said in its last answer.
+    peers: Arc<Mutex<PeerMap>>,
+    /// Separate connections for large appends and snapshots.
+    bulk: Arc<Mutex<PeerMap>>,
+    /// The latest reported address of each member, which overrides the one in the Raft membership.
+    addresses: watch::Sender<BTreeMap<RaftId, String>>,
+    /// The highest feature level that each member supports, according to its last response.
     pub(super) levels: watch::Sender<BTreeMap<RaftId, FeatureLevel>>,
 }
 
-/// A connection for each member at each address it had.
-type Peers = BTreeMap<(RaftId, String), Arc<Peer>>;
+/// Connections, keyed by member and address.
+type PeerMap = BTreeMap<(RaftId, String), Arc<Peer>>;
 
-impl Ways {
-    pub(super) fn new(network: Arc<dyn Network>, sender: codec::Sender, timeouts: SharedTimeouts) -> Self {
+impl RaftConnections {
+    pub(super) fn new(network: Arc<dyn Network>, sender: codec::RequestSender, timeouts: SharedTimeouts) -> Self {
         Self {
             network,
             sender: Arc::new(sender),
             timeouts,
             peers: Arc::default(),
             bulk: Arc::default(),
-            moved: watch::Sender::default(),
+            addresses: watch::Sender::default(),
             levels: watch::Sender::default(),
         }
     }
 
-    /// A member has said where it is found.
-    pub(super) fn learn(&self, member: RaftId, address: String) {
-        self.moved.send_if_modified(|moved| {
-            let is_news = !address.is_empty() && moved.get(&member) != Some(&address);
-            if is_news {
-                moved.insert(member, address);
+    /// Records the address that a member has reported.
+    pub(super) fn record_address(&self, member: RaftId, address: String) {
+        self.addresses.send_if_modified(|addresses| {
+            let is_new = !address.is_empty() && addresses.get(&member) != Some(&address);
+            if is_new {
+                addresses.insert(member, address);
             }
-            is_news
+            is_new
         });
     }
 
-    /// Where a member is found that had this address.
-    pub(super) fn address(&self, of: RaftId, known: &str) -> String {
-        self.moved.borrow().get(&of).map_or(known, String::as_str).to_owned()
+    /// Returns the member's latest reported address, or `default` if it has not reported one.
+    pub(super) fn address(&self, member: RaftId, default: &str) -> String {
+        self.addresses.borrow().get(&member).map_or(default, String::as_str).to_owned()
     }
 
-    /// Notified when a member is found elsewhere.
-    pub(super) fn moves(&self) -> watch::Receiver<BTreeMap<RaftId, String>> {
-        self.moved.subscribe()
+    /// Returns a receiver that is notified when a member's address changes.
+    pub(super) fn watch_addresses(&self) -> watch::Receiver<BTreeMap<RaftId, String>> {
+        self.addresses.subscribe()
     }
 
-    /// The connection to a member.
+    /// Returns the main connection to a member.
     pub(super) fn peer(&self, to: RaftId, address: &str) -> Arc<Peer> {
-        self.one_of(&self.peers, to, address)
+        self.get_or_connect(&self.peers, to, address)
     }
 
-    /// Asks a voter whether it would grant `request`.
+    /// Sends a pre-vote request to a voter.
     pub(super) async fn pre_vote(
         &self,
         to: RaftId,
         peer: &Peer,
         request: &VoteRequest<Types>,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let request = codec::vote_request_out(to, request, &self.sender);
+        let request = codec::encode_vote_request(to, request, &self.sender);
         // Without a leader, pre-votes are the only source of latency samples, so they must not time out early.
         let (timeout, sent_at) = (3 * self.timeouts.lock().request(Instant::now()), Instant::now());
         let reply = call(peer, timeout, |mut client| async move { client.pre_vote(request).await }).await?;
         self.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
-        understood(codec::vote_reply_in(reply))
+        or_unreachable(codec::decode_vote_reply(reply))
     }
 
-    /// Another one, for what is large.
+    /// Returns the connection to a member that is used for large messages.
     fn bulk(&self, to: RaftId, address: &str) -> Arc<Peer> {
-        self.one_of(&self.bulk, to, address)
+        self.get_or_connect(&self.bulk, to, address)
     }
 
-    fn one_of(&self, peers: &Mutex<Peers>, to: RaftId, address: &str) -> Arc<Peer> {
+    fn get_or_connect(&self, peers: &Mutex<PeerMap>, to: RaftId, address: &str) -> Arc<Peer> {
         let mut peers = peers.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || Arc::new(Peer::new(Arc::clone(&self.network), address, Lane::Control));
         Arc::clone(peers.entry((to, address.to_owned())).or_insert_with(new))
     }
 }
 
-impl RaftNetworkFactory<Types> for Ways {
-    type Network = Way;
+impl RaftNetworkFactory<Types> for RaftConnections {
+    type Network = MemberClient;
 
-    async fn new_client(&mut self, to: RaftId, member: &Member) -> Way {
-        Way { to, address: member.address.clone(), ways: self.clone() }
+    async fn new_client(&mut self, to: RaftId, member: &Member) -> MemberClient {
+        MemberClient { to, address: member.address.clone(), connections: self.clone() }
     }
 }
 
-/// The way to one member.
-pub(super) struct Way {
+/// The Raft RPC client for one member.
+pub(super) struct MemberClient {
     to: RaftId,
-    /// As the membership says.
+    /// The member's address according to the Raft membership.
     address: String,
-    ways: Ways,
+    connections: RaftConnections,
 }
 
-impl Way {
+impl MemberClient {
     fn peer(&self) -> Arc<Peer> {
-        self.ways.peer(self.to, &self.ways.address(self.to, &self.address))
+        self.connections.peer(self.to, &self.connections.address(self.to, &self.address))
     }
 
-    /// For what is large, and must not hold up heartbeats.
+    /// Returns the connection for large messages, which would delay heartbeats on the main one.
     fn bulk(&self) -> Arc<Peer> {
-        self.ways.bulk(self.to, &self.ways.address(self.to, &self.address))
+        self.connections.bulk(self.to, &self.connections.address(self.to, &self.address))
     }
 }
 
-/// How long a member may take, with time for each of its bytes.
-fn patience(ms: u64, bytes: usize, bytes_per_second_min: u64) -> Duration {
-    Duration::from_millis(ms + bytes as u64 * 1_000 / bytes_per_second_min)
+/// Returns a timeout of `ms` plus the time needed to transfer `bytes` at the given rate.
+fn transfer_timeout(ms: u64, bytes: usize, min_bytes_per_second: u64) -> Duration {
+    Duration::from_millis(ms + bytes as u64 * 1_000 / min_bytes_per_second)
 }
 
-/// Makes one call. Whatever goes wrong, the member counts as unreachable, so that Raft waits before it asks again.
-async fn call<T, F>(peer: &Peer, patience: Duration, call: impl FnOnce(Client) -> F) -> Result<T, Unreachable<Types>>
+/// Makes one RPC. Every failure is reported as `Unreachable`, so that Raft backs off before it retries.
+async fn call<T, F>(peer: &Peer, max_wait: Duration, call: impl FnOnce(Client) -> F) -> Result<T, Unreachable<Types>>
 where
     F: Future<Output = Result<tonic::Response<T>, Status>>,
 {
-    let answer = peer.call(patience, |channel| call(client(channel))).await;
-    answer.map_err(|error| Unreachable::new(&error))
+    let result = peer.call(max_wait, |channel| call(client(channel))).await;
+    result.map_err(|error| Unreachable::new(&error))
 }
 
 type Client = RaftClient<Channel>;
 
 fn client(channel: Channel) -> Client {
     RaftClient::new(channel)
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-fn understood<T>(answer: io::Result<T>) -> Result<T, RPCError<Types>> {
-    answer.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
+fn or_unreachable<T>(result: io::Result<T>) -> Result<T, RPCError<Types>> {
+    result.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
 }
 
-impl RaftNetworkV2<Types> for Way {
+impl RaftNetworkV2<Types> for MemberClient {
     type SnapshotData = Bytes;
 
     async fn append_entries(
@@ -192,19 +190,19 @@ impl RaftNetworkV2<Types> for Way {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let is_heartbeat = request.entries.is_empty();
-        let request = codec::append_out(self.to, request, &self.ways.sender);
+        let request = codec::encode_append(self.to, request, &self.connections.sender);
         let bytes = request.encoded_len();
-        let peer = if bytes < RAFT_BULK_BYTES_MIN { self.peer() } else { self.bulk() };
-        let patience =
-            self.ways.timeouts.lock().request(Instant::now()) + patience(0, bytes, RAFT_BYTES_PER_SECOND_MIN);
+        let peer = if bytes < MIN_RAFT_BULK_BYTES { self.peer() } else { self.bulk() };
+        let max_wait = self.connections.timeouts.lock().request(Instant::now())
+            + transfer_timeout(0, bytes, MIN_RAFT_BYTES_PER_SECOND);
         let sent_at = Instant::now();
-        let reply = call(&peer, patience, |mut client| async move { client.append(request).await }).await?;
+        let reply = call(&peer, max_wait, |mut client| async move { client.append(request).await }).await?;
         if is_heartbeat {
-            self.ways.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
+            self.connections.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
         }
-        let level = FeatureLevel(reply.feature_level_max).max(FeatureLevel::FIRST);
-        self.ways.levels.send_if_modified(|levels| levels.insert(self.to, level) != Some(level));
-        understood(codec::append_reply_in(reply))
+        let level = FeatureLevel(reply.max_feature_level).max(FeatureLevel::FIRST);
+        self.connections.levels.send_if_modified(|levels| levels.insert(self.to, level) != Some(level));
+        or_unreachable(codec::decode_append_reply(reply))
     }
 
     async fn vote(
@@ -212,11 +210,11 @@ impl RaftNetworkV2<Types> for Way {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let request = codec::vote_request_out(self.to, &request, &self.ways.sender);
+        let request = codec::encode_vote_request(self.to, &request, &self.connections.sender);
         // A voter syncs twice before it replies, so a vote gets the longest timeout that openraft allows.
-        let (peer, patience) = (self.peer(), option.soft_ttl());
-        let reply = call(&peer, patience, |mut client| async move { client.vote(request).await }).await?;
-        understood(codec::vote_reply_in(reply))
+        let (peer, max_wait) = (self.peer(), option.soft_ttl());
+        let reply = call(&peer, max_wait, |mut client| async move { client.vote(request).await }).await?;
+        or_unreachable(codec::decode_vote_reply(reply))
     }
 
     async fn pre_vote(
@@ -224,7 +222,7 @@ impl RaftNetworkV2<Types> for Way {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ways.pre_vote(self.to, &self.peer(), &request).await
+        self.connections.pre_vote(self.to, &self.peer(), &request).await
     }
 
     async fn transfer_leader(
@@ -232,10 +230,10 @@ impl RaftNetworkV2<Types> for Way {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let asked = codec::transfer_out(self.to, &request, &self.ways.sender);
-        let (peer, patience) = (self.peer(), option.soft_ttl());
-        let reply = call(&peer, patience, |mut client| async move { client.transfer(asked).await }).await?;
-        understood(codec::transfer_reply_in(&request, reply))
+        let message = codec::encode_transfer(self.to, &request, &self.connections.sender);
+        let (peer, max_wait) = (self.peer(), option.soft_ttl());
+        let reply = call(&peer, max_wait, |mut client| async move { client.transfer(message).await }).await?;
+        or_unreachable(codec::decode_transfer_reply(&request, reply))
     }
 
     async fn full_snapshot(
@@ -246,62 +244,62 @@ impl RaftNetworkV2<Types> for Way {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let unreachable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
-        let (moves, stalled) = stall(snapshot.snapshot.len());
-        // The next part is taken only when the connection has room for it.
-        let parts =
-            codec::install_out(self.to, &vote, snapshot, &self.ways.sender).inspect(move |_| moves.send_replace(()));
+        let (progress, stalled) = watch_for_stall(snapshot.snapshot.len());
+        // The stream is polled only when the connection has capacity, so each poll shows progress.
+        let parts = codec::encode_install(self.to, &vote, snapshot, &self.connections.sender)
+            .inspect(move |_| progress.send_replace(()));
         let install = |mut client: Client| async move { client.install(stream::iter(parts)).await };
         let bulk = self.bulk();
         let reply = tokio::select! {
             biased;
             reply = call(&bulk, Duration::MAX, install) => reply?,
-            why = stalled => {
-                bulk.give_up();
-                return Err(unreachable(why));
+            error = stalled => {
+                bulk.disconnect();
+                return Err(unreachable(error));
             }
             closed = cancel => return Err(closed.into()),
         };
-        codec::install_reply_in(reply).map_err(unreachable)
+        codec::decode_install_reply(reply).map_err(unreachable)
     }
 }
 
-/// Ends when a snapshot of so many bytes stands still: when none of its parts was sent for too long, or it is not
-/// installed long after the last one.
-fn stall(bytes: usize) -> (watch::Sender<()>, impl Future<Output = io::Error>) {
-    let (moves, mut moved) = watch::channel(());
+/// Returns a sender for reporting progress, and a future that completes when a snapshot transfer stalls: either no part
+/// is sent for too long, or the installation times out after the last part.
+fn watch_for_stall(bytes: usize) -> (watch::Sender<()>, impl Future<Output = io::Error>) {
+    let (progress, mut progress_rx) = watch::channel(());
     let stalled = async move {
-        let pause_max = Duration::from_millis(RAFT_SNAPSHOT_STALL_MS_MAX);
-        while let Ok(still_sends) = timeout(pause_max, moved.changed()).await {
-            if still_sends.is_err() {
-                sleep(patience(RAFT_SNAPSHOT_STALL_MS_MAX, bytes, RAFT_INSTALLED_BYTES_PER_SECOND_MIN)).await;
-                return io::Error::new(io::ErrorKind::TimedOut, "a snapshot was sent and not installed in time");
+        let max_pause = Duration::from_millis(SNAPSHOT_STALL_TIMEOUT_MS);
+        while let Ok(changed) = timeout(max_pause, progress_rx.changed()).await {
+            if changed.is_err() {
+                sleep(transfer_timeout(SNAPSHOT_STALL_TIMEOUT_MS, bytes, MIN_INSTALL_BYTES_PER_SECOND)).await;
+                return io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a snapshot to be installed");
             }
         }
-        io::Error::new(io::ErrorKind::TimedOut, "a snapshot got stuck on its way")
+        io::Error::new(io::ErrorKind::TimedOut, "timed out sending a snapshot")
     };
-    (moves, stalled)
+    (progress, stalled)
 }
 
-/// Gathers a snapshot that arrives in parts, if it is for this voter.
-pub(super) async fn gather(
+/// Receives and reassembles a snapshot, after checking that it is addressed to this voter.
+pub(super) async fn receive_snapshot(
     cluster: ClusterIdentity,
     me: RaftId,
     mut parts: impl Stream<Item = Result<proto::InstallPart, Status>> + Unpin,
 ) -> Result<(VoteOf<Types>, SnapshotOf<Types, Bytes>), Status> {
     let mut next = async || {
-        let part = timeout(Duration::from_millis(RAFT_SNAPSHOT_STALL_MS_MAX), parts.next()).await;
-        let part = part.map_err(|_| Status::deadline_exceeded("the snapshot got stuck on its way"))?;
+        let part = timeout(Duration::from_millis(SNAPSHOT_STALL_TIMEOUT_MS), parts.next()).await;
+        let part = part.map_err(|_| Status::deadline_exceeded("timed out receiving a snapshot"))?;
         Ok::<_, Status>(part.transpose()?.and_then(|part| part.part))
     };
-    let Some(Part::Head(head)) = next().await? else {
-        return Err(garbled(codec::missing("head of a snapshot")));
+    let Some(Part::Header(head)) = next().await? else {
+        return Err(invalid_request(codec::missing_field("head of a snapshot")));
     };
-    check_recipient(cluster, me, &head.cluster, head.to)?;
+    check_recipient(cluster, me, &head.cluster_id, head.to)?;
     let mut state = BytesMut::new();
     while let Some(Part::State(piece)) = next().await? {
         state.extend_from_slice(&piece);
     }
-    codec::install_in(head, state.freeze()).map_err(garbled)
+    codec::decode_install(head, state.freeze()).map_err(invalid_request)
 }
 
 /// Checks that a request comes from our cluster and is addressed to this voter.
@@ -317,7 +315,7 @@ pub(super) fn check_recipient(ours: ClusterIdentity, me: RaftId, cluster: &[u8],
     Err(Status::failed_precondition(format!("this is voter {me}, not {wanted}: its disk was replaced or wiped")))
 }
 
-/// A request that does not make sense.
-pub(super) fn garbled(error: io::Error) -> Status {
+/// Returns the gRPC status for a malformed request.
+pub(super) fn invalid_request(error: io::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Which runs of nodes were heard lately, also of those that are fenced.
+//! Tracks the time of the last heartbeat from each node, including fenced nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,26 +8,26 @@ use tokio::time::Instant;
 
 use crate::base::ids::{BrokerEpoch, NodeId};
 
-/// Which run of each node was heard last, and when: `sessions` notes it, `active` reads it. Clones share one table.
+/// The broker epoch and time of each node's last heartbeat. Shared by the session task and the decision loop.
 #[derive(Clone, Default)]
-pub(super) struct Presence(Arc<Mutex<BTreeMap<NodeId, (BrokerEpoch, Instant)>>>);
+pub(super) struct LastContacts(Arc<Mutex<BTreeMap<NodeId, (BrokerEpoch, Instant)>>>);
 
-impl Presence {
-    pub fn note(&self, node: NodeId, epoch: BrokerEpoch) {
-        self.heard().insert(node, (epoch, Instant::now()));
+impl LastContacts {
+    pub fn record(&self, node: NodeId, epoch: BrokerEpoch) {
+        self.lock().insert(node, (epoch, Instant::now()));
     }
 
-    /// Its stream has ended.
-    pub fn forget(&self, node: NodeId) {
-        self.heard().remove(&node);
+    /// Removes a node whose session stream has closed.
+    pub fn remove(&self, node: NodeId) {
+        self.lock().remove(&node);
     }
 
-    /// Whether this run of a node has an open stream on which it was heard within this time.
-    pub fn has(&self, node: NodeId, epoch: BrokerEpoch, within: Duration) -> bool {
-        self.heard().get(&node).is_some_and(|(run, at)| *run == epoch && at.elapsed() < within)
+    /// Returns whether the node has an open session with this epoch and sent a heartbeat within `within`.
+    pub fn is_recent(&self, node: NodeId, epoch: BrokerEpoch, within: Duration) -> bool {
+        self.lock().get(&node).is_some_and(|(last_epoch, at)| *last_epoch == epoch && at.elapsed() < within)
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, (BrokerEpoch, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (BrokerEpoch, Instant)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

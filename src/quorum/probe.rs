@@ -1,4 +1,4 @@
-//! Whether a process is gone: its port is dialled, and what happens is evidence.
+//! Checks whether a process has died by connecting to its port.
 
 use std::io;
 use std::sync::Arc;
@@ -6,33 +6,33 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::base::limits::{PROBE_MS_MAX, PROBE_PAUSE_MS};
+use crate::base::limits::{PORT_PROBE_PAUSE_MS, PORT_PROBE_TIMEOUT_MS};
 use crate::base::network::Network;
 
-/// How often a port has to refuse: a process that is being replaced refuses for a moment.
-pub(super) const PROBES: usize = 2;
+/// The number of refused connections that indicate a dead process. A restarting process also refuses briefly.
+pub(super) const PROBE_ATTEMPTS: usize = 2;
 
-/// What a probe found.
+/// The result of probing a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Probed {
-    /// Nothing listens at the port, each time: the process is gone.
+pub(super) enum PortStatus {
+    /// Every connection attempt was refused, so the process is dead.
     Refused,
-    Answered,
-    /// No answer came, which proves nothing.
-    Silent,
+    Open,
+    /// The attempt timed out or failed for another reason, so the state of the process is unknown.
+    Unknown,
 }
 
-/// Dials a port, again if it refuses.
-pub(super) async fn probe(network: Arc<dyn Network>, address: String) -> Probed {
-    for probe in 0..PROBES {
-        if probe > 0 {
-            sleep(Duration::from_millis(PROBE_PAUSE_MS)).await;
+/// Connects to `address`, and tries again if the connection is refused.
+pub(super) async fn probe_port(network: Arc<dyn Network>, address: String) -> PortStatus {
+    for attempt in 0..PROBE_ATTEMPTS {
+        if attempt > 0 {
+            sleep(Duration::from_millis(PORT_PROBE_PAUSE_MS)).await;
         }
-        match timeout(Duration::from_millis(PROBE_MS_MAX), network.connect(&address)).await {
+        match timeout(Duration::from_millis(PORT_PROBE_TIMEOUT_MS), network.connect(&address)).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {}
-            Ok(Ok(_)) => return Probed::Answered,
-            Ok(Err(_)) | Err(_) => return Probed::Silent,
+            Ok(Ok(_)) => return PortStatus::Open,
+            Ok(Err(_)) | Err(_) => return PortStatus::Unknown,
         }
     }
-    Probed::Refused
+    PortStatus::Refused
 }

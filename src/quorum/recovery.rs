@@ -15,22 +15,22 @@ use prost::Message;
 use tokio::time::timeout;
 
 use super::codec;
-use super::image::{damaged, decode_image, encode_image};
-use super::log::{PURGED, VOTE, decoded_entry};
-use super::machine::SNAPSHOT;
+use super::image::{decode_image, encode_image, invalid_data};
+use super::log::{PURGED_KEY, VOTE_KEY, parse_entry};
+use super::machine::SNAPSHOT_KEY;
 use super::roster::Roster;
 use super::seeds::Seeds;
 use super::types::{Member, RaftId, Types};
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
-use crate::base::limits::SEED_ANSWER_MS_MAX;
-use crate::base::store::{Batch, Store, Table};
+use crate::base::limits::SEED_TIMEOUT_MS;
+use crate::base::store::{Store, StoreBatch, Table};
 use crate::metadata::{self, Image};
 use crate::rpc::controller::probe_reply::State;
 use crate::rpc::{controller as proto, raft};
 
-/// The first bytes of a backup file. A CRC-32C of the rest follows them.
+/// The first bytes of a backup file, which are followed by a CRC-32C of the rest.
 const BACKUP_MAGIC: &[u8] = b"dohle metadata backup 1\n";
 
 /// The metadata of one controller or backup.
@@ -48,17 +48,17 @@ impl StoredMetadata {
     pub fn read(store: &dyn Store) -> io::Result<Self> {
         let mut stored = Self::default();
         let mut next = 0;
-        if let Some(bytes) = store.read(Table::Image, SNAPSHOT)? {
-            let snapshot = codec::snapshot_in(raft::Snapshot::decode(Bytes::from(bytes))?)?;
+        if let Some(bytes) = store.read(Table::Image, SNAPSHOT_KEY)? {
+            let snapshot = codec::decode_snapshot(raft::Snapshot::decode(Bytes::from(bytes))?)?;
             next = snapshot.meta.last_log_id.map_or(0, |id| id.index() + 1);
             stored.voters = voters(snapshot.meta.last_membership.membership());
             stored.image = decode_image(snapshot.snapshot)?;
         }
         while let Some(value) = store.read(Table::Log, &next.to_be_bytes())? {
-            match decoded_entry(&value)?.payload {
+            match parse_entry(&value)?.payload {
                 EntryPayload::Normal(records) => {
-                    let batch = metadata::codec::decode(MetadataIndex(next), records.0).map_err(damaged)?;
-                    stored.image.apply_batch(MetadataIndex(next), &batch).map_err(damaged)?;
+                    let batch = metadata::codec::decode(MetadataIndex(next), records.0).map_err(invalid_data)?;
+                    stored.image.apply_batch(MetadataIndex(next), &batch).map_err(invalid_data)?;
                     stored.as_of = Some(batch.header.wall);
                 }
                 EntryPayload::Membership(membership) => stored.voters = voters(&membership),
@@ -83,10 +83,10 @@ pub fn create_store(store: &dyn Store, image: &Image, voter: &Member) -> io::Res
     let meta = SnapshotMetaOf::<Types> { last_log_id: Some(last), last_membership };
     let snapshot = SnapshotOf::<Types, Bytes> { meta, snapshot: encode_image(image) };
 
-    let mut batch = Batch::default();
-    batch.put(Table::Image, SNAPSHOT, codec::snapshot_out(snapshot).encode_to_vec());
-    batch.put(Table::Hard, PURGED, codec::log_id_out(&last).encode_to_vec());
-    batch.put(Table::Hard, VOTE, codec::vote_out(&Vote::new_committed(1, id)).encode_to_vec());
+    let mut batch = StoreBatch::default();
+    batch.put(Table::Image, SNAPSHOT_KEY, codec::encode_snapshot(snapshot).encode_to_vec());
+    batch.put(Table::HardState, PURGED_KEY, codec::encode_log_id(&last).encode_to_vec());
+    batch.put(Table::HardState, VOTE_KEY, codec::encode_vote(&Vote::new_committed(1, id)).encode_to_vec());
     store.write(batch)?;
     store.sync()
 }
@@ -113,29 +113,30 @@ impl Backup {
     /// Decodes and verifies the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let framed = bytes.strip_prefix(BACKUP_MAGIC).and_then(<[u8]>::split_first_chunk);
-        let (checksum, body) = framed.ok_or_else(|| damaged("it is not a metadata backup"))?;
+        let (checksum, body) = framed.ok_or_else(|| invalid_data("the file is not a metadata backup"))?;
         if crc32c::crc32c(body).to_be_bytes() != *checksum {
-            return Err(damaged("its checksum is wrong, so it is damaged or incomplete"));
+            return Err(invalid_data("checksum mismatch: the backup is corrupt or incomplete"));
         }
         let message = proto::Backup::decode(body)?;
-        let cluster = ClusterIdentity::decode(&message.cluster_id).ok_or_else(|| damaged("it has no cluster id"))?;
+        let cluster =
+            ClusterIdentity::decode(&message.cluster_id).ok_or_else(|| invalid_data("the backup has no cluster id"))?;
         let metadata = StoredMetadata {
             image: decode_image(message.image)?,
-            voters: message.voters.iter().filter_map(Member::read).collect(),
+            voters: message.voters.iter().filter_map(Member::from_message).collect(),
             as_of: Some(WallMillis(message.created_ms)),
         };
         Ok(Self { cluster, metadata })
     }
 }
 
-/// Probes `addresses`, and returns the latest recovery of cluster `ours` that is later than our own.
+/// Probes `addresses`, and returns the newest recovery of cluster `ours` that this node has missed, if any.
 ///
 /// This waits for all replies, because former voters would otherwise only confirm each other.
 pub async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTreeSet<String>) -> Option<Roster> {
     let peers = Seeds::new(world, &Vec::from_iter(addresses));
-    let probes = peers.iter().map(|peer| timeout(Duration::from_millis(SEED_ANSWER_MS_MAX), peer.probe()));
+    let probes = peers.iter().map(|peer| timeout(Duration::from_millis(SEED_TIMEOUT_MS), peer.probe()));
     let rosters = join_all(probes).await.into_iter().filter_map(|reply| match reply {
-        Ok(Ok(State::Initialized(peer))) => Roster::read(&peer.cluster_id, &peer.controllers),
+        Ok(Ok(State::Initialized(peer))) => Roster::from_message(&peer.cluster_id, &peer.controllers),
         _ => None,
     });
     let later = rosters.filter(|it| it.cluster.has_same_origin(ours) && it.cluster.recovery > ours.recovery);
@@ -145,12 +146,12 @@ pub async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTre
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::Fact;
+    use crate::metadata::MetadataRecord;
 
     #[test]
     fn a_backup_is_rejected_if_any_byte_is_changed_or_missing() {
         let (cluster, mut image) = (ClusterIdentity::default(), Image::default());
-        image.apply(MetadataIndex(0), &Fact::ClusterFounded { cluster: cluster.id });
+        image.apply(MetadataIndex(0), &MetadataRecord::ClusterCreated { cluster: cluster.id });
         let metadata = StoredMetadata { image, voters: vec![Member::default()], as_of: Some(WallMillis(5)) };
         let backup = Backup { cluster, metadata };
         let bytes = backup.encode();

@@ -1,13 +1,13 @@
-//! The controllers of a cluster, as nodes tell each other and keep them.
+//! The list of a cluster's controllers that nodes exchange during discovery and store on disk.
 
 use bytes::Bytes;
 
 use super::types::Member;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, Uuid};
-use crate::base::limits::FOUNDERS_MAX;
+use crate::base::limits::MAX_INITIAL_VOTERS;
 use crate::rpc::controller as proto;
 
-/// A cluster that is being founded, or was: its id and its controllers. The first of them is the founder.
+/// The identity and controllers of an existing or planned cluster. The first controller leads the bootstrap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Roster {
     pub cluster: ClusterIdentity,
@@ -15,56 +15,60 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// The controller that lives in this directory.
-    pub fn in_directory(&self, directory: DirectoryId) -> Option<&Member> {
+    /// Returns the controller with the given directory id.
+    pub fn by_directory(&self, directory: DirectoryId) -> Option<&Member> {
         self.controllers.iter().find(|member| member.directory == directory)
     }
 
-    /// How many founders come before this directory when Raft is to be founded.
-    pub fn turn_of(&self, directory: DirectoryId) -> usize {
+    /// Returns this directory's position in the order in which the initial voters try to initialize Raft.
+    pub fn position_of(&self, directory: DirectoryId) -> usize {
         self.controllers.iter().take_while(|member| member.directory != directory).count()
     }
 
-    /// Reads the controllers of a cluster from a message; nothing if that makes no sense.
-    pub(super) fn read(cluster: &Bytes, members: &[proto::Member]) -> Option<Self> {
+    /// Decodes a roster from the fields of a message. Returns `None` if they are invalid.
+    pub(super) fn from_message(cluster: &Bytes, members: &[proto::Member]) -> Option<Self> {
         let cluster = ClusterIdentity::decode(cluster)?;
-        let controllers = members.iter().map(Member::read).collect::<Option<Vec<_>>>()?;
-        (1..=FOUNDERS_MAX).contains(&controllers.len()).then_some(Self { cluster, controllers })
+        let controllers = members.iter().map(Member::from_message).collect::<Option<Vec<_>>>()?;
+        (1..=MAX_INITIAL_VOTERS).contains(&controllers.len()).then_some(Self { cluster, controllers })
     }
 
-    /// With another address for the controller that lives in this directory.
-    pub fn at(mut self, directory: DirectoryId, address: &str) -> Self {
+    /// Replaces the address of the controller with the given directory id.
+    pub fn with_address(mut self, directory: DirectoryId, address: &str) -> Self {
         for member in self.controllers.iter_mut().filter(|member| member.directory == directory) {
             address.clone_into(&mut member.address);
         }
         self
     }
 
-    /// With the addresses that these members have now.
+    /// Updates the controllers' addresses from `members`.
     pub fn with_addresses_of(self, members: &[Member]) -> Self {
-        members.iter().fold(self, |roster, member| roster.at(member.directory, &member.address))
+        members.iter().fold(self, |roster, member| roster.with_address(member.directory, &member.address))
     }
 }
 
 impl Member {
     pub fn to_message(&self) -> proto::Member {
-        proto::Member { node_id: self.node.0, directory_id: id(self.directory.0), address: self.address.clone() }
+        proto::Member {
+            node_id: self.node.0,
+            directory_id: encode_uuid(self.directory.0),
+            address: self.address.clone(),
+        }
     }
 
-    pub fn read(message: &proto::Member) -> Option<Self> {
-        let directory = directory(&message.directory_id)?;
+    pub fn from_message(message: &proto::Member) -> Option<Self> {
+        let directory = decode_directory(&message.directory_id)?;
         Some(Self { node: NodeId(message.node_id), directory, address: message.address.clone() })
     }
 }
 
-pub(super) fn id(id: Uuid) -> Bytes {
+pub(super) fn encode_uuid(id: Uuid) -> Bytes {
     Bytes::copy_from_slice(&id.0)
 }
 
-pub(super) fn directory(bytes: &Bytes) -> Option<DirectoryId> {
-    uuid(bytes).map(DirectoryId)
+pub(super) fn decode_directory(bytes: &Bytes) -> Option<DirectoryId> {
+    decode_uuid(bytes).map(DirectoryId)
 }
 
-fn uuid(bytes: &Bytes) -> Option<Uuid> {
+fn decode_uuid(bytes: &Bytes) -> Option<Uuid> {
     bytes.as_ref().try_into().ok().map(Uuid)
 }

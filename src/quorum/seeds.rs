@@ -1,4 +1,4 @@
-//! The seeds of a node, asked over their peer ports.
+//! The client for the discovery requests that a node sends to the peer ports of its seeds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::base::World;
-use crate::base::limits::SEED_ANSWER_MS_MAX;
+use crate::base::limits::SEED_TIMEOUT_MS;
 use crate::base::network::Network;
 use crate::net::{Lane, Peer, PeerError};
 use crate::rpc::controller as proto;
@@ -18,10 +18,10 @@ use crate::wire::{ApiKey, Frame, RequestHeader, Writer};
 use proto::controller_client::ControllerClient;
 use proto::probe_reply::State;
 
-/// The seeds' peer ports.
+/// Connections to a list of seeds.
 pub(super) struct Seeds(Vec<Seed>);
 
-/// One of them.
+/// A connection to one seed.
 pub(super) struct Seed {
     pub address: String,
     pub peer: Peer,
@@ -42,31 +42,33 @@ impl Seeds {
         self.0.iter()
     }
 
-    /// Asks all who they are.
+    /// Probes all seeds concurrently, and returns their states in order.
     pub async fn probe(&self) -> Vec<Result<State, String>> {
         join_all(self.iter().map(Seed::probe)).await
     }
 
-    /// Has all keep a plan; says who has not, and why.
+    /// Sends the bootstrap plan to all seeds, and returns an error message for each one that did not accept it.
     pub async fn prepare(&self, plan: &proto::PrepareRequest) -> Vec<String> {
-        let answers = join_all(self.iter().map(|Seed { address, peer, .. }| async move {
-            let ask = |channel| async { ControllerClient::new(channel).prepare(plan.clone()).await };
-            match call(peer, ask).await {
-                Ok(proto::PrepareReply { refusal }) => refusal.map(|why| format!("{address} refuses: {why}")),
+        let errors = join_all(self.iter().map(|Seed { address, peer, .. }| async move {
+            let send = |channel| async { ControllerClient::new(channel).prepare(plan.clone()).await };
+            match call(peer, send).await {
+                Ok(proto::PrepareReply { rejection_reason: rejection }) => {
+                    rejection.map(|reason| format!("{address} rejected the plan: {reason}"))
+                }
                 Err(error) => Some(error.to_string()),
             }
         }));
-        answers.await.into_iter().flatten().collect()
+        errors.await.into_iter().flatten().collect()
     }
 }
 
 impl Seed {
-    /// Asks it who it is.
+    /// Requests the seed's identity and cluster state.
     pub async fn probe(&self) -> Result<State, String> {
         let address = &self.address;
-        let ask = |channel| async { ControllerClient::new(channel).probe(proto::ProbeRequest {}).await };
-        match call(&self.peer, ask).await {
-            Ok(reply) => reply.state.ok_or_else(|| format!("{address} says nothing that we understand")),
+        let send = |channel| async { ControllerClient::new(channel).probe(proto::ProbeRequest {}).await };
+        match call(&self.peer, send).await {
+            Ok(reply) => reply.state.ok_or_else(|| format!("{address} sent an unrecognized response")),
             Err(error @ PeerError::Unreachable { .. }) => Err(error.to_string()),
             Err(_) if serves_kafka(&*self.network, address).await => {
                 Err(format!("{address} is a port for Kafka clients: seeds are peer ports"))
@@ -76,31 +78,31 @@ impl Seed {
     }
 }
 
-/// One question to a seed. The founder waits for a seed's Raft to listen, so it is as patient as two answers.
-pub(super) async fn call<T, F>(peer: &Peer, ask: impl FnOnce(Channel) -> F) -> Result<T, PeerError>
+/// Makes one RPC to a seed. The timeout is doubled, because `Prepare` also waits for the seed's Raft to start.
+pub(super) async fn call<T, F>(peer: &Peer, send: impl FnOnce(Channel) -> F) -> Result<T, PeerError>
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
-    peer.call(Duration::from_millis(2 * SEED_ANSWER_MS_MAX), ask).await
+    peer.call(Duration::from_millis(2 * SEED_TIMEOUT_MS), send).await
 }
 
-/// Whether Kafka's protocol is spoken at an address: asked for its versions, only such a port repeats our number.
+/// Returns whether `address` speaks the Kafka protocol, by checking that it echoes an ApiVersions correlation id.
 async fn serves_kafka(network: &dyn Network, address: &str) -> bool {
-    const NUMBER: i32 = 0x5eed;
+    const CORRELATION_ID: i32 = 0x5eed;
     let header = RequestHeader {
         api: ApiKey::ApiVersions,
         version: 0,
-        correlation_id: NUMBER,
+        correlation_id: CORRELATION_ID,
         client_id: None,
         tagged_fields: Default::default(),
     };
     let Ok(frame) = Frame::request(&mut Writer::new(), &header, &ApiVersionsRequest::default()) else { return false };
-    let question: Vec<u8> = frame.segments().flat_map(|segment| segment.bytes().to_vec()).collect();
-    let ask = async {
+    let request: Vec<u8> = frame.segments().flat_map(|segment| segment.bytes().to_vec()).collect();
+    let exchange = async {
         let mut connection = network.connect(address).await?;
-        connection.write_all(&question).await?;
+        connection.write_all(&request).await?;
         let _length = connection.read_i32().await?;
         connection.read_i32().await
     };
-    matches!(timeout(Duration::from_millis(SEED_ANSWER_MS_MAX), ask).await, Ok(Ok(NUMBER)))
+    matches!(timeout(Duration::from_millis(SEED_TIMEOUT_MS), exchange).await, Ok(Ok(CORRELATION_ID)))
 }

@@ -1,11 +1,11 @@
-//! Sessions: who is heard, whose stream broke off, and what the active controller does about it.
+//! Tracks broker sessions, and fences nodes that have failed.
 //!
-//! Every broker holds a stream to every controller, so that a controller that becomes active knows already who is
-//! alive. `controller::liveness` judges; the task here counts what the streams say, looks for a node whose stream broke
-//! off, and asks for it to be fenced while this controller leads.
+//! Every broker keeps a stream open to every controller, so a newly active controller already knows which nodes are
+//! alive. This task passes session events to the failure detector in `controller::liveness`, probes nodes whose streams
+//! break, and submits `Fence` commands while this controller is the leader.
 //!
-//! Invariants: of a node's streams, the one that was heard last speaks for it, but only for its newest registration;
-//! what a verdict fences is the registration that the image has.
+//! If a node has several streams, the one with the latest heartbeat counts, but only if it belongs to the node's newest
+//! registration. Fencing always applies to the registration in the metadata image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,370 +18,384 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::Status;
 use tracing::{debug, info, warn};
 
-use super::active::{PendingCommand, own_origin};
-use super::failovers::Failovers;
+use super::active::{PendingCommand, internal_origin};
+use super::failovers::FailoverStats;
 use super::handle::Quorum;
-use super::image::Published;
-use super::inquiries::{Inquiries, Silent};
-use super::presence::Presence;
-use super::probe::{PROBES, Probed, probe};
+use super::image::ImageReceiver;
+use super::inquiries::{SuspectProber, SuspectsReceiver};
+use super::presence::LastContacts;
+use super::probe::{PROBE_ATTEMPTS, PortStatus, probe_port};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
-use crate::base::limits::PROBE_AGAIN_MS;
+use crate::base::limits::PORT_PROBE_RETRY_MS;
 use crate::base::network::Network;
 use crate::base::time::Millis;
-use crate::controller::liveness::{FailureDetectorConfig, Liveness, Verdict};
+use crate::controller::liveness::{FailureDetectorConfig, FenceVerdict, Liveness};
 use crate::controller::{Command, Fence};
 use crate::metadata::nodes::Node;
-use crate::net::Inquiry;
+use crate::net::LivenessResult;
 use crate::rpc::controller as proto;
-use proto::session_up::Message;
+use proto::session_request::Message;
 
-/// One stream of one node.
+/// The id of one session stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct StreamId(pub u64);
 
-/// What a stream has to tell. It is heard when it opens, and with each heartbeat.
-pub(super) enum Event {
-    Heard(Speaker),
-    Lost { witness: NodeId, nodes: Vec<NodeId> },
-    Found { nodes: Vec<NodeId> },
+/// An event from a session stream. Opening the stream counts as its first heartbeat.
+pub(super) enum SessionEvent {
+    Heartbeat(StreamInfo),
+    Unreachable { reporter: NodeId, nodes: Vec<NodeId> },
+    Reachable { nodes: Vec<NodeId> },
     Closed { node: NodeId, stream: StreamId, graceful: bool },
 }
 
-/// A stream that speaks for a node, and what it said first.
+/// A session stream's id, and the node identity from its `Hello` message.
 #[derive(Clone)]
-pub(super) struct Speaker {
+pub(super) struct StreamInfo {
     node: NodeId,
     stream: StreamId,
     epoch: BrokerEpoch,
     address: Arc<str>,
 }
 
-/// A look for a node whose stream broke off.
-type Look = BoxFuture<'static, (NodeId, StreamId, Probed)>;
+/// A port probe of a node whose session stream broke.
+type PortProbe = BoxFuture<'static, (NodeId, StreamId, PortStatus)>;
 
-/// The sessions of one controller.
-pub(super) struct Sessions {
+/// The task that processes the events of all session streams on one controller.
+pub(super) struct SessionMonitor {
     pub network: Arc<dyn Network>,
     pub quorum: Quorum,
-    pub image: Published,
-    pub presence: Presence,
+    pub image: ImageReceiver,
+    pub contacts: LastContacts,
     pub commands: mpsc::Sender<PendingCommand>,
-    pub events: mpsc::Receiver<Event>,
-    pub inquiries: Inquiries,
-    pub failovers: Failovers,
-    pub patience: FailureDetectorConfig,
+    pub events: mpsc::Receiver<SessionEvent>,
+    pub prober: SuspectProber,
+    pub failovers: FailoverStats,
+    pub detector_config: FailureDetectorConfig,
 }
 
-/// What the task works on.
-struct Table {
+/// The mutable state of the session task.
+struct MonitorState {
     started: Instant,
     liveness: Liveness,
-    /// The stream of each node that was heard last.
-    present: BTreeMap<NodeId, Speaker>,
-    /// Nodes that are being fenced at the moment.
+    /// The stream that sent each node's latest heartbeat.
+    streams: BTreeMap<NodeId, StreamInfo>,
+    /// The nodes with a `Fence` command in flight.
     fencing: BTreeSet<NodeId>,
-    /// The next confirmation is of a heartbeat that is sent after this, however many ticks its answer takes.
+    /// When the quorum last confirmed this leader. The next confirmation needs a heartbeat sent after this time.
     confirmed_at: Instant,
 }
 
-impl Sessions {
+impl SessionMonitor {
     pub async fn run(mut self) {
-        let mut table = Table {
+        let mut state = MonitorState {
             started: Instant::now(),
-            liveness: Liveness::new(self.patience),
-            present: BTreeMap::new(),
+            liveness: Liveness::new(self.detector_config),
+            streams: BTreeMap::new(),
             fencing: BTreeSet::new(),
             confirmed_at: Instant::now(),
         };
         let mut leader_term = self.quorum.leader_term();
-        let mut probes: FuturesUnordered<Look> = FuturesUnordered::new();
+        let mut probes: FuturesUnordered<PortProbe> = FuturesUnordered::new();
         let mut fences: FuturesUnordered<BoxFuture<'static, NodeId>> = FuturesUnordered::new();
-        let mut tick = interval(self.patience.tick);
+        let mut tick = interval(self.detector_config.tick);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                // Messages are counted before time is, so that one that has arrived keeps its node from being fenced.
+                // Process events before ticks, so that a heartbeat that has already arrived prevents fencing.
                 event = self.events.recv() => match event {
-                    Some(event) => probes.extend(self.count(&mut table, event)),
+                    Some(event) => probes.extend(self.on_event(&mut state, event)),
                     None => return,
                 },
-                Some((node, stream, probed)) = probes.next(), if !probes.is_empty() => {
-                    if table.learn(node, stream, probed) {
-                        fences.extend(self.judge(&mut table));
+                Some((node, stream, status)) = probes.next(), if !probes.is_empty() => {
+                    if state.on_port_probe(node, stream, status) {
+                        fences.extend(self.fence_failed_nodes(&mut state));
                     } else {
-                        // A process that is dying takes connections for a moment longer.
-                        probes.extend(self.look(&table, node, stream, Duration::from_millis(PROBE_AGAIN_MS)));
+                        // A dying process may still accept connections briefly, so probe again.
+                        let delay = Duration::from_millis(PORT_PROBE_RETRY_MS);
+                        probes.extend(self.schedule_probe(&state, node, stream, delay));
                     }
                 }
-                (node, inquiry) = self.inquiries.next() => {
-                    table.learn_of(node, inquiry);
-                    fences.extend(self.judge(&mut table));
+                (node, result) = self.prober.next() => {
+                    state.on_suspect_probe(node, result);
+                    fences.extend(self.fence_failed_nodes(&mut state));
                 }
-                Some(node) = fences.next(), if !fences.is_empty() => drop(table.fencing.remove(&node)),
-                // A new leader acts at once on what it saw in the term before.
-                goes_on = self.quorum.leader_term_changed(leader_term) => {
-                    if !goes_on {
+                Some(node) = fences.next(), if !fences.is_empty() => drop(state.fencing.remove(&node)),
+                // A new leader acts immediately on the failures that it observed as a follower.
+                is_running = self.quorum.leader_term_changed(leader_term) => {
+                    if !is_running {
                         return;
                     }
                     leader_term = self.quorum.leader_term();
-                    fences.extend(self.judge(&mut table));
+                    fences.extend(self.fence_failed_nodes(&mut state));
                 }
                 _ = tick.tick() => {
-                    self.expect_the_living(&mut table);
-                    fences.extend(self.judge(&mut table));
-                    self.inquire(&table);
+                    self.track_unfenced(&mut state);
+                    fences.extend(self.fence_failed_nodes(&mut state));
+                    self.probe_suspects(&state);
                 }
             }
         }
     }
 
-    /// Counts an event; a stream that broke off is followed by a look at where it came from.
-    fn count(&mut self, table: &mut Table, event: Event) -> Option<Look> {
-        let now = table.now();
+    /// Processes a session event. Returns a port probe to run if a stream closed unexpectedly.
+    fn on_event(&mut self, state: &mut MonitorState, event: SessionEvent) -> Option<PortProbe> {
+        let now = state.now();
         match event {
-            Event::Heard(speaker) => {
-                if table.present.get(&speaker.node).is_none_or(|present| present.epoch <= speaker.epoch) {
-                    self.hear(table, speaker, now);
+            SessionEvent::Heartbeat(info) => {
+                if state.streams.get(&info.node).is_none_or(|current| current.epoch <= info.epoch) {
+                    self.on_heartbeat(state, info, now);
                 }
             }
-            Event::Lost { witness, nodes } => {
-                nodes.into_iter().for_each(|lost| table.liveness.on_peer_report(witness, lost, now));
+            SessionEvent::Unreachable { reporter, nodes } => {
+                nodes.into_iter().for_each(|lost| state.liveness.on_peer_report(reporter, lost, now));
             }
-            Event::Found { nodes } => nodes.into_iter().for_each(|found| table.liveness.on_answered(found, now)),
-            Event::Closed { node, stream, graceful } if table.speaks(node, stream) && self.is_newest(table, node) => {
-                debug!(event = "session.closed", %node, graceful, "a node's stream ended");
-                self.presence.forget(node);
-                table.liveness.on_stream_closed(node, graceful, now);
-                return if graceful { None } else { self.look(table, node, stream, Duration::ZERO) };
+            SessionEvent::Reachable { nodes } => {
+                nodes.into_iter().for_each(|found| state.liveness.on_probe_response(found, now))
             }
-            Event::Closed { .. } => {}
+            SessionEvent::Closed { node, stream, graceful }
+                if state.is_current_stream(node, stream) && self.has_latest_epoch(state, node) =>
+            {
+                debug!(event = "session.closed", %node, graceful, "session stream closed");
+                self.contacts.remove(node);
+                state.liveness.on_stream_closed(node, graceful, now);
+                return if graceful { None } else { self.schedule_probe(state, node, stream, Duration::ZERO) };
+            }
+            SessionEvent::Closed { .. } => {}
         }
         None
     }
 
-    /// Looks for a node where its stream came from; nothing if it is back, or fenced anyway.
-    fn look(&self, table: &Table, node: NodeId, stream: StreamId, after: Duration) -> Option<Look> {
-        let present = table.present.get(&node).filter(|present| present.stream == stream)?;
+    /// Returns a delayed probe of the stream's peer address, unless the node has reconnected or is already fenced.
+    fn schedule_probe(
+        &self,
+        state: &MonitorState,
+        node: NodeId,
+        stream: StreamId,
+        delay: Duration,
+    ) -> Option<PortProbe> {
+        let current = state.streams.get(&node).filter(|current| current.stream == stream)?;
         if self.image.borrow().nodes().get(node).is_some_and(Node::is_fenced) {
             return None;
         }
-        let (network, address) = (Arc::clone(&self.network), present.address.to_string());
+        let (network, address) = (Arc::clone(&self.network), current.address.to_string());
         Some(Box::pin(async move {
-            sleep(after).await;
-            (node, stream, probe(network, address).await)
+            sleep(delay).await;
+            (node, stream, probe_port(network, address).await)
         }))
     }
 
-    fn hear(&mut self, table: &mut Table, speaker: Speaker, now: Millis) {
-        let node = speaker.node;
-        self.presence.note(node, speaker.epoch);
-        table.present.insert(node, speaker);
-        if self.is_newest(table, node) {
-            self.inquiries.heard(node);
-            table.liveness.on_heartbeat(node, now);
+    fn on_heartbeat(&mut self, state: &mut MonitorState, info: StreamInfo, now: Millis) {
+        let node = info.node;
+        self.contacts.record(node, info.epoch);
+        state.streams.insert(node, info);
+        if self.has_latest_epoch(state, node) {
+            self.prober.on_heartbeat(node);
+            state.liveness.on_heartbeat(node, now);
         }
     }
 
-    /// Whether the stream of a node belongs to a run that is not over. What an older run says keeps nothing alive.
-    fn is_newest(&self, table: &Table, node: NodeId) -> bool {
+    /// Returns whether the node's stream has its latest broker epoch. Heartbeats from older epochs do not count.
+    fn has_latest_epoch(&self, state: &MonitorState, node: NodeId) -> bool {
         let registered = self.image.borrow().nodes().get(node).map(|node| node.epoch);
-        let speaks_for = table.present.get(&node).map(|present| present.epoch);
-        speaks_for >= registered
+        let stream_epoch = state.streams.get(&node).map(|current| current.epoch);
+        stream_epoch >= registered
     }
 
-    /// A node that is not fenced is expected to be heard; the others are not.
-    fn expect_the_living(&self, table: &mut Table) {
-        let now = table.now();
+    /// Makes the failure detector expect heartbeats from exactly the unfenced nodes.
+    fn track_unfenced(&self, state: &mut MonitorState) {
+        let now = state.now();
         for node in self.image.borrow().nodes().iter() {
             if node.is_fenced() {
-                table.liveness.forget(node.id);
+                state.liveness.forget(node.id);
             } else {
-                table.liveness.expect(node.id, now);
+                state.liveness.track(node.id, now);
             }
         }
     }
 
-    /// Looks for nodes that have fallen silent. Every controller does, so that the next active one has evidence, too.
-    fn inquire(&mut self, table: &Table) {
-        let suspects = table.liveness.suspects(table.now());
+    /// Probes nodes that have missed heartbeats. Standby controllers do this too, to be ready for a failover.
+    fn probe_suspects(&mut self, state: &MonitorState) {
+        let suspects = state.liveness.suspects(state.now());
         let image = self.image.borrow();
         let address = |node| image.nodes().get(node).map(|known| (node, known.registration.peer_address.clone()));
-        self.inquiries.inquire(suspects.into_iter().filter_map(address).collect());
+        self.prober.probe(suspects.into_iter().filter_map(address).collect());
     }
 
-    /// Has those fenced of whom there is evidence enough, if this controller leads.
-    fn judge(&self, table: &mut Table) -> Vec<BoxFuture<'static, NodeId>> {
-        let confirmed = self.quorum.confirmed_since(table.confirmed_at);
+    /// Runs the failure detector and, if this controller is the leader, fences the nodes that it reports.
+    fn fence_failed_nodes(&self, state: &mut MonitorState) -> Vec<BoxFuture<'static, NodeId>> {
+        let confirmed = self.quorum.confirmed_since(state.confirmed_at);
         if confirmed {
-            table.confirmed_at = Instant::now();
+            state.confirmed_at = Instant::now();
         }
-        let verdicts = table.liveness.tick(table.now(), confirmed);
-        if !self.quorum.leader_term().is_ours {
+        let verdicts = state.liveness.tick(state.now(), confirmed);
+        if !self.quorum.leader_term().is_leader {
             return Vec::new();
         }
-        verdicts.into_iter().filter_map(|verdict| self.fence(table, verdict)).collect()
+        verdicts.into_iter().filter_map(|verdict| self.fence(state, verdict)).collect()
     }
 
-    fn fence(&self, table: &mut Table, verdict: Verdict) -> Option<BoxFuture<'static, NodeId>> {
-        let Verdict { node, why, silent } = verdict;
+    fn fence(&self, state: &mut MonitorState, verdict: FenceVerdict) -> Option<BoxFuture<'static, NodeId>> {
+        let FenceVerdict { node, reason, silence: silent } = verdict;
         let epoch = self.image.borrow().nodes().get(node).filter(|known| !known.is_fenced())?.epoch;
-        if !table.fencing.insert(node) {
+        if !state.fencing.insert(node) {
             return None;
         }
-        let (answer, decided) = oneshot::channel();
+        let (responder, decided) = oneshot::channel();
         let command = Command::Fence(Fence { node, epoch });
-        let asked = PendingCommand { command, origin: own_origin("Fence"), answer: Some(answer) };
-        if self.commands.try_send(asked).is_err() {
-            table.fencing.remove(&node);
-            return None; // the queue is full: the verdict comes again with the next tick
+        let pending = PendingCommand { command, origin: internal_origin("Fence"), responder: Some(responder) };
+        if self.commands.try_send(pending).is_err() {
+            state.fencing.remove(&node);
+            return None; // the queue is full; the next tick reports the node again
         }
-        info!(event = "node.fencing", %node, %epoch, %why, "a node is to be fenced");
-        let (failovers, judged_at) = (self.failovers.clone(), Instant::now());
+        info!(event = "node.fencing", %node, %epoch, %reason, "started fencing a node");
+        let (failovers, detected_at) = (self.failovers.clone(), Instant::now());
         Some(Box::pin(async move {
             match decided.await {
-                Ok(Ok(_)) => failovers.note(why, silent + judged_at.elapsed()),
-                Ok(Err(error)) => warn!(event = "node.fencing_failed", %node, %error, "a node could not be fenced"),
-                Err(_) => {} // this controller stops
+                Ok(Ok(_)) => failovers.record(reason, silent + detected_at.elapsed()),
+                Ok(Err(error)) => warn!(event = "node.fencing_failed", %node, %error, "failed to fence a node"),
+                Err(_) => {} // the controller is shutting down
             }
             node
         }))
     }
 }
 
-impl Table {
-    /// The present moment, as `controller::liveness` counts it.
+impl MonitorState {
+    /// Returns the current time on the failure detector's clock.
     fn now(&self) -> Millis {
         Millis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn speaks(&self, node: NodeId, stream: StreamId) -> bool {
-        self.present.get(&node).is_some_and(|present| present.stream == stream)
+    fn is_current_stream(&self, node: NodeId, stream: StreamId) -> bool {
+        self.streams.get(&node).is_some_and(|current| current.stream == stream)
     }
 
-    /// Takes in what a probe found; whether it is evidence against the node.
-    fn learn(&mut self, node: NodeId, stream: StreamId, probed: Probed) -> bool {
-        debug!(event = "session.probed", %node, ?probed, "a node was looked for");
-        if !self.speaks(node, stream) {
-            return false; // it is back already
+    /// Records the result of a port probe. Returns whether it shows that the node is dead.
+    fn on_port_probe(&mut self, node: NodeId, stream: StreamId, status: PortStatus) -> bool {
+        debug!(event = "session.probed", %node, ?status, "probed the port of a disconnected node");
+        if !self.is_current_stream(node, stream) {
+            return false; // the node has already reconnected
         }
-        match probed {
-            Probed::Refused => (0..PROBES).for_each(|_| self.liveness.on_probe_refused(node)),
-            Probed::Answered => self.liveness.on_probe_taken(node),
-            Probed::Silent => {}
+        match status {
+            PortStatus::Refused => (0..PROBE_ATTEMPTS).for_each(|_| self.liveness.on_probe_refused(node)),
+            PortStatus::Open => self.liveness.on_probe_accepted(node),
+            PortStatus::Unknown => {}
         }
-        probed == Probed::Refused
+        status == PortStatus::Refused
     }
 
-    /// Takes in what came of an inquiry.
-    fn learn_of(&mut self, node: NodeId, inquiry: Inquiry) {
-        debug!(event = "session.inquired", %node, ?inquiry, "a silent node was inquired after");
-        match inquiry {
-            Inquiry::Answered => self.liveness.on_answered(node, self.now()),
-            Inquiry::Unanswered => self.liveness.on_unanswered(node, self.now()),
-            Inquiry::Unasked => {}
+    /// Records the result of probing a node that missed heartbeats.
+    fn on_suspect_probe(&mut self, node: NodeId, result: LivenessResult) {
+        debug!(event = "session.indirect_probe_completed", %node, ?result, "probed a node that missed heartbeats");
+        match result {
+            LivenessResult::Alive => self.liveness.on_probe_response(node, self.now()),
+            LivenessResult::Unresponsive => self.liveness.on_probe_failed(node, self.now()),
+            LivenessResult::Unknown => {}
         }
     }
 }
 
-/// The controller's end of one stream, without a task of its own: each message is counted when it comes, and answered.
-pub(super) struct Session<Up> {
-    pub up: Up,
+/// The controller's end of one session stream. The response stream drives it, so it needs no task.
+pub(super) struct Session<S> {
+    pub requests: S,
     pub quorum: Quorum,
-    pub events: mpsc::Sender<Event>,
-    /// The nodes that every other node is asked to look for.
-    pub silent: Silent,
+    pub events: mpsc::Sender<SessionEvent>,
+    /// The nodes that have missed heartbeats, which the brokers are requested to probe.
+    pub suspects: SuspectsReceiver,
     pub stream: StreamId,
     pub session_timeout: Duration,
     pub cluster: ClusterIdentity,
-    /// Once the node has said who it is.
-    pub open: Option<Open>,
+    /// Set once the node has sent `Hello`.
+    pub open: Option<OpenSession>,
 }
 
-/// A stream that has been opened; that it ends is told however it ends.
-pub(super) struct Open {
-    speaker: Speaker,
+/// The state of an opened session. Dropping it sends `Closed`, regardless of how the stream ended.
+pub(super) struct OpenSession {
+    info: StreamInfo,
     graceful: bool,
-    /// A reserved place in the queue, so that the end of the stream can be told however many events wait.
-    place: Option<mpsc::OwnedPermit<Event>>,
+    /// A reserved slot in the event queue, so that `Closed` can be sent even if the queue is full.
+    permit: Option<mpsc::OwnedPermit<SessionEvent>>,
 }
 
-impl Drop for Open {
+impl Drop for OpenSession {
     fn drop(&mut self) {
-        let (node, stream) = (self.speaker.node, self.speaker.stream);
-        if let Some(place) = self.place.take() {
-            place.send(Event::Closed { node, stream, graceful: self.graceful });
+        let (node, stream) = (self.info.node, self.info.stream);
+        if let Some(permit) = self.permit.take() {
+            permit.send(SessionEvent::Closed { node, stream, graceful: self.graceful });
         }
     }
 }
 
-impl<Up: Stream<Item = Result<proto::SessionUp, Status>> + Unpin> Session<Up> {
-    pub fn answers(self) -> impl Stream<Item = Result<proto::SessionDown, Status>> {
+impl<S: Stream<Item = Result<proto::SessionRequest, Status>> + Unpin> Session<S> {
+    pub fn into_responses(self) -> impl Stream<Item = Result<proto::SessionReply, Status>> {
         stream::try_unfold(self, |mut session| async move {
-            let answer = session.next().await?;
-            Ok(answer.map(|answer| (answer, session)))
+            let response = session.next().await?;
+            Ok(response.map(|response| (response, session)))
         })
     }
 
-    /// The next thing to say; nothing when the node has gone.
-    async fn next(&mut self) -> Result<Option<proto::SessionDown>, Status> {
+    /// Waits for the next message to send to the node. Returns `None` once the stream has ended.
+    async fn next(&mut self) -> Result<Option<proto::SessionReply>, Status> {
         tokio::select! {
             biased;
-            said = self.up.next() => {
-                // A stream that fails has ended too; that it did is told when `open` is dropped.
-                let Some(Ok(proto::SessionUp { message: Some(message) })) = said else { return Ok(None) };
-                // A node that has just reported on another is not asked again before the next heartbeat.
-                let is_testimony = matches!(message, Message::Lost(_) | Message::Found(_));
-                self.take(message).await?;
-                let silent = if is_testimony { Vec::new() } else { self.silent.borrow().clone() };
-                return Ok(Some(self.answer(&silent)));
+            request = self.requests.next() => {
+                // A stream error also ends the session. Dropping `open` reports that.
+                let Some(Ok(proto::SessionRequest { message: Some(message) })) = request else { return Ok(None) };
+                // A node that has just reported a probe result gets no new suspects until its next heartbeat.
+                let is_probe_report = matches!(message, Message::UnreachableNodes(_) | Message::ReachableNodes(_));
+                self.handle(message).await?;
+                let suspects = if is_probe_report { Vec::new() } else { self.suspects.borrow().clone() };
+                return Ok(Some(self.build_response(&suspects)));
             }
-            // A node that has fallen silent is told of at once, not with the next heartbeat.
-            Ok(()) = self.silent.changed() => {}
+            // Send new suspects immediately instead of waiting for the next heartbeat.
+            Ok(()) = self.suspects.changed() => {}
         }
-        let silent = self.silent.borrow_and_update().clone();
-        Ok(Some(self.answer(&silent)))
+        let suspects = self.suspects.borrow_and_update().clone();
+        Ok(Some(self.build_response(&suspects)))
     }
 
-    async fn take(&mut self, message: Message) -> Result<(), Status> {
+    async fn handle(&mut self, message: Message) -> Result<(), Status> {
         let event = match (message, &mut self.open) {
-            (Message::Hello(hello), None) => self.opened(hello).await?,
-            (Message::Heartbeat(_), Some(open)) => Event::Heard(open.speaker.clone()),
-            (Message::Lost(lost), Some(open)) => {
-                Event::Lost { witness: open.speaker.node, nodes: lost.node_ids.into_iter().map(NodeId).collect() }
-            }
-            (Message::Found(found), Some(_)) => {
-                Event::Found { nodes: found.node_ids.into_iter().map(NodeId).collect() }
+            (Message::Hello(hello), None) => self.on_hello(hello).await?,
+            (Message::Heartbeat(_), Some(open)) => SessionEvent::Heartbeat(open.info.clone()),
+            (Message::UnreachableNodes(lost), Some(open)) => SessionEvent::Unreachable {
+                reporter: open.info.node,
+                nodes: lost.node_ids.into_iter().map(NodeId).collect(),
+            },
+            (Message::ReachableNodes(found), Some(_)) => {
+                SessionEvent::Reachable { nodes: found.node_ids.into_iter().map(NodeId).collect() }
             }
             (Message::Goodbye(_), Some(open)) => {
                 open.graceful = true;
                 return Ok(());
             }
-            (Message::Hello(_), Some(_)) => return Err(Status::failed_precondition("a session says hello once")),
-            (_, None) => return Err(Status::failed_precondition("a session begins with hello")),
+            (Message::Hello(_), Some(_)) => {
+                return Err(Status::failed_precondition("received a second Hello in a session"));
+            }
+            (_, None) => return Err(Status::failed_precondition("a session must begin with Hello")),
         };
-        self.events.send(event).await.map_err(|_| Status::unavailable("this controller stops"))
+        self.events.send(event).await.map_err(|_| Status::unavailable("the controller is shutting down"))
     }
 
-    async fn opened(&mut self, hello: proto::Hello) -> Result<Event, Status> {
+    async fn on_hello(&mut self, hello: proto::Hello) -> Result<SessionEvent, Status> {
         self.cluster.check_peer(&hello.cluster_id).map_err(Status::failed_precondition)?;
         let (node, epoch) = (NodeId(hello.node_id), BrokerEpoch(hello.broker_epoch));
-        let speaker = Speaker { node, stream: self.stream, epoch, address: hello.peer_address.into() };
-        let place = self.events.clone().reserve_owned().await;
-        let place = place.map_err(|_| Status::unavailable("this controller stops"))?;
-        self.open = Some(Open { speaker: speaker.clone(), graceful: false, place: Some(place) });
-        Ok(Event::Heard(speaker))
+        let info = StreamInfo { node, stream: self.stream, epoch, address: hello.peer_address.into() };
+        let permit = self.events.clone().reserve_owned().await;
+        let permit = permit.map_err(|_| Status::unavailable("the controller is shutting down"))?;
+        self.open = Some(OpenSession { info: info.clone(), graceful: false, permit: Some(permit) });
+        Ok(SessionEvent::Heartbeat(info))
     }
 
-    fn answer(&self, silent: &[NodeId]) -> proto::SessionDown {
+    fn build_response(&self, suspects: &[NodeId]) -> proto::SessionReply {
         let active = self.quorum.leader();
-        proto::SessionDown {
+        proto::SessionReply {
             active: active.map(|member| proto::ControllerAddress { node_id: member.node.0, address: member.address }),
             session_timeout_ms: u32::try_from(self.session_timeout.as_millis()).unwrap_or(u32::MAX),
-            rules: self.quorum.rules(),
-            silent: silent.iter().map(|node| node.0).collect(),
+            is_confirmed_active: self.quorum.is_confirmed_leader(),
+            suspects: suspects.iter().map(|node| node.0).collect(),
         }
     }
 }

@@ -1,25 +1,27 @@
-//! What a node gets only once it has found its cluster, for the APIs that are served before that.
+//! A cell for services that exist only after the node has joined its cluster, although their APIs start earlier.
 
 use std::sync::Arc;
 
 use tonic::Status;
 
-/// A value that is set later, once. Clones share it.
+/// A value that is set once, after creation. Clones share the value.
 pub struct SetOnce<T>(Arc<tokio::sync::SetOnce<T>>);
 
 impl<T> SetOnce<T> {
-    /// Sets the value. Panics if there is one already.
-    pub fn set(&self, thing: T) {
-        let first = self.0.set(thing).is_ok();
-        assert!(first, "a node finds its cluster once");
+    /// Sets the value. Panics if it is already set.
+    pub fn set(&self, value: T) {
+        let first = self.0.set(value).is_ok();
+        assert!(first, "the value must be set only once");
     }
 
-    /// The value, or the error for a request that comes before it is set.
+    /// Returns the value, or an `UNAVAILABLE` status if it has not been set yet.
     pub fn get(&self) -> Result<&T, Status> {
-        self.0.get().ok_or_else(|| Status::unavailable("this node is no controller, or has not found its cluster yet"))
+        self.0
+            .get()
+            .ok_or_else(|| Status::unavailable("this node is not a controller, or has not joined its cluster yet"))
     }
 
-    /// The value, as soon as it is set.
+    /// Waits until the value is set, and returns it.
     pub async fn wait(&self) -> &T {
         self.0.wait().await
     }
@@ -38,7 +40,7 @@ impl<T> Clone for SetOnce<T> {
 }
 
 impl<T> From<T> for SetOnce<T> {
-    fn from(thing: T) -> Self {
-        Self(Arc::new(tokio::sync::SetOnce::new_with(Some(thing))))
+    fn from(value: T) -> Self {
+        Self(Arc::new(tokio::sync::SetOnce::new_with(Some(value))))
     }
 }

@@ -17,10 +17,10 @@ use crate::base::mutants::Mutant;
 const LATENCY_MEMORY: Duration = Duration::from_secs(10);
 
 /// Latencies above this value are treated as failures, and do not extend the timeouts any further.
-pub(super) const LATENCY_MAX: Duration = Duration::from_secs(3);
+pub(super) const MAX_LATENCY: Duration = Duration::from_secs(3);
 
 /// The election timeout doubles at most this many times.
-const BACKOFF_STEPS_MAX: u32 = 3;
+const MAX_BACKOFF_STEPS: u32 = 3;
 
 /// The timeouts of one controller, shared between its tasks.
 #[derive(Clone)]
@@ -39,25 +39,25 @@ impl SharedTimeouts {
 /// The observations from which timeouts are computed.
 pub(super) struct Timeouts {
     heartbeat_interval: Duration,
-    election_min: Duration,
-    request_min: Duration,
+    min_election: Duration,
+    min_request: Duration,
     /// The highest recent latency, and when it was observed.
     peak: (Duration, Instant),
-    /// The term and the time of the last contact with a leader. It is cleared when an election starts.
+    /// The term and time of the last contact with a leader. Cleared when an election starts.
     leader_contact: Option<(u64, Instant)>,
     /// When the election timer was last restarted.
     timer_start: Instant,
-    /// How many elections this node has stood or voted in since it last had a leader.
+    /// The number of elections that this node has started or voted in since it last had a leader.
     elections: u32,
 }
 
 impl Timeouts {
-    pub fn new(heartbeat_interval: Duration, election_min: Duration, request_min: Duration, now: Instant) -> Self {
+    pub fn new(heartbeat_interval: Duration, min_election: Duration, min_request: Duration, now: Instant) -> Self {
         let peak = (Duration::ZERO, now);
         Self {
             heartbeat_interval,
-            election_min,
-            request_min,
+            min_election,
+            min_request,
             peak,
             leader_contact: None,
             timer_start: now,
@@ -74,14 +74,14 @@ impl Timeouts {
 
     /// Returns the timeout of a heartbeat or an append.
     pub fn request(&self, now: Instant) -> Duration {
-        self.request_min + self.slack(now)
+        self.min_request + self.slack(now)
     }
 
     /// Records a latency. One sample at most doubles the election timeout, so a single pause has a limited effect.
     pub fn record_latency(&mut self, latency: Duration, now: Instant) {
         let slack = self.slack(now);
-        let latency = latency.min(self.election_min / 2 + slack).min(LATENCY_MAX);
-        if 2 * latency >= slack && !Mutant::FixedRaftTimeouts.lives() {
+        let latency = latency.min(self.min_election / 2 + slack).min(MAX_LATENCY);
+        if 2 * latency >= slack && !Mutant::FixedRaftTimeouts.is_enabled() {
             self.peak = (latency, now);
         }
     }
@@ -94,28 +94,28 @@ impl Timeouts {
         (self.leader_contact, self.timer_start, self.elections) = (Some((term, now)), now, 0);
     }
 
-    /// Records that this node has stood for election or granted a vote.
+    /// Records that this node has started an election or granted a vote.
     pub fn on_election(&mut self, now: Instant) {
         (self.leader_contact, self.timer_start) = (None, now);
         self.elections += 1;
     }
 
-    /// Returns whether a leader was heard so recently that this node must not help to replace it.
+    /// Returns whether the last contact with a leader is so recent that this node must not vote to replace it.
     pub fn has_live_leader(&self, now: Instant) -> bool {
-        self.leader_contact.is_some_and(|(_, at)| now - at < (self.election_min + self.slack(now)) * 2 / 3)
+        self.leader_contact.is_some_and(|(_, at)| now - at < (self.min_election + self.slack(now)) * 2 / 3)
     }
 
     /// Returns when this node should try to become the leader.
     ///
     /// `sync_latency` is the duration of the last write to the Raft log, of which an election needs several in a row.
-    /// `jitter` is a random number from 0 to 1, which keeps voters from standing at the same time.
+    /// `jitter` is a random number from 0 to 1, which keeps voters from starting elections at the same time.
     pub fn election_deadline(&self, sync_latency: Duration, jitter: f64, now: Instant) -> Instant {
         let timeout = match (self.leader_contact, self.elections) {
-            (Some(_), _) => self.election_min,
-            (None, _) if Mutant::FixedRaftTimeouts.lives() => self.election_min / 2,
-            (None, 0) => self.election_min / 2,
+            (Some(_), _) => self.min_election,
+            (None, _) if Mutant::FixedRaftTimeouts.is_enabled() => self.min_election / 2,
+            (None, 0) => self.min_election / 2,
             (None, elections) => {
-                self.election_min / 2 * 2_u32.pow((elections - 1).min(BACKOFF_STEPS_MAX)) + 3 * sync_latency
+                self.min_election / 2 * 2_u32.pow((elections - 1).min(MAX_BACKOFF_STEPS)) + 3 * sync_latency
             }
         };
         self.timer_start + (timeout + self.slack(now)).mul_f64(1.0 + jitter / 3.0)
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_elections_back_off_until_a_leader_is_heard() {
+    fn failed_elections_back_off_until_there_is_a_leader() {
         let now = Instant::now();
         let mut timeouts = Timeouts::new(ms(100), ms(600), ms(2_000), now);
         for expected in [300, 600, 1_200, 2_400, 2_400] {

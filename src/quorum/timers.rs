@@ -16,8 +16,8 @@ use openraft::raft::VoteRequest;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
-use super::handle::{Quorum, Tuning};
-use super::members::Fellow;
+use super::handle::{Quorum, RaftTuning};
+use super::members::PeerVoter;
 use super::types::{RaftId, Types};
 use crate::base::entropy::Entropy;
 
@@ -25,14 +25,14 @@ use crate::base::entropy::Entropy;
 const STEP_DOWN_TIMEOUTS: u32 = 4;
 
 /// Runs the timers until Raft stops.
-pub(super) async fn run(quorum: Quorum, tuning: Tuning, entropy: Arc<dyn Entropy>) {
+pub(super) async fn run(quorum: Quorum, tuning: RaftTuning, entropy: Arc<dyn Entropy>) {
     let timers = Timers { quorum, tuning, entropy };
     loop {
-        let seen = timers.quorum.leader_term();
-        let role = async { if seen.is_ours { timers.lead(seen.term).await } else { timers.follow().await } };
+        let current = timers.quorum.leader_term();
+        let role = async { if current.is_leader { timers.lead(current.term).await } else { timers.follow().await } };
         tokio::select! {
             biased;
-            is_running = timers.quorum.leader_term_changed(seen) => if !is_running { return },
+            is_running = timers.quorum.leader_term_changed(current) => if !is_running { return },
             () = role => {}
         }
     }
@@ -40,7 +40,7 @@ pub(super) async fn run(quorum: Quorum, tuning: Tuning, entropy: Arc<dyn Entropy
 
 struct Timers {
     quorum: Quorum,
-    tuning: Tuning,
+    tuning: RaftTuning,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -58,7 +58,7 @@ impl Timers {
             if elected_at.elapsed() > timeout && !quorum.confirmed_since(Instant::now() - timeout) {
                 break;
             }
-            quorum.ways.timeouts.lock().on_leader_contact(term, Instant::now());
+            quorum.connections.timeouts.lock().on_leader_contact(term, Instant::now());
             // This fails only when Raft has stopped, which `run` notices.
             let _ = quorum.raft.trigger().heartbeat().await;
         }
@@ -70,10 +70,10 @@ impl Timers {
         let _ = quorum.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await;
     }
 
-    /// Waits for the election timeout, then asks for pre-votes, and stands for election once a majority grants them.
+    /// Waits for the election timeout, then requests pre-votes, and starts an election once a majority grants them.
     async fn follow(&self) {
         let quorum = &self.quorum;
-        let jitter = (self.entropy.number() % 1_000) as f64 / 1_000.0;
+        let jitter = (self.entropy.next_u64() % 1_000) as f64 / 1_000.0;
         let retry_interval = Duration::from_millis(self.tuning.election_ms / 2);
         let mut ticks = interval(Duration::from_millis(self.tuning.heartbeat_ms / 2));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -91,32 +91,32 @@ impl Timers {
             }
             self.observe_disk();
             let now = Instant::now();
-            let deadline = quorum.ways.timeouts.lock().election_deadline(quorum.log.sync_latency(), jitter, now);
-            if now < deadline || !quorum.votes() {
+            let deadline = quorum.connections.timeouts.lock().election_deadline(quorum.log.sync_latency(), jitter, now);
+            if now < deadline || !quorum.is_voter() {
                 granted.clear();
             } else if now >= next_round {
                 next_round = now + retry_interval;
                 granted.insert(quorum.me);
-                replies.extend(quorum.fellows().into_iter().map(|fellow| self.request_pre_vote(fellow)));
+                replies.extend(quorum.other_voters().into_iter().map(|voter| self.request_pre_vote(voter)));
             }
         }
-        info!(event = "quorum.election_started", "this controller stood for election after its election timeout");
-        quorum.stand().await;
+        info!(event = "quorum.election_started", "started an election after the election timeout expired");
+        quorum.campaign().await;
     }
 
-    /// Extends the timeouts while a write is slow. Its end comes too late if the disk has just slowed down.
+    /// Extends the timeouts while a write is still running. Waiting for a slow write to finish would be too late.
     fn observe_disk(&self) {
         if let Some(elapsed) = self.quorum.log.pending_write() {
-            self.quorum.ways.timeouts.lock().record_latency(elapsed, Instant::now());
+            self.quorum.connections.timeouts.lock().record_latency(elapsed, Instant::now());
         }
     }
 
-    async fn request_pre_vote(&self, voter: Fellow) -> (RaftId, bool) {
+    async fn request_pre_vote(&self, voter: PeerVoter) -> (RaftId, bool) {
         let (vote, last_log_id) = self.quorum.log.vote_and_last_id();
         let leader_id = LeaderId { term: vote.map_or(0, |vote| vote.leader_id.term) + 1, node_id: self.quorum.me };
         let vote = Vote { leader_id, committed: false };
         let request = VoteRequest::<Types> { vote, last_log_id, leadership_transfer: false };
-        let reply = self.quorum.ways.pre_vote(voter.id, &voter.peer, &request).await;
+        let reply = self.quorum.connections.pre_vote(voter.id, &voter.peer, &request).await;
         (voter.id, reply.is_ok_and(|reply| reply.vote_granted))
     }
 

@@ -1,4 +1,4 @@
-//! What Raft is made of here: ids, members and entries, as openraft wants them declared.
+//! The id, member and entry types with which openraft is instantiated.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,10 +11,10 @@ use openraft_rt_tokio::TokioRuntime;
 use crate::base::ids::{DirectoryId, NodeId};
 
 openraft::declare_raft_types!(
-    /// Our choices among openraft's. Leader ids of the `adv` kind: two survivors that stand for election in the same
-    /// term do not split the vote, the greater id wins. The runtime draws its randomness from a seed, always.
+    /// The openraft type configuration. With `adv` leader ids, two candidates in the same term do not split the vote,
+    /// because the greater id wins. The runtime's randomness is always seeded.
     pub Types:
-        D = Facts,
+        D = EncodedRecords,
         R = (),
         NodeId = RaftId,
         Node = Member,
@@ -23,18 +23,18 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// tokio, with openraft's random choices made from a seed.
+/// The tokio runtime, with a seeded random number generator for openraft.
 pub(super) type Runtime = DeterministicRng<TokioRuntime>;
 
-pub(super) type Raft = openraft::Raft<Types, super::Machine>;
+pub(super) type Raft = openraft::Raft<Types, super::StateMachine>;
 
-/// A voter or learner: a node on one disk.
+/// The Raft id of a voter or learner, which combines its node id with a hash of its directory id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct RaftId(pub u64);
 
 impl RaftId {
-    /// The same node on another disk is another voter: the old one's promises were on the disk that is gone.
-    pub fn of(node: NodeId, directory: DirectoryId) -> Self {
+    /// Derives the id. A node with a new disk gets a new id, because its votes and log were on the old disk.
+    pub fn new(node: NodeId, directory: DirectoryId) -> Self {
         let bits = u128::from_be_bytes(directory.0.0);
         let folded = (bits ^ bits >> 32 ^ bits >> 64 ^ bits >> 96) as u32;
         Self(u64::from(node.0.cast_unsigned()) << 32 | u64::from(folded))
@@ -63,37 +63,37 @@ impl fmt::Debug for RaftId {
     }
 }
 
-/// Where a member is found, and what makes it the one it is.
+/// The identity and address of a quorum member.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Member {
     pub node: NodeId,
     pub directory: DirectoryId,
-    /// `host:port` of its peer listener.
+    /// The `host:port` of the member's peer listener.
     pub address: String,
 }
 
 impl Member {
     pub fn raft_id(&self) -> RaftId {
-        RaftId::of(self.node, self.directory)
+        RaftId::new(self.node, self.directory)
     }
 }
 
-/// The members of a new quorum, by their Raft ids.
-pub(super) fn founders(members: impl IntoIterator<Item = Member>) -> BTreeMap<RaftId, Member> {
+/// Returns the members of a new quorum, keyed by Raft id.
+pub(super) fn members_by_id(members: impl IntoIterator<Item = Member>) -> BTreeMap<RaftId, Member> {
     members.into_iter().map(|member| (member.raft_id(), member)).collect()
 }
 
-/// One batch of facts, encoded: what the quorum agrees on, without knowing what it says.
+/// An encoded batch of metadata records, which Raft replicates as opaque bytes.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Facts(pub Bytes);
+pub struct EncodedRecords(pub Bytes);
 
-impl fmt::Display for Facts {
+impl fmt::Display for EncodedRecords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes of facts", self.0.len())
+        write!(f, "{} bytes of metadata records", self.0.len())
     }
 }
 
-impl fmt::Debug for Facts {
+impl fmt::Debug for EncodedRecords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -105,11 +105,11 @@ mod tests {
     use crate::base::ids::Uuid;
 
     #[test]
-    fn a_wiped_disk_is_another_voter_of_the_same_node() {
-        let before = RaftId::of(NodeId(7), DirectoryId(Uuid([1; 16])));
+    fn a_new_disk_changes_the_raft_id_but_not_the_node_id() {
+        let before = RaftId::new(NodeId(7), DirectoryId(Uuid([1; 16])));
         let mut other = [1; 16];
         other[9] = 2;
-        let after = RaftId::of(NodeId(7), DirectoryId(Uuid(other)));
+        let after = RaftId::new(NodeId(7), DirectoryId(Uuid(other)));
         assert_ne!(before, after);
         assert_eq!((before.node(), after.node()), (NodeId(7), NodeId(7)));
     }

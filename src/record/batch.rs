@@ -1,37 +1,37 @@
-//! One batch: its header as values, its bytes as they came.
+//! A record batch: the parsed header together with the original bytes.
 //!
-//! Invariants: a [`Batch`] is exactly as long as its header says, and has magic 2. Whether its checksum holds is for
-//! `check` to say. Its records are never copied: the leader's changes go into a fresh header before the same bytes.
+//! A [`Batch`] always has magic 2 and exactly the length given in its header. Parsing does not verify the CRC; the
+//! `check` module does. Records are never copied: the leader encodes a new header and reuses the record bytes.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::RecordError;
-use super::compression::{Compression, compress, decompress, decompress_in_pieces};
-use super::records::Records;
+use super::compression::{Compression, compress, decompress, decompress_in_chunks};
+use super::records::RecordIter;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
-/// How long a header is.
+/// The size of a batch header in bytes.
 pub const HEADER_LEN: usize = 61;
 
 /// The timestamp of a record that has none.
 pub const NO_TIMESTAMP: WallMillis = WallMillis(-1);
 
-/// The base sequence of a batch whose records are not numbered: of a producer without idempotence, of a marker, and of
-/// offsets that are committed in a transaction.
+/// The base sequence of batches without sequence numbers: batches from non-idempotent producers, transaction markers,
+/// and transactional offset commits.
 pub const NO_SEQUENCE: i32 = -1;
 
-/// Base offset and length: what the length does not count.
+/// The size of the base offset and length fields, which the length field does not include.
 const PREFIX_LEN: usize = 12;
-const MAGIC_AT: usize = 16;
-const CHECKED_FROM: usize = 21;
+const MAGIC_POSITION: usize = 16;
+const CRC_DATA_START: usize = 21;
 const MAGIC: u8 = 2;
 
-/// The header of a batch, as values.
+/// The parsed header of a record batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
     pub base_offset: Offset,
-    /// The length as it is written: of everything but the first twelve bytes.
+    /// The length field as encoded, which excludes the first 12 bytes of the batch.
     pub length: i32,
     pub leader_epoch: LeaderEpoch,
     pub crc: u32,
@@ -47,16 +47,15 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Reads the header at the front of `bytes`. What it says may still be wrong, but for magic and a length that can
-    /// hold a header.
+    /// Parses the header at the start of `bytes`. Validates only the magic byte and that the length covers a header.
     pub fn parse(bytes: &[u8]) -> Result<Self, RecordError> {
-        match bytes.get(MAGIC_AT).copied() {
+        match bytes.get(MAGIC_POSITION).copied() {
             Some(MAGIC) | None => {}
             Some(old @ (0 | 1)) => return Err(RecordError::OldFormat(old)),
             Some(unknown) => return Err(RecordError::UnknownFormat(unknown)),
         }
         let Some(mut head) = bytes.get(..HEADER_LEN) else {
-            return Err(RecordError::Truncated { needed: HEADER_LEN, there: bytes.len() });
+            return Err(RecordError::Truncated { needed: HEADER_LEN, available: bytes.len() });
         };
         let base_offset = Offset(head.get_i64());
         let length = head.get_i32();
@@ -82,7 +81,6 @@ impl BatchHeader {
         Ok(header)
     }
 
-    /// The header as bytes.
     pub fn encode(&self) -> Bytes {
         let mut head = BytesMut::with_capacity(HEADER_LEN);
         head.put_i64(self.base_offset.0);
@@ -101,22 +99,22 @@ impl BatchHeader {
         head.freeze()
     }
 
-    /// How many bytes the whole batch has, header and all.
+    /// Returns the size of the batch in bytes, including the header.
     pub fn size(&self) -> usize {
         PREFIX_LEN + self.length as usize
     }
 
-    /// The offset of the last record. Saturates: a header off the disk may hold anything.
+    /// Returns the offset of the last record. Saturates, because a header read from disk may be corrupt.
     pub fn last_offset(&self) -> Offset {
         Offset(self.base_offset.0.saturating_add(i64::from(self.last_offset_delta)))
     }
 
-    /// The offset of what follows the batch.
+    /// Returns the first offset after the batch.
     pub fn next_offset(&self) -> Offset {
         Offset(self.last_offset().0.saturating_add(1))
     }
 
-    /// When what marks a key as deleted may go itself: compaction writes it where the base timestamp was.
+    /// Returns the time after which tombstones may be removed. Compaction stores it in the base timestamp field.
     pub fn delete_horizon(&self) -> Option<WallMillis> {
         self.attributes.has_delete_horizon().then_some(self.base_timestamp)
     }
@@ -126,7 +124,6 @@ impl BatchHeader {
     }
 }
 
-/// The attributes of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Attributes(pub i16);
 
@@ -148,7 +145,7 @@ impl Attributes {
         }
     }
 
-    /// Whether the timestamps are the time of the append and not the producer's.
+    /// Returns whether the timestamp type is `LogAppendTime` rather than `CreateTime`.
     pub fn has_append_time(self) -> bool {
         self.0 & Self::APPEND_TIME != 0
     }
@@ -197,7 +194,7 @@ impl Attributes {
     }
 }
 
-/// How the records of a batch are compressed.
+/// The compression codec of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Codec {
     None,
@@ -207,7 +204,6 @@ pub enum Codec {
     Zstd,
 }
 
-/// A whole batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Batch {
     header: BatchHeader,
@@ -220,18 +216,18 @@ impl Batch {
     pub fn split_from(bytes: &mut Bytes) -> Result<Self, RecordError> {
         let header = BatchHeader::parse(bytes)?;
         if bytes.len() < header.size() {
-            return Err(RecordError::Truncated { needed: header.size(), there: bytes.len() });
+            return Err(RecordError::Truncated { needed: header.size(), available: bytes.len() });
         }
         let mut head = bytes.split_to(header.size());
         let body = head.split_off(HEADER_LEN);
         Ok(Self { header, head, body })
     }
 
-    /// A batch of this header and these records; length and checksum are filled in.
-    pub(super) fn seal(header: BatchHeader, body: Bytes) -> Self {
-        let length = i32::try_from(body.len() + HEADER_LEN - PREFIX_LEN).expect("a builder stays below 2 GiB");
+    /// Builds a batch from a header and encoded records, and computes its length and CRC.
+    pub(super) fn from_parts(header: BatchHeader, body: Bytes) -> Self {
+        let length = i32::try_from(body.len() + HEADER_LEN - PREFIX_LEN).expect("a built batch is smaller than 2 GiB");
         let mut batch = Self { header: BatchHeader { length, ..header }, head: Bytes::new(), body };
-        batch.reseal();
+        batch.update_crc();
         batch
     }
 
@@ -239,62 +235,61 @@ impl Batch {
         &self.header
     }
 
-    /// How many bytes the batch has.
     pub fn size(&self) -> usize {
         self.head.len() + self.body.len()
     }
 
-    /// The bytes of the batch, one after the other: the header, and everything behind it.
+    /// Returns the encoded header and the encoded records.
     pub fn parts(&self) -> [&Bytes; 2] {
         [&self.head, &self.body]
     }
 
-    /// The records, which must not be compressed.
-    pub fn records(&self) -> Result<Records, RecordError> {
-        Records::of(&self.header, &self.body)
+    /// Returns an iterator over the records. Fails if the batch is compressed.
+    pub fn records(&self) -> Result<RecordIter, RecordError> {
+        RecordIter::new(&self.header, &self.body)
     }
 
-    /// The records, decompressed if they must be; refused if that makes more than `most` bytes.
-    pub fn opened(&self, most: usize) -> Result<Records, RecordError> {
-        Ok(Records::over(&self.header, &self.opened_body(most)?))
+    /// Returns an iterator over the records, decompressing them if needed. Fails if they expand beyond `max_bytes`.
+    pub fn decode_records(&self, max_bytes: usize) -> Result<RecordIter, RecordError> {
+        Ok(RecordIter::from_uncompressed(&self.header, &self.decompress_body(max_bytes)?))
     }
 
-    /// The records as bytes, decompressed if they must be.
-    pub(super) fn opened_body(&self, most: usize) -> Result<Bytes, RecordError> {
+    /// Returns the encoded records, decompressing them if needed.
+    pub(super) fn decompress_body(&self, max_bytes: usize) -> Result<Bytes, RecordError> {
         match self.header.attributes.codec()? {
             Codec::None => Ok(self.body.clone()),
-            codec => decompress(codec, &self.body, most).map(Bytes::from),
+            codec => decompress(codec, &self.body, max_bytes).map(Bytes::from),
         }
     }
 
-    /// The records as bytes, decompressed piece by piece, if they must be: see `decompress_in_pieces`.
-    pub(super) fn opened_in_pieces(
+    /// Decompresses the records in chunks, if needed. See `decompress_in_chunks`.
+    pub(super) fn decompress_chunks(
         &self,
-        most: usize,
-        each: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), RecordError>,
+        max_bytes: usize,
+        on_chunk: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), RecordError>,
     ) -> Result<Bytes, RecordError> {
         match self.header.attributes.codec()? {
             Codec::None => Ok(self.body.clone()),
-            codec => decompress_in_pieces(codec, &self.body, most, each).map(Bytes::from),
+            codec => decompress_in_chunks(codec, &self.body, max_bytes, on_chunk).map(Bytes::from),
         }
     }
 
-    /// The same records in another packing.
-    pub fn repacked(&self, compression: Compression, most: usize) -> Result<Self, RecordError> {
-        Ok(Self::packed(self.header, self.opened_body(most)?, compression))
+    /// Returns a batch with the same records and the given compression.
+    pub fn recompress(&self, compression: Compression, max_bytes: usize) -> Result<Self, RecordError> {
+        Ok(Self::from_uncompressed(self.header, self.decompress_body(max_bytes)?, compression))
     }
 
-    /// A batch of this header and these records, which are not compressed yet.
-    pub(super) fn packed(header: BatchHeader, body: Bytes, compression: Compression) -> Self {
+    /// Builds a batch from a header and uncompressed records, and compresses the records.
+    pub(super) fn from_uncompressed(header: BatchHeader, body: Bytes, compression: Compression) -> Self {
         let attributes = header.attributes.with_codec(compression.codec);
         let body = match compression.codec {
             Codec::None => body,
             _ => Bytes::from(compress(compression, &body)),
         };
-        Self::seal(BatchHeader { attributes, ..header }, body)
+        Self::from_parts(BatchHeader { attributes, ..header }, body)
     }
 
-    /// Whether the bytes are those the checksum was made of.
+    /// Verifies the CRC.
     pub fn verify(&self) -> Result<(), RecordError> {
         let computed = self.checksum();
         if computed != self.header.crc {
@@ -303,41 +298,41 @@ impl Batch {
         Ok(())
     }
 
-    /// Gives the batch its place in a partition. Both fields are outside the checksum.
+    /// Sets the base offset and leader epoch. The CRC covers neither field.
     pub fn assign(&mut self, base_offset: Offset, leader_epoch: LeaderEpoch) {
         self.header.base_offset = base_offset;
         self.header.leader_epoch = leader_epoch;
         self.head = self.header.encode();
     }
 
-    /// Makes `now` the time of every record, for topics with `message.timestamp.type=LogAppendTime`.
-    pub fn stamp(&mut self, now: WallMillis) {
+    /// Sets the timestamp of all records to `now`, for topics with `message.timestamp.type=LogAppendTime`.
+    pub fn set_append_time(&mut self, now: WallMillis) {
         self.header.attributes = self.header.attributes.with_append_time();
         self.header.max_timestamp = now;
-        self.reseal();
+        self.update_crc();
     }
 
-    /// Numbers the records for an idempotent producer that sends them once more as new ones, or takes their numbers
-    /// away.
-    pub fn number(&mut self, base_sequence: i32) {
+    /// Sets the base sequence, so that an idempotent producer can send the records again as new ones. `NO_SEQUENCE`
+    /// removes the sequence numbers.
+    pub fn set_base_sequence(&mut self, base_sequence: i32) {
         self.header.base_sequence = base_sequence;
-        self.reseal();
+        self.update_crc();
     }
 
-    /// Corrects the largest timestamp; the time index and retention rely on it.
-    pub(super) fn correct_max_timestamp(&mut self, max_timestamp: WallMillis) {
+    /// Corrects the maximum timestamp, which the time index and retention rely on.
+    pub(super) fn set_max_timestamp(&mut self, max_timestamp: WallMillis) {
         self.header.max_timestamp = max_timestamp;
-        self.reseal();
+        self.update_crc();
     }
 
-    fn reseal(&mut self) {
+    fn update_crc(&mut self) {
         self.head = self.header.encode();
         self.header.crc = self.checksum();
         self.head = self.header.encode();
     }
 
     fn checksum(&self) -> u32 {
-        let head = self.head.get(CHECKED_FROM..).expect("a head is a whole header");
+        let head = self.head.get(CRC_DATA_START..).expect("the header is complete");
         crc32c::crc32c_append(crc32c::crc32c(head), &self.body)
     }
 }

@@ -1,4 +1,4 @@
-//! Makes batches, uncompressed: our client's, the coordinators', transaction markers.
+//! Builds uncompressed record batches for the built-in client, the coordinators and transaction markers.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use super::varint;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
-/// Collects the records of one batch. Offsets count from 0, as a client sends them; a leader assigns the rest.
+/// A builder for one batch. Offsets start at 0, as in a Produce request, until the leader assigns the base offset.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
     header: BatchHeader,
@@ -33,7 +33,7 @@ impl BatchBuilder {
         Self { header, body: Vec::new() }
     }
 
-    /// The batch of an idempotent producer.
+    /// Creates a builder for an idempotent producer's batch.
     pub fn idempotent(id: ProducerId, epoch: ProducerEpoch, base_sequence: i32) -> Self {
         let mut builder = Self::new();
         builder.header.producer_id = id;
@@ -42,26 +42,26 @@ impl BatchBuilder {
         builder
     }
 
-    /// The batch of a transactional producer.
+    /// Creates a builder for a transactional producer's batch.
     pub fn transactional(id: ProducerId, epoch: ProducerEpoch, base_sequence: i32) -> Self {
         let mut builder = Self::idempotent(id, epoch, base_sequence);
         builder.header.attributes = builder.header.attributes.with_transactional();
         builder
     }
 
-    /// A control batch about a producer; see [`super::EndTxnMarker`].
+    /// Creates a builder for a control batch. See [`super::EndTxnMarker`].
     pub(super) fn control(id: ProducerId, epoch: ProducerEpoch) -> Self {
         let mut builder = Self::transactional(id, epoch, NO_SEQUENCE);
         builder.header.attributes = builder.header.attributes.with_control();
         builder
     }
 
-    /// Makes room for this many bytes of records.
+    /// Reserves capacity for `bytes` more bytes of records.
     pub fn reserve(&mut self, bytes: usize) {
         self.body.reserve(bytes);
     }
 
-    /// Adds a record.
+    /// Appends a record and returns the builder, for chaining.
     #[must_use]
     pub fn record(
         mut self,
@@ -74,7 +74,6 @@ impl BatchBuilder {
         self
     }
 
-    /// Adds a record.
     pub fn push(
         &mut self,
         timestamp: WallMillis,
@@ -114,19 +113,18 @@ impl BatchBuilder {
         self.header.max_timestamp = self.header.max_timestamp.max(timestamp);
     }
 
-    /// How many records there are.
     pub fn count(&self) -> i32 {
         self.header.count
     }
 
-    /// How many bytes the batch has so far.
+    /// Returns the current size of the batch in bytes.
     pub fn size(&self) -> usize {
         super::HEADER_LEN + self.body.len()
     }
 
     pub fn build(self) -> Batch {
-        assert!(self.header.count > 0, "a batch is built of at least one record");
-        Batch::seal(self.header, Bytes::from(self.body))
+        assert!(self.header.count > 0, "a batch must contain at least one record");
+        Batch::from_parts(self.header, Bytes::from(self.body))
     }
 
     fn put_nullable(&mut self, bytes: Option<&[u8]>) {

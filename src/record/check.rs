@@ -1,121 +1,122 @@
-//! Judges batches where they enter: from clients at the leader, from leaders at the follower.
+//! Validates incoming batches: those that a leader receives from clients, and a follower from the leader.
 //!
-//! Invariants: what is accepted here no consumer stumbles over later, unless its topic has compressed batches pass
-//! unopened; work and memory are bounded by the bytes that were sent and by what they may expand to; what takes long is
-//! left to the caller's workers ([`Unopened`]).
+//! Consumers can decode every accepted batch, unless the topic disables the validation of compressed batches. CPU time
+//! and memory are bounded by the input size and the decompression limit. Slow validation is returned as a
+//! [`DeferredBatch`] for the caller to run on a worker thread.
 //!
-//! Absent on purpose: sequences and epochs of producers (the replica knows them).
+//! Producer sequence numbers and epochs are checked by the replica.
 
 use bytes::Bytes;
 
 use super::batch::{Batch, BatchHeader, Codec, NO_TIMESTAMP};
 use super::compression::Compression;
-use super::error::{RecordError, Rejected, Rejection};
+use super::error::{RecordError, RejectReason, RejectedRecord};
 use super::records::RawRecord;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 
-/// What compressed records may expand to: far more than any client packs into a batch, and little enough to hold.
-pub const EXPANDED_BYTES_MAX: usize = 128 << 20;
+/// The maximum decompressed size of a batch. Far larger than any client's batches, but small enough to hold in memory.
+pub const MAX_EXPANDED_BYTES: usize = 128 << 20;
 
-/// The same of a batch in a log. Compaction may lengthen the timestamps in it, the smallest record from 7 bytes to 16.
-pub const STORED_EXPANDED_BYTES_MAX: usize = EXPANDED_BYTES_MAX / 7 * 16 + 16;
+/// The maximum decompressed size of a batch in a log. Compaction can lengthen the timestamp deltas, which grows the
+/// smallest record from 7 to 16 bytes.
+pub const MAX_STORED_EXPANDED_BYTES: usize = MAX_EXPANDED_BYTES / 7 * 16 + 16;
 
-/// What is opened at once, by its size as it was sent and by what it expands to: some 100 µs of work, a few times what
-/// it costs to have a worker do it.
-const AT_ONCE_BYTES_MAX: usize = 32 << 10;
-const AT_ONCE_EXPANDED_BYTES_MAX: usize = 128 << 10;
+/// The maximum size of a batch that is validated inline, as received and decompressed. This takes about 100 µs, a few
+/// times the cost of handing the batch to a worker thread.
+const MAX_INLINE_BYTES: usize = 32 << 10;
+const MAX_INLINE_EXPANDED_BYTES: usize = 128 << 10;
 
-/// How many records of a batch are named when their topic does not take them: as many as librdkafka packs into one.
-const REJECTED_MAX: usize = 10_000;
+/// The maximum number of rejected records reported per batch. Equals the most records in a librdkafka batch.
+const MAX_REJECTED_RECORDS: usize = 10_000;
 
-/// What a topic asks of the batches that clients send.
+/// The topic settings that produced batches are validated against.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rules {
+pub struct BatchRules {
     /// `max.message.bytes`
-    pub bytes_max: usize,
-    /// A compacted topic needs the key of every record.
+    pub max_bytes: usize,
+    /// Whether every record needs a key, as in a compacted topic.
     pub keys_required: bool,
-    pub timestamps: Timestamps,
-    /// `compression.type`, unless it is `producer`.
+    pub timestamps: TimestampType,
+    /// `compression.type`, or `None` if that is `producer`.
     pub compression: Option<Compression>,
     /// `compression.validation.enable`
-    pub validates_compressed: bool,
+    pub check_compressed: bool,
     pub now: WallMillis,
 }
 
-impl Rules {
-    /// Whether records must be looked at: compressed ones only to be checked or packed otherwise, for their keys, or
-    /// for their oldest time.
-    fn open(&self, codec: Codec) -> bool {
-        let old = matches!(self.timestamps, Timestamps::Create { before_max_ms, .. } if before_max_ms < i64::MAX);
-        codec == Codec::None || self.validates_compressed || self.repack(codec).is_some() || self.keys_required || old
+impl BatchRules {
+    /// Returns whether the records must be decoded. Compressed records are decoded only to validate or recompress them,
+    /// or to check their keys or their oldest timestamp.
+    fn needs_decoding(&self, codec: Codec) -> bool {
+        let age = matches!(self.timestamps, TimestampType::Create { before_max_ms, .. } if before_max_ms < i64::MAX);
+        codec == Codec::None || self.check_compressed || self.recompress(codec).is_some() || self.keys_required || age
     }
 
-    /// How a batch of this codec is to be packed anew, if it is.
-    fn repack(&self, codec: Codec) -> Option<Compression> {
+    /// Returns the topic's compression if it requires a codec other than `codec`.
+    fn recompress(&self, codec: Codec) -> Option<Compression> {
         self.compression.filter(|wanted| wanted.codec != codec)
     }
 
-    /// What this topic has against a record.
-    fn rejection(&self, record: &RawRecord<'_>, timestamp: WallMillis) -> Option<Rejection> {
+    /// Returns the reason why the topic rejects a record, if any.
+    fn reject_reason(&self, record: &RawRecord<'_>, timestamp: WallMillis) -> Option<RejectReason> {
         if self.keys_required && record.key.is_none() {
-            return Some(Rejection::NoKey);
+            return Some(RejectReason::NoKey);
         }
-        self.is_far(timestamp).then_some(Rejection::Timestamp(timestamp.0))
+        self.is_out_of_range(timestamp).then_some(RejectReason::Timestamp(timestamp.0))
     }
 
-    /// Whether a timestamp is further from now than is allowed.
-    fn is_far(&self, timestamp: WallMillis) -> bool {
-        let Timestamps::Create { before_max_ms, after_max_ms } = self.timestamps else { return false };
+    /// Returns whether a timestamp is too far in the past or the future.
+    fn is_out_of_range(&self, timestamp: WallMillis) -> bool {
+        let TimestampType::Create { before_max_ms, after_max_ms } = self.timestamps else { return false };
         let ahead = timestamp.0.saturating_sub(self.now.0);
         let behind = self.now.0.saturating_sub(timestamp.0);
         timestamp != NO_TIMESTAMP && (ahead > after_max_ms || behind > before_max_ms)
     }
 }
 
-/// `message.timestamp.type`, and what goes with it.
+/// The `message.timestamp.type` setting and its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Timestamps {
-    /// The producer's, within `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms` of now.
+pub enum TimestampType {
+    /// The producer's timestamps, limited by `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms`.
     Create { before_max_ms: i64, after_max_ms: i64 },
-    /// The time of the append.
+    /// The broker's time at the append.
     Append,
 }
 
-/// A client's batch, checked as far as that takes no time.
+/// The result of inline validation: either a valid batch, or one that a worker thread must finish validating.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Checked {
-    Batch(Batch),
-    Unopened(Unopened),
+pub enum Validation {
+    Done(Batch),
+    Deferred(DeferredBatch),
 }
 
-/// A batch whose records are still to be checked, or compressed anew. That takes long, so it is for a worker.
+/// A batch whose records still need validation or recompression. This is slow, so it runs on a worker thread.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Unopened {
+pub struct DeferredBatch {
     batch: Batch,
-    rules: Rules,
+    rules: BatchRules,
 }
 
-impl Checked {
+impl Validation {
     pub fn header(&self) -> &BatchHeader {
         match self {
-            Self::Batch(batch) | Self::Unopened(Unopened { batch, .. }) => batch.header(),
+            Self::Done(batch) | Self::Deferred(DeferredBatch { batch, .. }) => batch.header(),
         }
     }
 }
 
-impl Unopened {
-    pub fn open(mut self) -> Result<Batch, RecordError> {
-        let max_timestamp = open(&mut self.batch, &self.rules, EXPANDED_BYTES_MAX)?;
-        with_timestamps(self.batch, max_timestamp, &self.rules)
+impl DeferredBatch {
+    pub fn validate(mut self) -> Result<Batch, RecordError> {
+        let max_timestamp = validate_records(&mut self.batch, &self.rules, MAX_EXPANDED_BYTES)?;
+        apply_timestamps(self.batch, max_timestamp, &self.rules)
     }
 }
 
-/// The one batch that a client sent for a partition.
+/// Validates the batch that a client produced to a partition. `records` must contain exactly one batch.
 ///
-/// Where no rule asks for a compressed batch to be opened, its timestamps are believed as its header tells them.
-pub fn from_client(mut records: Bytes, rules: &Rules) -> Result<Checked, RecordError> {
+/// If the rules do not require decompressing the batch, the timestamps in its header are trusted.
+pub fn from_client(mut records: Bytes, rules: &BatchRules) -> Result<Validation, RecordError> {
     let mut batch = Batch::split_from(&mut records)?;
     if !records.is_empty() {
         return Err(RecordError::MoreThanOneBatch(records.len()));
@@ -124,59 +125,59 @@ pub fn from_client(mut records: Bytes, rules: &Rules) -> Result<Checked, RecordE
     batch.verify()?;
     check_header(batch.header())?;
     let codec = batch.header().attributes.codec()?;
-    let is_packed = codec != Codec::None || rules.repack(codec).is_some();
-    let opened = if !rules.open(codec) {
+    let needs_codec = codec != Codec::None || rules.recompress(codec).is_some();
+    let result = if !rules.needs_decoding(codec) {
         Ok(batch.header().max_timestamp)
-    } else if is_packed && batch.size() > AT_ONCE_BYTES_MAX {
-        Err(RecordError::Expands { most: AT_ONCE_EXPANDED_BYTES_MAX }) // as good as certain
+    } else if needs_codec && batch.size() > MAX_INLINE_BYTES {
+        Err(RecordError::Expansion { limit: MAX_INLINE_EXPANDED_BYTES }) // almost certainly over the limit
     } else {
-        open(&mut batch, rules, AT_ONCE_EXPANDED_BYTES_MAX)
+        validate_records(&mut batch, rules, MAX_INLINE_EXPANDED_BYTES)
     };
-    match opened {
-        Ok(max_timestamp) => with_timestamps(batch, max_timestamp, rules).map(Checked::Batch),
-        Err(RecordError::Expands { .. }) => Ok(Checked::Unopened(Unopened { batch, rules: *rules })),
+    match result {
+        Ok(max_timestamp) => apply_timestamps(batch, max_timestamp, rules).map(Validation::Done),
+        Err(RecordError::Expansion { .. }) => Ok(Validation::Deferred(DeferredBatch { batch, rules: *rules })),
         Err(error) => Err(error),
     }
 }
 
-/// Checks the records, and compresses them anew if the topic wants it. Returns their largest timestamp.
-fn open(batch: &mut Batch, rules: &Rules, most: usize) -> Result<WallMillis, RecordError> {
-    let mut walk = Walk::new(*batch.header(), rules);
-    let Some(compression) = rules.repack(batch.header().attributes.codec()?) else {
-        let rest = batch.opened_in_pieces(most, &mut |window| {
-            window.drain(..walk.whole_records(window)?);
+/// Validates the records and recompresses them if the topic requires it. Returns their maximum timestamp.
+fn validate_records(batch: &mut Batch, rules: &BatchRules, max_bytes: usize) -> Result<WallMillis, RecordError> {
+    let mut validator = RecordValidator::new(*batch.header(), rules);
+    let Some(compression) = rules.recompress(batch.header().attributes.codec()?) else {
+        let rest = batch.decompress_chunks(max_bytes, &mut |buffer| {
+            buffer.drain(..validator.consume(buffer)?);
             Ok(())
         })?;
-        return walk.end(&rest);
+        return validator.finish(&rest);
     };
-    let body = batch.opened_body(most)?;
-    let max_timestamp = walk.end(&body)?;
-    let repacked = Batch::packed(*batch.header(), body, compression);
-    check_size(&repacked, rules)?; // it may have grown
-    *batch = repacked;
+    let body = batch.decompress_body(max_bytes)?;
+    let max_timestamp = validator.finish(&body)?;
+    let recompressed = Batch::from_uncompressed(*batch.header(), body, compression);
+    check_size(&recompressed, rules)?; // recompression may have made the batch larger
+    *batch = recompressed;
     Ok(max_timestamp)
 }
 
-/// The batch with timestamps as the topic wants them.
-fn with_timestamps(mut batch: Batch, max_timestamp: WallMillis, rules: &Rules) -> Result<Batch, RecordError> {
+/// Applies the topic's timestamp rules to the batch.
+fn apply_timestamps(mut batch: Batch, max_timestamp: WallMillis, rules: &BatchRules) -> Result<Batch, RecordError> {
     match rules.timestamps {
-        Timestamps::Append => batch.stamp(rules.now),
-        Timestamps::Create { .. } => {
+        TimestampType::Append => batch.set_append_time(rules.now),
+        TimestampType::Create { .. } => {
             if batch.header().attributes.has_append_time() {
                 return Err(RecordError::AppendTime);
             }
-            if rules.is_far(max_timestamp) {
+            if rules.is_out_of_range(max_timestamp) {
                 return Err(RecordError::Timestamp(max_timestamp.0));
             }
             if max_timestamp != batch.header().max_timestamp {
-                batch.correct_max_timestamp(max_timestamp);
+                batch.set_max_timestamp(max_timestamp);
             }
         }
     }
     Ok(batch)
 }
 
-/// The whole batches that a leader sent, offsets and epochs assigned. Their records were judged when they came to it.
+/// Parses the batches that a follower received and verifies their CRCs. The leader already validated the records.
 pub fn from_leader(mut records: Bytes) -> Result<Vec<Batch>, RecordError> {
     let mut batches = Vec::new();
     while !records.is_empty() {
@@ -191,9 +192,9 @@ pub fn from_leader(mut records: Bytes) -> Result<Vec<Batch>, RecordError> {
     Ok(batches)
 }
 
-fn check_size(batch: &Batch, rules: &Rules) -> Result<(), RecordError> {
-    if batch.size() > rules.bytes_max {
-        return Err(RecordError::TooLarge { bytes: batch.size(), most: rules.bytes_max });
+fn check_size(batch: &Batch, rules: &BatchRules) -> Result<(), RecordError> {
+    if batch.size() > rules.max_bytes {
+        return Err(RecordError::TooLarge { bytes: batch.size(), limit: rules.max_bytes });
     }
     Ok(())
 }
@@ -217,63 +218,63 @@ fn check_header(header: &BatchHeader) -> Result<(), RecordError> {
     Ok(())
 }
 
-/// Walks the records of a batch once, which may come in pieces.
-struct Walk<'a> {
+/// A single-pass validator for the records of a batch, which may arrive in chunks.
+struct RecordValidator<'a> {
     header: BatchHeader,
-    rules: &'a Rules,
+    rules: &'a BatchRules,
     next: i32,
     max_timestamp: WallMillis,
-    rejected: Vec<Rejected>,
+    rejected: Vec<RejectedRecord>,
 }
 
-impl<'a> Walk<'a> {
-    fn new(header: BatchHeader, rules: &'a Rules) -> Self {
+impl<'a> RecordValidator<'a> {
+    fn new(header: BatchHeader, rules: &'a BatchRules) -> Self {
         Self { header, rules, next: 0, max_timestamp: NO_TIMESTAMP, rejected: Vec::new() }
     }
 
-    /// Checks the records at the front of a piece that end in it. Returns how many bytes they have.
-    fn whole_records(&mut self, piece: &[u8]) -> Result<usize, RecordError> {
-        let mut rest = piece;
-        while self.next < self.header.count && RawRecord::is_whole(rest) {
-            self.take(&mut rest)?;
+    /// Validates the complete records at the start of `chunk`. Returns the number of bytes consumed.
+    fn consume(&mut self, chunk: &[u8]) -> Result<usize, RecordError> {
+        let mut rest = chunk;
+        while self.next < self.header.count && RawRecord::is_complete(rest) {
+            self.validate_next(&mut rest)?;
         }
         if self.next == self.header.count {
-            self.nothing_follows(rest)?;
+            self.expect_end(rest)?;
         }
-        Ok(piece.len() - rest.len())
+        Ok(chunk.len() - rest.len())
     }
 
-    /// Checks the last records. Returns the largest timestamp among all.
-    fn end(mut self, mut rest: &[u8]) -> Result<WallMillis, RecordError> {
-        // Ends early on a count that is too large: a record takes at least one byte.
+    /// Validates the remaining records. Returns the maximum timestamp of the batch.
+    fn finish(mut self, mut rest: &[u8]) -> Result<WallMillis, RecordError> {
+        // An inflated count fails quickly, because every record consumes at least one byte.
         while self.next < self.header.count {
-            self.take(&mut rest)?;
+            self.validate_next(&mut rest)?;
         }
-        self.nothing_follows(rest)?;
+        self.expect_end(rest)?;
         if self.rejected.is_empty() { Ok(self.max_timestamp) } else { Err(RecordError::Rejected(self.rejected)) }
     }
 
-    fn take(&mut self, rest: &mut &[u8]) -> Result<(), RecordError> {
+    fn validate_next(&mut self, rest: &mut &[u8]) -> Result<(), RecordError> {
         let record = self.next;
-        let raw = RawRecord::take(rest).map_err(|what| RecordError::Malformed { record, what })?;
+        let raw = RawRecord::parse(rest).map_err(|reason| RecordError::Malformed { record, reason })?;
         if raw.offset_delta != record {
             return Err(RecordError::OffsetDelta { record, offset_delta: raw.offset_delta });
         }
         let timestamp = WallMillis(self.header.base_timestamp.0.wrapping_add(raw.timestamp_delta));
-        // A client tells its user for every record whether that one was wrong, so all of them are looked for.
-        if let Some(why) = self.rules.rejection(&raw, timestamp)
-            && self.rejected.len() < REJECTED_MAX
+        // Collect all rejected records, because clients report an error for each record.
+        if let Some(reason) = self.rules.reject_reason(&raw, timestamp)
+            && self.rejected.len() < MAX_REJECTED_RECORDS
         {
-            self.rejected.push(Rejected { record, why });
+            self.rejected.push(RejectedRecord { record, reason });
         }
         self.max_timestamp = self.max_timestamp.max(timestamp);
         self.next += 1;
         Ok(())
     }
 
-    fn nothing_follows(&self, rest: &[u8]) -> Result<(), RecordError> {
-        let what = "bytes follow the last record";
-        if rest.is_empty() { Ok(()) } else { Err(RecordError::Malformed { record: self.header.count, what }) }
+    fn expect_end(&self, rest: &[u8]) -> Result<(), RecordError> {
+        let reason = "trailing bytes after the last record";
+        if rest.is_empty() { Ok(()) } else { Err(RecordError::Malformed { record: self.header.count, reason }) }
     }
 }
 

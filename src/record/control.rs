@@ -1,4 +1,4 @@
-//! The records of control batches: how a transaction ended.
+//! Encodes and decodes the control records that commit or abort a transaction.
 
 use bytes::{Buf, BufMut};
 
@@ -7,31 +7,30 @@ use super::batch::Batch;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 
-/// How a transaction ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TxnOutcome {
     Abort,
     Commit,
 }
 
-/// The record that ends a transaction of a producer in a partition.
+/// The control record that ends a producer's transaction in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndTxnMarker {
     pub outcome: TxnOutcome,
-    /// The transaction coordinator's leader epoch: markers of an older one are refused.
+    /// The transaction coordinator's leader epoch. Markers from an older epoch are rejected.
     pub coordinator_epoch: i32,
 }
 
-/// A transaction that was given up, and where its records lie: `read_committed` consumers leave them out.
+/// The offset range of an aborted transaction. `read_committed` consumers skip its records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AbortedTransaction {
     pub producer: ProducerId,
-    /// Where its first batch begins.
+    /// The offset of the transaction's first batch.
     pub first: Offset,
-    /// Where its marker is.
+    /// The offset of the abort marker.
     pub last: Offset,
-    /// Where the oldest transaction begins that was still open then; without any, the offset after the marker. What is
-    /// aborted later begins there or after it.
+    /// The first offset of the oldest transaction that was still open at the abort, or the offset after the marker if
+    /// there was none. Transactions that are aborted later start at or after this offset.
     pub last_stable: Offset,
 }
 
@@ -40,8 +39,8 @@ const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
 
 impl EndTxnMarker {
-    /// The marker in a batch, if it is a control batch that ends a transaction.
-    pub fn of(batch: &Batch) -> Option<Self> {
+    /// Decodes the marker in `batch`. Returns `None` unless it is a control batch that ends a transaction.
+    pub fn from_batch(batch: &Batch) -> Option<Self> {
         if !batch.header().attributes.is_control() {
             return None;
         }
@@ -50,7 +49,7 @@ impl EndTxnMarker {
         if key.len() < 4 || value.len() < 6 {
             return None;
         }
-        key.advance(2); // version: later ones only add fields
+        key.advance(2); // skip the version, because later versions only add fields
         let outcome = match key.get_i16() {
             ABORT => TxnOutcome::Abort,
             COMMIT => TxnOutcome::Commit,
@@ -60,7 +59,7 @@ impl EndTxnMarker {
         Some(Self { outcome, coordinator_epoch: value.get_i32() })
     }
 
-    /// The control batch that writes this marker for a producer.
+    /// Builds the control batch that contains this marker for the given producer.
     pub fn batch(self, id: ProducerId, epoch: ProducerEpoch, now: WallMillis) -> Batch {
         let (mut key, mut value) = (Vec::with_capacity(4), Vec::with_capacity(6));
         key.put_i16(VERSION);
@@ -75,7 +74,7 @@ impl EndTxnMarker {
 }
 
 impl TransactionMarker {
-    /// The control batch that writes this marker.
+    /// Builds the control batch that contains this marker.
     pub fn batch(&self, now: WallMillis) -> Batch {
         let outcome = if self.is_commit { TxnOutcome::Commit } else { TxnOutcome::Abort };
         EndTxnMarker { outcome, coordinator_epoch: self.coordinator_epoch }.batch(self.producer, self.epoch, now)

@@ -1,111 +1,111 @@
-//! What can be wrong with a batch.
+//! Errors from parsing and validating record batches.
 
 use std::fmt;
 
-/// Why a batch is refused. `record` counts from 0 within the batch.
+/// The reason why a batch is invalid. `record` is the 0-based index of a record in the batch.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
-    #[error("the bytes end inside a batch: {needed} are needed, {there} are there")]
-    Truncated { needed: usize, there: usize },
-    #[error("the batch says that it is {0} bytes long, less than its own header")]
+    #[error("the batch is truncated: expected {needed} bytes, found {available}")]
+    Truncated { needed: usize, available: usize },
+    #[error("the batch length {0} is smaller than a batch header")]
     Length(i32),
-    #[error("the batch has the old message format {0}; send format 2, as every client since Kafka 0.11 does")]
+    #[error("message format v{0} is not supported; use v2, as all clients since Kafka 0.11 do")]
     OldFormat(u8),
-    #[error("there is no message format {0}")]
+    #[error("unknown message format v{0}")]
     UnknownFormat(u8),
-    #[error("the checksum in the batch is {stored:#010x}, that of its bytes {computed:#010x}")]
+    #[error("the batch CRC does not match: stored {stored:#010x}, computed {computed:#010x}")]
     Crc { stored: u32, computed: u32 },
-    #[error("there is no compression codec {0}")]
+    #[error("unknown compression codec {0}")]
     UnknownCodec(u8),
-    #[error("the batch has {bytes} bytes, at most {most} are allowed here (max.message.bytes)")]
-    TooLarge { bytes: usize, most: usize },
-    #[error("{0} bytes follow the batch; one batch for each partition is allowed")]
+    #[error("the batch size of {bytes} bytes exceeds the limit of {limit} bytes (max.message.bytes)")]
+    TooLarge { bytes: usize, limit: usize },
+    #[error("found {0} bytes after the batch; only one batch per partition is allowed")]
     MoreThanOneBatch(usize),
-    #[error("the base offset is {0}; a client must send 0")]
+    #[error("the base offset must be 0, but is {0}")]
     BaseOffset(i64),
-    #[error("the batch says that it holds {0} records")]
+    #[error("invalid record count {0}")]
     Count(i32),
-    #[error("the last offset delta {last_offset_delta} does not fit a batch of {count} records")]
+    #[error("the last offset delta {last_offset_delta} does not match the record count {count}")]
     OffsetRange { last_offset_delta: i32, count: i32 },
     #[error("clients may not write control batches")]
     ControlBatch,
-    #[error("the batch has a producer id but the base sequence {0}")]
+    #[error("invalid base sequence {0} for a batch with a producer id")]
     Sequence(i32),
-    #[error("the records are compressed")]
+    #[error("expected uncompressed records, but the batch is compressed")]
     Compressed,
-    #[error("the records cannot be decompressed: {0}")]
-    NotDecompressed(String),
-    #[error("the records expand to more than {most} bytes")]
-    Expands { most: usize },
-    #[error("record {record} is malformed: {what}")]
-    Malformed { record: i32, what: &'static str },
-    #[error("record {record} has the offset delta {offset_delta}")]
+    #[error("failed to decompress the records: {0}")]
+    Decompression(String),
+    #[error("the decompressed records exceed the limit of {limit} bytes")]
+    Expansion { limit: usize },
+    #[error("record {record} is malformed: {reason}")]
+    Malformed { record: i32, reason: &'static str },
+    #[error("record {record} has the unexpected offset delta {offset_delta}")]
     OffsetDelta { record: i32, offset_delta: i32 },
-    /// Records that are well formed, and that their topic does not take. There is at least one.
-    #[error("{}", Listed(.0))]
-    Rejected(Vec<Rejected>),
-    #[error("the batch has the timestamp {0}, too far from now (message.timestamp.before.max.ms and after)")]
+    /// One or more well-formed records that violate the topic's rules.
+    #[error("{}", RejectedList(.0))]
+    Rejected(Vec<RejectedRecord>),
+    #[error("the batch timestamp {0} is out of range (message.timestamp.{{before,after}}.max.ms)")]
     Timestamp(i64),
-    #[error("the batch claims an append time, which is the broker's to set")]
+    #[error("clients may not set the timestamp type to LogAppendTime")]
     AppendTime,
 }
 
-/// A record that its topic does not take.
+/// A record that violates the topic's rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{}", sentence(.why, .record))]
-pub struct Rejected {
+#[error("{}", kafka_message(.reason, .record))]
+pub struct RejectedRecord {
     pub record: i32,
-    pub why: Rejection,
+    pub reason: RejectReason,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Rejection {
-    /// The topic is compacted.
+pub enum RejectReason {
+    /// The record has no key, but the topic is compacted.
     NoKey,
-    /// It is too far from now.
+    /// The timestamp is too far in the past or the future.
     Timestamp(i64),
 }
 
-/// Kafka's sentence for a record that is refused.
-fn sentence(why: &Rejection, record: &i32) -> String {
-    match why {
-        Rejection::NoKey => "Compacted topic cannot accept message without key".to_owned(),
-        Rejection::Timestamp(time) => format!(
+/// Returns Kafka's error message for a rejected record.
+fn kafka_message(reason: &RejectReason, record: &i32) -> String {
+    match reason {
+        RejectReason::NoKey => "Compacted topic cannot accept message without key".to_owned(),
+        RejectReason::Timestamp(time) => format!(
             "Timestamp {time} of message with offset {record} is out of range; see message.timestamp.before.max.ms and \
              message.timestamp.after.max.ms"
         ),
     }
 }
 
-impl Rejected {
-    /// The sentence for clients, in which Kafka names the partition.
-    fn told(&self, partition: &str) -> String {
-        match self.why {
-            Rejection::NoKey => format!("{self} in topic partition {partition}"),
-            Rejection::Timestamp(_) => self.to_string(),
+impl RejectedRecord {
+    /// Returns the message for clients, which includes the partition name wherever Kafka's does.
+    fn client_message(&self, partition: &str) -> String {
+        match self.reason {
+            RejectReason::NoKey => format!("{self} in topic partition {partition}"),
+            RejectReason::Timestamp(_) => self.to_string(),
         }
     }
 }
 
-/// The first, and how many more there are.
-struct Listed<'a>(&'a [Rejected]);
+/// A formatter that prints the first rejected record and the number of others.
+struct RejectedList<'a>(&'a [RejectedRecord]);
 
-impl fmt::Display for Listed<'_> {
+impl fmt::Display for RejectedList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            [] => f.write_str("no record is to blame"),
+            [] => f.write_str("no records were rejected"),
             [first] => first.fmt(f),
-            [first, more @ ..] => write!(f, "{first}, and {} more are refused", more.len()),
+            [first, more @ ..] => write!(f, "{first}, and {} more were rejected", more.len()),
         }
     }
 }
 
-/// The sorts of refusal that a client can tell apart.
+/// The categories of record errors that a client can distinguish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecordErrorKind {
-    /// Damaged on the way: sending it again may help.
+    /// The batch was corrupted in transit, so a retry may succeed.
     Corrupt,
-    /// Sent as it is, and wrong.
+    /// The batch arrived intact but is invalid.
     Invalid,
     InvalidTimestamp,
     TooLarge,
@@ -121,14 +121,15 @@ impl RecordError {
             }
             Self::OldFormat(_) => RecordErrorKind::UnsupportedFormat,
             Self::UnknownCodec(_) | Self::Compressed => RecordErrorKind::UnsupportedCompression,
-            Self::TooLarge { .. } | Self::Expands { .. } => RecordErrorKind::TooLarge,
+            Self::TooLarge { .. } | Self::Expansion { .. } => RecordErrorKind::TooLarge,
             Self::Timestamp(_) | Self::AppendTime => RecordErrorKind::InvalidTimestamp,
-            // As in Kafka one timestamp among them names them all.
-            Self::Rejected(records) => match records.iter().any(|record| matches!(record.why, Rejection::Timestamp(_)))
-            {
-                true => RecordErrorKind::InvalidTimestamp,
-                false => RecordErrorKind::Invalid,
-            },
+            // As in Kafka, a single invalid timestamp determines the error code for the whole batch.
+            Self::Rejected(records) => {
+                match records.iter().any(|record| matches!(record.reason, RejectReason::Timestamp(_))) {
+                    true => RecordErrorKind::InvalidTimestamp,
+                    false => RecordErrorKind::Invalid,
+                }
+            }
             Self::MoreThanOneBatch(_)
             | Self::BaseOffset(_)
             | Self::Count(_)
@@ -136,17 +137,17 @@ impl RecordError {
             | Self::ControlBatch
             | Self::Sequence(_)
             | Self::Malformed { .. }
-            | Self::NotDecompressed(_)
+            | Self::Decompression(_)
             | Self::OffsetDelta { .. } => RecordErrorKind::Invalid,
         }
     }
 
-    /// The records that are to blame and why, where it is not the batch. `partition` is what it is called.
-    pub fn blamed(&self, partition: &str) -> Vec<(i32, String)> {
+    /// Returns the index and message of each invalid record, or nothing for an error about the whole batch.
+    pub fn record_errors(&self, partition: &str) -> Vec<(i32, String)> {
         match self {
             Self::Malformed { record, .. } | Self::OffsetDelta { record, .. } => vec![(*record, self.to_string())],
             Self::Rejected(records) => {
-                records.iter().map(|rejected| (rejected.record, rejected.told(partition))).collect()
+                records.iter().map(|rejected| (rejected.record, rejected.client_message(partition))).collect()
             }
             _ => Vec::new(),
         }

@@ -1,18 +1,18 @@
-//! Records: Kafka's record batch, format 2, as it travels and as it lies on the disk. One format, never rewritten.
+//! Kafka's record batch format v2, which is used unchanged on the network and on disk.
 //!
-//! A batch is 61 bytes of header and then its records, which may be compressed as a whole:
+//! A batch is a 61-byte header followed by its records, which may be compressed together:
 //!
 //! ```text
-//!  at  bytes
-//!   0   8   base offset            the leader's to write
+//! pos  bytes
+//!   0   8   base offset            set by the leader
 //!   8   4   length of the rest, from byte 12 on
-//!  12   4   leader epoch           the leader's to write
+//!  12   4   leader epoch           set by the leader
 //!  16   1   magic, 2
 //!  17   4   CRC-32C of everything from byte 21 on
 //!  21   2   attributes             bits 0-2 codec, 3 append time, 4 transactional, 5 control, 6 delete horizon
 //!  23   4   last offset delta      records - 1 when a client sends it; compaction may leave fewer records
 //!  27   8   base timestamp
-//!  35   8   largest timestamp
+//!  35   8   max timestamp
 //!  43   8   producer id            -1: none
 //!  51   2   producer epoch
 //!  53   4   base sequence
@@ -20,15 +20,13 @@
 //!  61       records: zigzag varints of length, timestamp delta, offset delta; then key, value, headers
 //! ```
 //!
-//! What a leader writes lies outside the checksum. So a batch is checked once, where it enters the cluster, and the
-//! same bytes then serve the disk, the followers and the consumers.
+//! The CRC does not cover the fields that the leader sets. A batch is therefore validated once, when it enters the
+//! cluster, and the same bytes are then written to disk and sent to followers and consumers.
 //!
-//! Compressed records are stored as their producer compressed them, unless the topic wants another codec. Whether they
-//! are checked first is the topic's to say, too.
+//! Compressed records are stored as the producer sent them, unless the topic requires another codec. A topic setting
+//! also controls whether they are validated first.
 //!
-//! Absent on purpose: formats 0 and 1 (refused by name).
-//!
-//! Reading order: the batch, how one is judged, its records, how one is made.
+//! Message formats v0 and v1 are rejected with an error that names the format.
 
 mod batch;
 pub use batch::{Attributes, Batch, BatchHeader, Codec, HEADER_LEN, NO_SEQUENCE, NO_TIMESTAMP};
@@ -39,12 +37,12 @@ pub use error::{RecordError, RecordErrorKind};
 pub mod check;
 
 mod records;
-pub use records::{Header, Headers, Record, Records};
+pub use records::{Header, Headers, Record, RecordIter};
 
 pub mod compression;
 
 mod rebuild;
-pub use rebuild::{Glance, Unpacked};
+pub use rebuild::{DecodedBatch, RecordView};
 
 mod builder;
 pub use builder::BatchBuilder;

@@ -1,7 +1,7 @@
-//! Rebuilding a batch of some of its records: what compaction leaves of it.
+//! Rebuilds a batch from the records that log compaction retains.
 //!
-//! Invariants: offsets stay what they were, the batch's own and those of its records; so do producer and sequence, as
-//! if nothing had gone. Only a batch that gets a delete horizon has its timestamps written anew, against another base.
+//! The offsets of the batch and its records, the producer and the sequence numbers stay the same, as if no record had
+//! been removed. Timestamp deltas are rewritten only when a delete horizon replaces the base timestamp.
 
 use bytes::Bytes;
 
@@ -13,37 +13,37 @@ use super::varint;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 
-/// A batch whose records can be walked, whether it came compressed or not.
-pub struct Unpacked {
+/// A batch with its records decompressed, ready for compaction.
+pub struct DecodedBatch {
     header: BatchHeader,
     body: Bytes,
 }
 
-/// A record, as far as compaction looks at it.
+/// The parts of a record that compaction needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Glance<'a> {
+pub struct RecordView<'a> {
     pub offset: Offset,
     pub key: Option<&'a [u8]>,
-    /// Without a value, a record says that its key is deleted.
+    /// False for a tombstone.
     pub has_value: bool,
 }
 
-impl Unpacked {
-    /// Decompresses a batch, if it must be; refused if that makes more than `most` bytes.
-    pub fn of(batch: &Batch, most: usize) -> Result<Self, RecordError> {
-        Ok(Self { header: *batch.header(), body: batch.opened_body(most)? })
+impl DecodedBatch {
+    /// Decompresses `batch` if needed. Fails if the records expand beyond `max_bytes`.
+    pub fn new(batch: &Batch, max_bytes: usize) -> Result<Self, RecordError> {
+        Ok(Self { header: *batch.header(), body: batch.decompress_body(max_bytes)? })
     }
 
-    /// Looks at each record in turn.
-    pub fn look(&self, mut at: impl FnMut(Glance<'_>)) -> Result<(), RecordError> {
-        self.walk(|record| at(self.glance(record)))
+    /// Calls `visit` for each record.
+    pub fn for_each(&self, mut visit: impl FnMut(RecordView<'_>)) -> Result<(), RecordError> {
+        self.for_each_raw(|record| visit(self.view(record)))
     }
 
-    /// The batch of those records only for which `keep` is true, packed as it was; with a horizon, if there is one.
-    pub fn keep(
+    /// Builds a batch of the records that `keep` accepts, with the same codec and an optional new delete horizon.
+    pub fn retain(
         &self,
         horizon: Option<WallMillis>,
-        mut keep: impl FnMut(Glance<'_>) -> bool,
+        mut keep: impl FnMut(RecordView<'_>) -> bool,
     ) -> Result<Batch, RecordError> {
         let mut header = BatchHeader { count: 0, max_timestamp: NO_TIMESTAMP, ..self.header };
         if let Some(horizon) = horizon {
@@ -51,14 +51,14 @@ impl Unpacked {
             header.attributes = header.attributes.with_delete_horizon();
         }
         let mut body = Vec::with_capacity(self.body.len());
-        self.walk(|record| {
-            if !keep(self.glance(record)) {
+        self.for_each_raw(|record| {
+            if !keep(self.view(record)) {
                 return;
             }
             let timestamp = WallMillis(self.header.base_timestamp.0.wrapping_add(record.timestamp_delta));
             match horizon {
-                None => body.extend_from_slice(record.whole),
-                Some(horizon) => put(&mut body, timestamp.0.wrapping_sub(horizon.0), record.after_timestamp),
+                None => body.extend_from_slice(record.encoded),
+                Some(horizon) => put_record(&mut body, timestamp.0.wrapping_sub(horizon.0), record.after_timestamp),
             }
             header.count += 1;
             header.max_timestamp = header.max_timestamp.max(timestamp);
@@ -67,37 +67,37 @@ impl Unpacked {
             header.max_timestamp = self.header.max_timestamp;
         }
         let codec = header.attributes.codec()?;
-        Ok(Batch::packed(header, Bytes::from(body), Compression::of(codec)))
+        Ok(Batch::from_uncompressed(header, Bytes::from(body), Compression::new(codec)))
     }
 
-    fn walk(&self, mut take: impl FnMut(&RawRecord<'_>)) -> Result<(), RecordError> {
+    fn for_each_raw(&self, mut visit: impl FnMut(&RawRecord<'_>)) -> Result<(), RecordError> {
         let mut rest = &self.body[..];
         for record in 0..self.header.count {
-            take(&RawRecord::take(&mut rest).map_err(|what| RecordError::Malformed { record, what })?);
+            visit(&RawRecord::parse(&mut rest).map_err(|reason| RecordError::Malformed { record, reason })?);
         }
         Ok(())
     }
 
-    fn glance<'a>(&self, record: &RawRecord<'a>) -> Glance<'a> {
+    fn view<'a>(&self, record: &RawRecord<'a>) -> RecordView<'a> {
         let offset = self.header.base_offset.plus(i64::from(record.offset_delta));
-        Glance { offset, key: record.key, has_value: record.value.is_some() }
+        RecordView { offset, key: record.key, has_value: record.value.is_some() }
     }
 }
 
 impl Batch {
-    /// The batch without records: its offsets, and how far its producer has come, are all it still says.
-    pub fn emptied(&self) -> Self {
+    /// Returns a copy without records, which preserves only the offset range and the producer's state.
+    pub fn without_records(&self) -> Self {
         let attributes = self.header().attributes.without_delete_horizon();
         let header = BatchHeader { count: 0, base_timestamp: NO_TIMESTAMP, attributes, ..*self.header() };
-        Self::packed(header, Bytes::new(), Compression::of(Codec::None))
+        Self::from_uncompressed(header, Bytes::new(), Compression::new(Codec::None))
     }
 }
 
-/// A record, up to its timestamp written anew.
-fn put(body: &mut Vec<u8>, timestamp_delta: i64, after_timestamp: &[u8]) {
+/// Appends a record with a new timestamp delta, copying the fields that follow the timestamp.
+fn put_record(body: &mut Vec<u8>, timestamp_delta: i64, after_timestamp: &[u8]) {
     let length = 1 + varint::size(timestamp_delta) + after_timestamp.len();
     varint::put_i64(body, length as i64);
-    body.push(0); // attributes, of which there are none
+    body.push(0); // record attributes (unused)
     varint::put_i64(body, timestamp_delta);
     body.extend_from_slice(after_timestamp);
 }
@@ -108,7 +108,7 @@ mod tests {
     use crate::base::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
     use crate::record::{BatchBuilder, Record};
 
-    const MOST: usize = 1 << 20;
+    const LIMIT: usize = 1 << 20;
 
     fn batch(codec: Codec) -> Batch {
         let mut batch = BatchBuilder::idempotent(ProducerId(4), ProducerEpoch(1), 17)
@@ -116,24 +116,24 @@ mod tests {
             .record(WallMillis(3_000), Some(b"b"), None, &[])
             .record(WallMillis(2_000), None, Some(b"three"), &[])
             .build()
-            .repacked(Compression::of(codec), MOST)
-            .expect("sound");
+            .recompress(Compression::new(codec), LIMIT)
+            .expect("valid batch");
         batch.assign(Offset(100), LeaderEpoch(3));
         batch
     }
 
     fn records(batch: &Batch) -> Vec<Record> {
-        batch.opened(MOST).expect("sound").collect::<Result<_, _>>().expect("sound")
+        batch.decode_records(LIMIT).expect("valid batch").collect::<Result<_, _>>().expect("valid records")
     }
 
     #[test]
-    fn what_is_kept_is_what_it_was() {
+    fn retained_records_are_unchanged() {
         for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
             for horizon in [None, Some(WallMillis(90_000_000))] {
                 let batch = batch(codec);
-                let unpacked = Unpacked::of(&batch, MOST).expect("sound");
-                let kept = unpacked.keep(horizon, |record| record.offset != Offset(101)).expect("sound");
-                kept.verify().expect("its checksum is its own");
+                let decoded = DecodedBatch::new(&batch, LIMIT).expect("valid batch");
+                let kept = decoded.retain(horizon, |record| record.offset != Offset(101)).expect("valid records");
+                kept.verify().expect("valid CRC");
                 let all = records(&batch);
                 assert_eq!(records(&kept), [all[0].clone(), all[2].clone()], "{codec:?}");
                 let (was, is) = (batch.header(), kept.header());
@@ -146,18 +146,20 @@ mod tests {
     }
 
     #[test]
-    fn a_horizon_stays_when_more_records_go() {
+    fn delete_horizon_survives_further_compaction() {
         let horizon = Some(WallMillis(90_000_000));
-        let marked = Unpacked::of(&batch(Codec::Zstd), MOST).expect("sound").keep(horizon, |_| true).expect("sound");
-        let less = Unpacked::of(&marked, MOST).expect("sound").keep(None, |record| record.has_value).expect("sound");
-        assert_eq!(less.header().delete_horizon(), horizon);
-        assert_eq!(records(&less).iter().map(|record| record.timestamp.0).collect::<Vec<_>>(), [1_000, 2_000]);
+        let marked =
+            DecodedBatch::new(&batch(Codec::Zstd), LIMIT).expect("valid").retain(horizon, |_| true).expect("valid");
+        let second =
+            DecodedBatch::new(&marked, LIMIT).expect("valid").retain(None, |record| record.has_value).expect("valid");
+        assert_eq!(second.header().delete_horizon(), horizon);
+        assert_eq!(records(&second).iter().map(|record| record.timestamp.0).collect::<Vec<_>>(), [1_000, 2_000]);
     }
 
     #[test]
-    fn an_emptied_batch_keeps_its_place_and_its_producer() {
-        let empty = batch(Codec::Lz4).emptied();
-        empty.verify().expect("its checksum is its own");
+    fn empty_batch_keeps_its_offsets_and_producer() {
+        let empty = batch(Codec::Lz4).without_records();
+        empty.verify().expect("valid CRC");
         let header = empty.header();
         assert_eq!((header.base_offset, header.next_offset(), header.count), (Offset(100), Offset(103), 0));
         assert_eq!((header.producer_id, header.base_sequence), (ProducerId(4), 17));

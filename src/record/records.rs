@@ -1,6 +1,6 @@
-//! The records of an uncompressed batch, one after the other, without copying them.
+//! Iterates over the records of an uncompressed batch without copying them.
 //!
-//! Invariants: nothing is allocated for what a length claims; every length is checked against the bytes that are there.
+//! Every length is checked against the remaining input, and no length causes an allocation.
 
 use bytes::Bytes;
 
@@ -9,7 +9,6 @@ use super::{RecordError, varint};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 
-/// One record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
     pub offset: Offset,
@@ -19,42 +18,41 @@ pub struct Record {
     pub headers: Headers,
 }
 
-/// The headers of a record, still encoded; iterate to read them.
+/// An iterator that decodes the headers of a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Headers {
     rest: Bytes,
     count: i32,
 }
 
-/// One header of a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Header {
     pub key: Bytes,
     pub value: Option<Bytes>,
 }
 
-/// Iterates over the records of a batch; ends after the first that is malformed.
+/// An iterator over the records of a batch. Stops after the first malformed record.
 #[derive(Clone, Debug)]
-pub struct Records {
+pub struct RecordIter {
     header: BatchHeader,
     rest: Bytes,
     next: i32,
 }
 
-impl Records {
-    pub(super) fn of(header: &BatchHeader, body: &Bytes) -> Result<Self, RecordError> {
+impl RecordIter {
+    pub(super) fn new(header: &BatchHeader, body: &Bytes) -> Result<Self, RecordError> {
         match header.attributes.codec()? {
-            Codec::None => Ok(Self::over(header, body)),
+            Codec::None => Ok(Self::from_uncompressed(header, body)),
             _ => Err(RecordError::Compressed),
         }
     }
 
-    /// The records in a body that is not, or no longer, compressed.
-    pub(super) fn over(header: &BatchHeader, body: &Bytes) -> Self {
+    /// Creates an iterator over an uncompressed or already decompressed `body`.
+    pub(super) fn from_uncompressed(header: &BatchHeader, body: &Bytes) -> Self {
         Self { header: *header, rest: body.clone(), next: 0 }
     }
 
-    fn own(&self, raw: &RawRecord<'_>) -> Record {
+    fn to_record(&self, raw: &RawRecord<'_>) -> Record {
         let timestamp = if self.header.attributes.has_append_time() {
             self.header.max_timestamp
         } else {
@@ -70,7 +68,7 @@ impl Records {
     }
 }
 
-impl Iterator for Records {
+impl Iterator for RecordIter {
     type Item = Result<Record, RecordError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -78,9 +76,9 @@ impl Iterator for Records {
             return None;
         }
         let mut input = &self.rest[..];
-        let record = match RawRecord::take(&mut input) {
-            Ok(raw) => Ok(self.own(&raw)),
-            Err(what) => Err(RecordError::Malformed { record: self.next, what }),
+        let record = match RawRecord::parse(&mut input) {
+            Ok(raw) => Ok(self.to_record(&raw)),
+            Err(reason) => Err(RecordError::Malformed { record: self.next, reason }),
         };
         self.next = if record.is_ok() { self.next + 1 } else { self.header.count };
         let rest = input.len();
@@ -97,7 +95,7 @@ impl Iterator for Headers {
             return None;
         }
         let mut input = &self.rest[..];
-        let (key, value) = take_header(&mut input).expect("headers were walked when their record was");
+        let (key, value) = take_header(&mut input).expect("the headers were validated with their record");
         let header = Header { key: self.rest.slice_ref(key), value: value.map(|value| self.rest.slice_ref(value)) };
         self.count -= 1;
         self.rest = self.rest.slice_ref(input);
@@ -105,54 +103,54 @@ impl Iterator for Headers {
     }
 }
 
-/// A record as it lies in the bytes.
+/// A parsed record that borrows from the batch's bytes.
 pub(super) struct RawRecord<'a> {
     pub timestamp_delta: i64,
     pub offset_delta: i32,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
-    /// All of it, its length included; and what follows its timestamp.
-    pub whole: &'a [u8],
+    /// The entire encoded record, including its length prefix.
+    pub encoded: &'a [u8],
     pub after_timestamp: &'a [u8],
     headers: &'a [u8],
     header_count: i32,
 }
 
 impl<'a> RawRecord<'a> {
-    /// Whether the next record is there to its end, or malformed however many bytes may follow.
-    pub(super) fn is_whole(mut input: &[u8]) -> bool {
-        let there = input.len();
+    /// Returns whether `input` starts with a complete record, or with one that is malformed regardless of what follows.
+    pub(super) fn is_complete(mut input: &[u8]) -> bool {
+        let available = input.len();
         match varint::take_i32(&mut input) {
             Some(length) => usize::try_from(length).map_or(true, |length| length <= input.len()),
-            None => there >= varint::I32_BYTES_MAX,
+            None => available >= varint::MAX_I32_BYTES,
         }
     }
 
-    /// Takes the next record off the front, or says what is wrong with it.
-    pub(super) fn take(input: &mut &'a [u8]) -> Result<Self, &'static str> {
-        let from = *input;
-        let length = varint::take_i32(input).ok_or("its length is cut off")?;
-        let mut body = take_bytes(input, length).ok_or("it is longer than the batch")?;
-        let (_attributes, rest) = body.split_first().ok_or("it is empty")?;
+    /// Parses the next record and advances `input`. The error describes why the record is malformed.
+    pub(super) fn parse(input: &mut &'a [u8]) -> Result<Self, &'static str> {
+        let start = *input;
+        let length = varint::take_i32(input).ok_or("the length is truncated")?;
+        let mut body = take_bytes(input, length).ok_or("the record length is out of bounds")?;
+        let (_attributes, rest) = body.split_first().ok_or("the record is empty")?;
         body = rest;
-        let whole = &from[..from.len() - input.len()];
-        let timestamp_delta = varint::take_i64(&mut body).ok_or("its timestamp is cut off")?;
+        let encoded = &start[..start.len() - input.len()];
+        let timestamp_delta = varint::take_i64(&mut body).ok_or("the timestamp is truncated")?;
         let after_timestamp = body;
-        let offset_delta = varint::take_i32(&mut body).ok_or("its offset delta is cut off")?;
-        let key = take_nullable(&mut body).ok_or("its key is longer than the record")?;
-        let value = take_nullable(&mut body).ok_or("its value is longer than the record")?;
-        let header_count = varint::take_i32(&mut body).ok_or("its header count is cut off")?;
+        let offset_delta = varint::take_i32(&mut body).ok_or("the offset delta is truncated")?;
+        let key = take_nullable(&mut body).ok_or("the key length is out of bounds")?;
+        let value = take_nullable(&mut body).ok_or("the value length is out of bounds")?;
+        let header_count = varint::take_i32(&mut body).ok_or("the header count is truncated")?;
         let headers = body;
         if header_count < 0 || header_count as usize > body.len() {
-            return Err("it cannot have that many headers");
+            return Err("invalid header count");
         }
         for _ in 0..header_count {
-            take_header(&mut body).ok_or("a header is longer than the record")?;
+            take_header(&mut body).ok_or("a header length is out of bounds")?;
         }
         if !body.is_empty() {
-            return Err("bytes follow its last field");
+            return Err("trailing bytes after the last field");
         }
-        Ok(Self { timestamp_delta, offset_delta, key, value, whole, after_timestamp, headers, header_count })
+        Ok(Self { timestamp_delta, offset_delta, key, value, encoded, after_timestamp, headers, header_count })
     }
 }
 
@@ -162,7 +160,7 @@ fn take_header<'a>(input: &mut &'a [u8]) -> Option<(&'a [u8], Option<&'a [u8]>)>
     Some((key, take_nullable(input)?))
 }
 
-/// Takes a length and as many bytes; the length -1 stands for null.
+/// Reads a length-prefixed byte string, where a length of -1 means null.
 fn take_nullable<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match varint::take_i32(input)? {
         -1 => Some(None),

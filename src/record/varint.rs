@@ -1,29 +1,29 @@
-//! Zigzag varints, the numbers inside records: small magnitudes of either sign take few bytes.
+//! Zigzag varints, as used inside records. Numbers close to zero, positive or negative, take few bytes.
 
-/// How long an int32 can be.
-pub(super) const I32_BYTES_MAX: usize = 5;
+/// The maximum encoded size of an `i32`.
+pub(super) const MAX_I32_BYTES: usize = 5;
 
-/// Takes an int32 off the front; `None` if the bytes end or do not stop where a 32-bit number must.
+/// Reads an `i32` and advances `input`. Returns `None` if the input is truncated or the value exceeds 32 bits.
 pub(super) fn take_i32(input: &mut &[u8]) -> Option<i32> {
-    let raw = take_u64(input, I32_BYTES_MAX)?;
+    let raw = take_u64(input, MAX_I32_BYTES)?;
     let raw = u32::try_from(raw).ok()?;
     Some((raw >> 1) as i32 ^ -((raw & 1) as i32))
 }
 
-/// Takes an int64 off the front.
+/// Reads an `i64` and advances `input`.
 pub(super) fn take_i64(input: &mut &[u8]) -> Option<i64> {
     let raw = take_u64(input, 10)?;
     Some((raw >> 1) as i64 ^ -((raw & 1) as i64))
 }
 
-fn take_u64(input: &mut &[u8], bytes_max: usize) -> Option<u64> {
+fn take_u64(input: &mut &[u8], max_bytes: usize) -> Option<u64> {
     let mut value = 0;
-    for place in 0..bytes_max {
+    for index in 0..max_bytes {
         let (&byte, rest) = input.split_first()?;
         *input = rest;
-        let bits = u64::from(byte & 0x7f) << (7 * place);
-        if place == 9 && byte > 1 {
-            return None; // bits beyond the 64th
+        let bits = u64::from(byte & 0x7f) << (7 * index);
+        if index == 9 && byte > 1 {
+            return None; // the value exceeds 64 bits
         }
         value |= bits;
         if byte < 0x80 {
@@ -46,7 +46,7 @@ pub(super) fn put_i64(out: &mut Vec<u8>, value: i64) {
     out.push(raw as u8);
 }
 
-/// How many bytes `put_i64` writes.
+/// Returns the number of bytes that `put_i64` writes for `value`.
 pub(super) fn size(value: i64) -> usize {
     let bits = 64 - (zigzag(value) | 1).leading_zeros() as usize;
     bits.div_ceil(7)
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_as_kafka_writes_them() {
+    fn encoding_matches_kafka() {
         for (value, bytes) in [
             (0, &[0_u8][..]),
             (-1, &[1]),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_does_not_end_or_does_not_fit_is_none() {
+    fn truncated_or_overlong_varints_are_rejected() {
         assert_eq!(take_i32(&mut &[0x80, 0x80][..]), None);
         assert_eq!(take_i32(&mut &[0xff; 6][..]), None);
         assert_eq!(take_i32(&mut &[0xff, 0xff, 0xff, 0xff, 0x1f][..]), None, "33 bits");

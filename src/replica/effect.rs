@@ -1,62 +1,61 @@
-//! What `Leader` and `Follower` ask of their caller, and the messages they exchange.
+//! The effects that `Leader` and `Follower` emit, and the messages that they exchange.
 //!
-//! The caller carries out the effects in order, under the lock it called with, except those that wait (sending,
-//! proposing).
+//! The caller executes effects in order under the lock it already holds, except those that wait (sending, proposing).
 
 use super::epochs::EpochEnd;
-use super::isr::Proposal;
-use super::{LogEnds, StreamId};
+use super::isr::IsrProposal;
+use super::{LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use crate::base::time::Millis;
 
-/// What a leader wants done.
+/// An action that the caller must perform for a `Leader`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaderEffect {
-    /// The high watermark is now here: wake who waited for it, tell the followers.
+    /// The high watermark advanced to this offset. Wake the waiting requests and notify the followers.
     HighWatermark(Offset),
-    /// Send this to the active controller and report its outcome, always: no answer in time is an outcome.
-    ProposeIsr(Proposal),
-    /// Call `tick` at this time; an earlier `WakeAt` stays valid.
+    /// Send this proposal to the active controller. Always report the outcome, even after a timeout.
+    ProposeIsr(IsrProposal),
+    /// Call `tick` at this time. An earlier `WakeAt` stays valid.
     WakeAt(Millis),
-    /// This stream does not count: tell its follower, so that it opens again.
-    RefuseStream(StreamId),
+    /// Notify the follower that this stream is invalid, so that it opens a new one.
+    RejectStream(StreamId),
 }
 
-/// What a follower wants done.
+/// An action that the caller must perform for a `Follower`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FollowerEffect {
-    /// Call `open` after this many milliseconds, as soon as there is a way to the leader.
+    /// Call `open` after this many milliseconds, once there is a connection to the leader.
     OpenAfter { ms: u64 },
-    /// Cut the log so that it ends here, then call `on_truncated`.
+    /// Truncate the log to this offset, then call `on_truncated`.
     Truncate { to: Offset },
-    /// Drop the whole log and start an empty one here, then call `on_restarted`.
+    /// Delete the whole log and start an empty one at this offset, then call `on_restarted`.
     RestartAt { log_start: Offset },
-    /// Log a warning: the `Truncate` or `RestartAt` that follows removes committed records, from `from` up to the high
-    /// watermark. Those before `diverged_at` will be copied again; the others were lost in an unclean election.
+    /// Log a warning that the next `Truncate` or `RestartAt` removes committed records, starting at `from`. Records
+    /// before `diverged_at` will be copied again; the rest were lost in an unclean election.
     WarnCommittedTruncated { from: Offset, diverged_at: Offset, high_watermark: Offset },
-    /// Tell the leader how far this log reaches; several may be sent as the last one.
+    /// Send this log's offsets to the leader. Of several pending acknowledgements, only the last needs to be sent.
     Ack(Ack),
-    /// The local high watermark is now here.
+    /// The local high watermark advanced to this offset.
     HighWatermark(Offset),
-    /// The leader's log starts here now; what lies before may be deleted.
+    /// The leader's log start advanced, so records before this offset may be deleted.
     LogStart(Offset),
-    /// This replica stopped and keeps its data: an operator must compare the logs.
-    Fault(Fault),
+    /// The replica stopped replicating and kept its data. An operator must compare the logs.
+    Fault(ReplicaFault),
 }
 
-/// Why a replica stopped.
+/// The reason why a follower stopped replicating.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Fault {
+pub enum ReplicaFault {
     #[error(
-        "leader {leader} of epoch {leader_epoch} asks to truncate to {to}, below the high watermark {high_watermark}: \
-         committed records would be lost; compare the replicas' logs before removing this one"
+        "leader {leader} (epoch {leader_epoch}) requires truncating to {to}, below the high watermark \
+         {high_watermark}, which would lose committed records; compare the replicas' logs before removing this replica"
     )]
     TruncationBelowHighWatermark { leader: NodeId, leader_epoch: LeaderEpoch, to: Offset, high_watermark: Offset },
 }
 
-/// A follower asks for a partition's data from its own log's end on.
+/// A follower's request to replicate a partition, starting at the follower's log end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Open {
+pub struct OpenRequest {
     pub stream: StreamId,
     pub leader_epoch: LeaderEpoch,
     pub log_start: Offset,
@@ -67,37 +66,37 @@ pub struct Open {
     pub flushes_while_adding: bool,
 }
 
-/// Who sends an [`Open`]: what the connection's handshake told.
+/// The sender of an [`OpenRequest`], as identified by the connection handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Opener {
+pub struct FollowerId {
     pub id: NodeId,
     pub broker_epoch: BrokerEpoch,
 }
 
-/// The leader's answer to an [`Open`].
+/// The leader's response to an [`OpenRequest`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Opened {
-    /// The follower's log is a prefix of the leader's: data follows.
+pub enum OpenResponse {
+    /// The follower's log is a prefix of the leader's, so the leader starts sending data.
     Ok { high_watermark: Offset, log_start: Offset },
-    /// The logs part no later than at the end of this epoch.
+    /// The two logs diverge at or before the end of this epoch.
     Diverged(EpochEnd),
-    /// The follower ends before the leader's log starts.
+    /// The follower's log ends before the leader's log starts.
     OutOfRange { log_start: Offset },
     /// The follower's leader epoch is older than the leader's.
     FencedLeaderEpoch,
-    /// The follower knows a later leader epoch than the leader does.
+    /// The follower's leader epoch is newer than the leader's.
     UnknownLeaderEpoch,
-    /// The broker asked does not lead this partition.
+    /// The broker that received the request does not lead this partition.
     NotLeader,
-    /// The leader does not know the follower as a replica yet, or no longer.
+    /// The follower is not a replica of this partition in the leader's metadata.
     NotReplica,
-    /// The follower's broker has registered again since.
+    /// The follower's broker has since registered with a newer broker epoch.
     StaleBrokerEpoch,
 }
 
-/// How far a follower's log reaches.
+/// A follower's acknowledgement, which reports its log offsets to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ack {
     pub stream: StreamId,
-    pub ends: LogEnds,
+    pub offsets: LogOffsets,
 }

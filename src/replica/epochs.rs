@@ -1,30 +1,27 @@
-//! What `Leader` and `Follower` must know of a log's history: above all its leader epochs. The log keeps it.
+//! The leader epoch history that `Leader` and `Follower` use to compare logs. The log maintains it.
 //!
 //! ```text
 //!   epoch      1           2     4
 //!   offset     0 ········· 10 ·· 15 ········ 21 = log end
-//!   end of:    epoch 1 is 10, of 2 and of 3 it is 15, of 4 it is 21
+//!   epoch 1 ends at 10, epochs 2 and 3 end at 15, and epoch 4 ends at 21
 //! ```
 
 use crate::base::ids::{LeaderEpoch, Offset};
 
-/// The history of a log in leader epochs.
-///
-/// It follows the records: a truncation forgets every epoch that starts at the new end or later.
+/// Read access to a log's leader epochs. Truncating the log must drop every epoch that starts at or after the new end.
 pub trait EpochLookup {
-    /// The largest epoch not above `epoch` that the log knows, and where it ends: where the next known epoch starts,
-    /// for the latest one the log's end. `None` if every known epoch is later, or none is known.
+    /// Returns the largest known epoch at or below `epoch`, if any. Its end is the next epoch's start or the log end.
     ///
-    /// Epochs without records are known too: forgetting one lets a follower that has it be told the wrong end.
+    /// Epochs without records must be included, or a follower that has such an epoch could get the wrong end offset.
     fn end_offset_for(&self, epoch: LeaderEpoch) -> Option<EpochEnd>;
 
-    /// The epoch of the log's last record, `None` for a log without records.
+    /// Returns the epoch of the log's last record, or `None` if the log is empty.
     ///
-    /// The last *record's*: a log truncated back to where its last epoch started must not claim that epoch, or it and
-    /// its leader tell each other the same two numbers for ever.
+    /// Epochs without records must be skipped. Otherwise a follower that truncated to the start of its last epoch would
+    /// repeat the same divergence exchange with its leader forever.
     fn last_epoch(&self) -> Option<LeaderEpoch>;
 
-    /// Up to where compaction may have removed records because there are later ones of their keys.
+    /// Returns the offset below which compaction may have removed superseded records.
     fn compacted_to(&self) -> Offset;
 }
 

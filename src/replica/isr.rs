@@ -1,110 +1,110 @@
-//! Who is in sync: what a leader knows of each follower, and the rules that read it.
+//! ISR membership: the leader's state for each follower, and the rules for joining and leaving the ISR.
 //!
-//! Invariants: nothing a follower said in another leader epoch, on another stream or in another registration is kept;
-//! its ends never reach past the leader's log.
+//! Acknowledgements from an earlier leader epoch, stream or broker registration are discarded. The offsets recorded for
+//! a follower never exceed the leader's log end.
 
-use super::{Durability, LogEnds, StreamId};
+use super::{Durability, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 use crate::base::time::Millis;
 
-/// How long a follower with a full disk may lag and still count as in sync: it will hardly catch up, and until it has
-/// left the ISR nothing more is committed. The description of `replica.lag.time.max.ms` names it.
-const LAG_MS_MAX_WHEN_FULL: u64 = 200;
+/// The lag limit for a follower with a full disk, which is unlikely to catch up and blocks commits until it leaves the
+/// ISR. The documentation of `replica.lag.time.max.ms` mentions this value.
+const MAX_DISK_FULL_LAG_MS: u64 = 200;
 
-/// What metadata says of one replica of a partition.
+/// The metadata for one replica of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Replica {
+pub struct ReplicaInfo {
     pub id: NodeId,
     pub in_isr: bool,
-    /// Still being added by a reassignment: does not count towards the effective min ISR.
+    /// Whether a reassignment is still adding this replica. If so, it does not count towards the effective min ISR.
     pub adding: bool,
-    pub standing: Standing,
+    pub status: BrokerStatus,
 }
 
-/// What metadata says of a broker.
+/// A broker's registration and health, according to metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Standing {
+pub struct BrokerStatus {
     pub broker_epoch: BrokerEpoch,
-    /// Neither fenced nor shutting down.
+    /// Whether the broker is neither fenced nor shutting down.
     pub active: bool,
-    /// One of its disks is full: it may be unable to append what it is sent.
-    pub full: bool,
+    /// Whether one of the broker's disks is full, in which case it may be unable to append.
+    pub disk_full: bool,
 }
 
-/// The settings that a leader acts on: of the topic, and of its own node.
+/// The topic and broker settings that control how a leader commits records and maintains the ISR.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Policy {
+pub struct IsrPolicy {
     pub min_insync_replicas: usize,
     pub durability: Durability,
     pub replica_lag_time_max_ms: u64,
 }
 
-/// A request to the controller for another ISR, to be compared with both epochs (Kafka's AlterPartition, R10).
+/// A request to change the ISR, conditional on the leader and partition epochs (Kafka's AlterPartition, R10).
 ///
-/// It must only reach a controller whose epoch is not below the one seen in metadata: an older one's refusal would
-/// stop a rightful leader (KAFKA-14154). A proposal may equal the present ISR: it then asks for nothing but a new
-/// partition epoch, which ends the doubt about earlier attempts.
+/// Send it only to a controller whose epoch is at least the one in metadata, because a stale controller's rejection
+/// would stop a valid leader (KAFKA-14154). Proposing the current ISR only bumps the partition epoch, which ensures
+/// that earlier attempts can no longer be applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Proposal {
+pub struct IsrProposal {
     pub attempt: u32,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
-    /// In ascending order; each with the registration the leader means.
+    /// The proposed members in ascending order, each with the broker epoch that the leader expects.
     pub isr: Vec<(NodeId, BrokerEpoch)>,
-    /// The members that are left out, because they are no longer in sync.
+    /// The current members to remove because they are no longer in sync.
     pub lagging: Vec<NodeId>,
-    /// Everything that is committed is on the disks of the new ISR, and so will be what is committed next.
+    /// Whether the new ISR has flushed every committed record, and will flush new records before they are committed.
     pub flushed: bool,
 }
 
-/// What became of a [`Proposal`].
+/// The result of sending an [`IsrProposal`] to the controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
-    /// The controller made it so.
+pub enum ProposalOutcome {
+    /// The controller applied the proposal.
     Accepted { partition_epoch: PartitionEpoch, isr: Vec<NodeId> },
-    /// INELIGIBLE_REPLICA and the like: this attempt was not applied and never will be.
-    Refused,
-    /// FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, UNKNOWN_TOPIC_ID…: the controller knows more; metadata will tell.
+    /// The attempt was not applied and never will be (for example, INELIGIBLE_REPLICA).
+    Rejected,
+    /// The leader's metadata is stale (FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, UNKNOWN_TOPIC_ID and similar).
     Outdated,
-    /// No answer, or none from the active controller: it may have been applied, or may yet be.
+    /// The active controller did not respond. The proposal may have been applied, or may still be.
     Unknown,
 }
 
-/// A follower as its leader sees it.
+/// The leader's state for one follower.
 #[derive(Clone, Debug)]
 pub(super) struct RemoteReplica {
     pub(super) id: NodeId,
-    pub(super) standing: Standing,
-    /// In the ISR of the latest metadata.
-    pub(super) member: bool,
+    pub(super) status: BrokerStatus,
+    /// Whether the follower is in the ISR according to the latest metadata.
+    pub(super) in_isr: bool,
     pub(super) adding: bool,
-    /// Named by a proposal whose outcome is not known yet.
+    /// Whether a proposal with an unknown outcome would add the follower to the ISR.
     pub(super) proposed: bool,
-    /// Its latest registration known here, from an Open or from metadata, whichever came first.
-    spoke_as: BrokerEpoch,
+    /// The follower's newest known broker epoch, from an open request or from metadata.
+    latest_epoch: BrokerEpoch,
     stream: Option<StreamId>,
-    /// How far it reaches; `None` until it opened in this leader epoch.
-    ends: Option<LogEnds>,
+    /// The follower's log offsets, or `None` until it opens a stream in this leader epoch.
+    offsets: Option<LogOffsets>,
     lag: LagClock,
-    /// Copied from the `Open` of its stream.
+    /// Copied from the follower's `OpenRequest`.
     pub(super) flushes_while_adding: bool,
-    /// The offset up to which it must flush before it joins the ISR. Set while it is being added and is caught up.
+    /// The offset that the follower must flush before it joins the ISR. Set while it is being added and is caught up.
     flush_target: Option<Offset>,
 }
 
 impl RemoteReplica {
-    /// A follower from which nothing was heard in this epoch; one in the ISR gets a full lag time to show up.
-    pub(super) fn new(replica: &Replica, log_end: Offset, now: Millis) -> Self {
+    /// Creates the state for a follower that has not connected in this epoch. An ISR member starts as caught up.
+    pub(super) fn new(replica: &ReplicaInfo, log_end: Offset, now: Millis) -> Self {
         Self {
             id: replica.id,
-            standing: replica.standing,
-            member: replica.in_isr,
+            status: replica.status,
+            in_isr: replica.in_isr,
             adding: replica.adding,
             proposed: false,
-            spoke_as: replica.standing.broker_epoch,
+            latest_epoch: replica.status.broker_epoch,
             stream: None,
-            ends: None,
-            lag: LagClock { caught_up_at: replica.in_isr.then_some(now), mark_end: log_end, mark_at: now },
+            offsets: None,
+            lag: LagClock { caught_up_at: replica.in_isr.then_some(now), sampled_end: log_end, sampled_at: now },
             flushes_while_adding: false,
             flush_target: None,
         }
@@ -114,95 +114,94 @@ impl RemoteReplica {
         self.stream
     }
 
-    pub(super) fn ends(&self) -> Option<LogEnds> {
-        self.ends
+    pub(super) fn offsets(&self) -> Option<LogOffsets> {
+        self.offsets
     }
 
-    /// A broker that registered again is another one: its log may have lost its tail, so what it said before is
-    /// forgotten. Returns the stream that ends with it.
-    pub(super) fn stand(&mut self, standing: Standing) -> Option<StreamId> {
-        self.standing = standing;
-        if self.spoke_as >= standing.broker_epoch {
+    /// Updates the broker's status. If the broker registered again, its log may have lost its tail, so this discards
+    /// its acknowledgements and returns the stream to close.
+    pub(super) fn update_status(&mut self, status: BrokerStatus) -> Option<StreamId> {
+        self.status = status;
+        if self.latest_epoch >= status.broker_epoch {
             return None;
         }
-        self.spoke_as = standing.broker_epoch;
-        self.ends = None;
+        self.latest_epoch = status.broker_epoch;
+        self.offsets = None;
         self.stream.take()
     }
 
-    /// Ends its older stream and forgets what it acknowledged there; returns that stream. Refuses an older registration
-    /// than one already heard or known.
+    /// Resets the follower for a new stream and returns the previous stream. Fails if `broker_epoch` is stale.
     pub(super) fn reopen_as(&mut self, broker_epoch: BrokerEpoch) -> Result<Option<StreamId>, StaleBrokerEpoch> {
-        if broker_epoch < self.standing.broker_epoch.max(self.spoke_as) {
+        if broker_epoch < self.status.broker_epoch.max(self.latest_epoch) {
             return Err(StaleBrokerEpoch);
         }
-        self.spoke_as = broker_epoch;
+        self.latest_epoch = broker_epoch;
         let displaced = self.stream;
-        self.forget();
+        self.reset();
         Ok(displaced)
     }
 
-    /// Its log matches ours up to its end.
-    pub(super) fn open(&mut self, stream: StreamId, ends: LogEnds, log_end: Offset, now: Millis) {
+    /// Records a new stream from a follower whose log is a prefix of the leader's.
+    pub(super) fn open(&mut self, stream: StreamId, offsets: LogOffsets, log_end: Offset, now: Millis) {
         self.stream = Some(stream);
-        self.ends = Some(ends);
-        self.lag.advance(ends.end, log_end, now);
+        self.offsets = Some(offsets);
+        self.lag.advance(offsets.end, log_end, now);
         self.flush_target = None;
     }
 
-    /// The stream ended; what was acknowledged on it stays true until its broker registers anew.
+    /// Closes the stream. Its acknowledgements stay valid until the broker registers again.
     pub(super) fn close(&mut self) {
         self.stream = None;
     }
 
-    /// Forgets its stream and all that it has acknowledged.
-    pub(super) fn forget(&mut self) {
+    /// Discards the follower's stream and acknowledged offsets.
+    pub(super) fn reset(&mut self) {
         self.stream = None;
-        self.ends = None;
+        self.offsets = None;
     }
 
-    /// R6: only the stream opened in this epoch, in this registration, says anything about this epoch's log.
-    pub(super) fn speaks_on(&self, stream: StreamId) -> bool {
+    /// Returns whether `stream` is the follower's current stream, the only one whose acknowledgements count (R6).
+    pub(super) fn owns_stream(&self, stream: StreamId) -> bool {
         self.stream == Some(stream)
     }
 
-    /// It is caught up by what counts for the high watermark: or one whose flushes hang would hold that back for ever.
-    pub(super) fn advance(&mut self, ends: LogEnds, log_end: Offset, now: Millis, policy: &Policy) {
-        let ends = self.ends.map_or(ends, |before| before.later(ends));
-        self.ends = Some(ends);
-        self.lag.advance(policy.durability.counted(ends.end, ends.flushed_end), log_end, now);
+    /// Records an acknowledgement. Lag uses the durable end, so that a hung flush cannot block commits forever.
+    pub(super) fn advance(&mut self, offsets: LogOffsets, log_end: Offset, now: Millis, policy: &IsrPolicy) {
+        let offsets = self.offsets.map_or(offsets, |before| before.merge(offsets));
+        self.offsets = Some(offsets);
+        self.lag.advance(policy.durability.durable_end(offsets.end, offsets.flushed_end), log_end, now);
     }
 
-    /// The leader's log is about to grow, or its policy to change: a follower that has all was in sync until now.
-    pub(super) fn before_change(&mut self, log_end: Offset, now: Millis, policy: &Policy) {
-        if self.has(log_end, policy) {
+    /// Marks a follower that has the whole log as caught up now. Call this before the log grows or the policy changes.
+    pub(super) fn refresh_caught_up(&mut self, log_end: Offset, now: Millis, policy: &IsrPolicy) {
+        if self.has_reached(log_end, policy) {
             self.lag.caught_up_at = Some(now);
         }
     }
 
-    /// R7: members and proposed members count, and so do those about to join. Without the last, an ISR of the leader
-    /// alone would commit every record at once, and a follower could never reach the high watermark under load.
-    pub(super) fn holds_high_watermark(&self, log_end: Offset, now: Millis, policy: &Policy) -> bool {
-        self.member || self.proposed || (self.is_live() && self.in_sync(log_end, now, policy))
+    /// Returns whether commits wait for this follower: an ISR member, a proposed member or one about to join (R7).
+    /// Without the last case, a lone leader would commit at once, and no follower could catch up under load.
+    pub(super) fn holds_high_watermark(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
+        self.in_isr || self.proposed || (self.is_live() && self.in_sync(log_end, now, policy))
     }
 
-    /// How much of its log counts for the high watermark; `None` if it has not opened in this leader epoch.
-    pub(super) fn counted(&self, policy: &Policy) -> Option<Offset> {
-        self.ends.map(|ends| policy.durability.counted(ends.end, ends.flushed_end))
+    /// Returns the follower's end for high watermark purposes, or `None` if it has not connected in this epoch.
+    pub(super) fn acked_end(&self, policy: &IsrPolicy) -> Option<Offset> {
+        self.offsets.map(|offsets| policy.durability.durable_end(offsets.end, offsets.flushed_end))
     }
 
-    /// R8: it has all that was committed, and all that the leader started with: a leader's first high watermark may be
-    /// below what an earlier leader committed, but its log never is.
-    pub(super) fn may_join(&self, must_have: Offset, log_end: Offset, now: Millis, policy: &Policy) -> bool {
-        self.is_live() && self.counted(policy).is_some_and(|end| end >= must_have) && self.in_sync(log_end, now, policy)
+    /// Returns whether the follower is live, in sync and has reached `min_end` (R8). `min_end` must cover the start of
+    /// the leader epoch, because a new leader's high watermark may be below what an earlier leader committed.
+    pub(super) fn may_join(&self, min_end: Offset, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
+        self.is_live() && self.acked_end(policy).is_some_and(|end| end >= min_end) && self.in_sync(log_end, now, policy)
     }
 
-    /// R8: fixes the offset that a replica being added must flush, at the moment it catches up.
+    /// Sets the offset that a replica being added must flush, at the moment it catches up (R8).
     ///
-    /// Its joining the ISR completes the reassignment and deletes the old replica, so the copy must be durable first.
-    /// The target does not follow the high watermark, or a flush could never reach it under load.
-    pub(super) fn update_flush_target(&mut self, committed: Offset, log_end: Offset, now: Millis, policy: &Policy) {
-        let must_flush = self.adding && !self.member && self.flushes_while_adding;
+    /// Joining the ISR completes the reassignment and deletes the old replica, so the copy must be durable first. The
+    /// target does not follow the high watermark, or a flush could never reach it under load.
+    pub(super) fn update_flush_target(&mut self, committed: Offset, log_end: Offset, now: Millis, policy: &IsrPolicy) {
+        let must_flush = self.adding && !self.in_isr && self.flushes_while_adding;
         let is_due = must_flush && self.may_join(committed, log_end, now, policy);
         self.flush_target = is_due.then(|| self.flush_target.unwrap_or(committed));
     }
@@ -211,65 +210,65 @@ impl RemoteReplica {
         self.flush_target.is_none_or(|target| self.has_flushed(target))
     }
 
-    /// It has the whole log, or was caught up within `replica.lag.time.max.ms` (R9 of the rules in `replica/mod.rs`).
-    pub(super) fn in_sync(&self, log_end: Offset, now: Millis, policy: &Policy) -> bool {
-        let late = |at: Millis| now.ms_since(at) > self.lag_ms_max(policy);
-        self.has(log_end, policy) || self.lag.caught_up_at.is_some_and(|at| !late(at))
+    /// Returns whether the follower has the whole log or was caught up within `replica.lag.time.max.ms` (R9).
+    pub(super) fn in_sync(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
+        let is_expired = |at: Millis| now.ms_since(at) > self.max_lag_ms(policy);
+        self.has_reached(log_end, policy) || self.lag.caught_up_at.is_some_and(|at| !is_expired(at))
     }
 
-    /// When it stops being in sync if nothing more is heard; `None` if it is level with the log, or never was.
-    pub(super) fn falls_out_at(&self, log_end: Offset, policy: &Policy) -> Option<Millis> {
-        if self.has(log_end, policy) {
+    /// Returns when the follower's lag limit expires, or `None` if it has the whole log or has never caught up.
+    pub(super) fn lag_deadline(&self, log_end: Offset, policy: &IsrPolicy) -> Option<Millis> {
+        if self.has_reached(log_end, policy) {
             return None;
         }
-        self.lag.caught_up_at.map(|at| at.plus(self.lag_ms_max(policy) + 1))
+        self.lag.caught_up_at.map(|at| at.plus(self.max_lag_ms(policy) + 1))
     }
 
-    fn lag_ms_max(&self, policy: &Policy) -> u64 {
-        let most = if self.standing.full { LAG_MS_MAX_WHEN_FULL } else { u64::MAX };
-        policy.replica_lag_time_max_ms.min(most)
+    fn max_lag_ms(&self, policy: &IsrPolicy) -> u64 {
+        let limit = if self.status.disk_full { MAX_DISK_FULL_LAG_MS } else { u64::MAX };
+        policy.replica_lag_time_max_ms.min(limit)
     }
 
-    /// Has a stream of the registration that metadata knows (KIP-903), and that registration is active.
+    /// Returns whether the broker is active and has a stream under the broker epoch in metadata (KIP-903).
     pub(super) fn is_live(&self) -> bool {
-        self.standing.active && self.stream.is_some() && self.spoke_as == self.standing.broker_epoch
+        self.status.active && self.stream.is_some() && self.latest_epoch == self.status.broker_epoch
     }
 
-    /// Whether it has everything before this offset on its disk.
+    /// Returns whether the follower has flushed everything before `offset`.
     pub(super) fn has_flushed(&self, offset: Offset) -> bool {
-        self.ends.is_some_and(|ends| ends.flushed_end >= offset)
+        self.offsets.is_some_and(|offsets| offsets.flushed_end >= offset)
     }
 
-    fn has(&self, offset: Offset, policy: &Policy) -> bool {
-        self.counted(policy).is_some_and(|end| end >= offset)
+    fn has_reached(&self, offset: Offset, policy: &IsrPolicy) -> bool {
+        self.acked_end(policy).is_some_and(|end| end >= offset)
     }
 }
 
-/// The broker behind a stream has registered again since.
+/// The error for an open request from a broker that has since registered again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct StaleBrokerEpoch;
 
-/// R9's clock: when was the follower last known to have all that the leader had at that time.
+/// The last time at which a follower is known to have had the leader's whole log (R9).
 ///
-/// Under load its end is never the log's end at the moment an acknowledgement is read. So the leader marks its own end
-/// from time to time; when the mark is acknowledged, the follower was caught up as of when it was made.
+/// Under load, acknowledgements always trail the log end. The leader therefore samples its log end from time to time.
+/// Once the follower acknowledges a sampled offset, it counts as caught up at the time of that sample.
 #[derive(Clone, Copy, Debug)]
 struct LagClock {
     caught_up_at: Option<Millis>,
-    mark_end: Offset,
-    mark_at: Millis,
+    sampled_end: Offset,
+    sampled_at: Millis,
 }
 
 impl LagClock {
     fn advance(&mut self, end: Offset, log_end: Offset, now: Millis) {
         if end >= log_end {
             self.caught_up_at = Some(now);
-        } else if end >= self.mark_end {
-            self.caught_up_at = self.caught_up_at.max(Some(self.mark_at));
+        } else if end >= self.sampled_end {
+            self.caught_up_at = self.caught_up_at.max(Some(self.sampled_at));
         } else {
             return;
         }
-        self.mark_end = log_end;
-        self.mark_at = now;
+        self.sampled_end = log_end;
+        self.sampled_at = now;
     }
 }

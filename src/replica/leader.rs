@@ -1,50 +1,47 @@
-//! The leader's state machine: when a record is committed, who is in sync, which streams are valid.
+//! The leader state machine. It decides when records are committed, manages the ISR and validates follower streams.
 //!
 //! ```text
 //!   proposing an ISR:
-//!     Idle ──propose──▶ InFlight ──accepted─────────▶ Idle
-//!      ▲                       ├───refused, unknown──▶ Resting ──its time is over──▶ Idle
-//!      │                       └───outdated──────────▶ Stopped
-//!      └──── from anywhere, when metadata tells of a later partition epoch
+//!     Idle ──propose──▶ InFlight ──accepted──────────▶ Idle
+//!      ▲                       ├───rejected, unknown──▶ Backoff ──backoff elapsed──▶ Idle
+//!      │                       └───outdated───────────▶ Stopped
+//!      └──── from any state, when metadata has a newer partition epoch
 //! ```
 //!
-//! Invariants: the high watermark only rises within one `Leader`; it is never above the end of a member of the maximal
-//! ISR that this leader heard; one proposal is in flight at a time; a replica named by a proposal without a known
-//! outcome counts as a member until the partition epoch moves.
-//!
-//! Absent on purpose: waiting requests (`waiters.rs`), sequences (`producers.rs`), sending records to followers
-//! (`replication`).
+//! Within one `Leader`, the high watermark only increases, and never passes the reported end of a member of the maximal
+//! ISR. At most one proposal is in flight. A replica named in a proposal with an unknown outcome counts as a member
+//! until the partition epoch changes. Records are sent to followers by `replication`.
 
 use std::mem;
 
-use super::effect::{Ack, LeaderEffect, Open, Opened, Opener};
+use super::effect::{Ack, FollowerId, LeaderEffect, OpenRequest, OpenResponse};
 use super::epochs::{EpochEnd, EpochLookup};
 use super::follower::Follower;
-use super::isr::{Outcome, Policy, Proposal, RemoteReplica, Replica, Standing};
-use super::{Durability, LogEnds, StreamId};
+use super::isr::{BrokerStatus, IsrPolicy, IsrProposal, ProposalOutcome, RemoteReplica, ReplicaInfo};
+use super::{Durability, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 
-/// The list a leader's effects are pushed on; the caller owns and reuses it.
+/// The output buffer for a leader's effects. The caller owns and reuses it.
 pub type LeaderEffects = Vec<LeaderEffect>;
 
-/// Pause after a proposal that was refused, or whose outcome is unknown, before the next one is built.
-const PROPOSAL_REST_MS: u64 = 100;
+/// The delay before the next ISR proposal, after one was rejected or its outcome is unknown.
+const PROPOSAL_BACKOFF_MS: u64 = 100;
 
-/// What metadata says of a partition.
+/// The partition metadata that a leader needs: the epochs and the replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Assignment {
+pub struct LeaderAssignment {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
-    /// All replicas, the leader among them.
-    pub replicas: Vec<Replica>,
-    /// The topic's durability is `fsync`, and metadata does not say yet that the ISR has everything that is committed
-    /// on its disks: some of it may have been committed before that was promised. The controller waits to hear of it.
+    /// All replicas, including the leader.
+    pub replicas: Vec<ReplicaInfo>,
+    /// Whether the controller is waiting for confirmation that the ISR has flushed every committed record. Set if the
+    /// topic's durability is `fsync` and some records may have been committed before that setting took effect.
     pub awaits_flush: bool,
 }
 
-/// What a producer waits for; Kafka's `acks` 0, 1 and -1.
+/// The acknowledgement level of a produce request: Kafka's `acks` 0, 1 and -1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Acks {
     None,
@@ -52,7 +49,7 @@ pub enum Acks {
     All,
 }
 
-/// NOT_ENOUGH_REPLICAS: an append with `acks=all` could not be acknowledged as things stand.
+/// NOT_ENOUGH_REPLICAS: the ISR is too small to accept an append with `acks=all`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("in-sync replicas: {in_sync}, required by min.insync.replicas: {required}")]
 pub struct NotEnoughReplicas {
@@ -60,9 +57,9 @@ pub struct NotEnoughReplicas {
     pub required: usize,
 }
 
-/// OFFSET_NOT_AVAILABLE: the leader is new and does not know yet how much is committed (KIP-207).
+/// OFFSET_NOT_AVAILABLE: a new leader does not know the latest committed offset yet (KIP-207).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the leader took over at {epoch_start} and knows only {high_watermark} to be committed")]
+#[error("the new leader's high watermark {high_watermark} has not reached its epoch start offset {epoch_start}")]
 pub struct OffsetNotAvailable {
     pub high_watermark: Offset,
     pub epoch_start: Offset,
@@ -75,76 +72,76 @@ pub struct Leader {
     my_broker_epoch: BrokerEpoch,
     leader_epoch: LeaderEpoch,
     partition_epoch: PartitionEpoch,
-    adding_me: bool,
+    self_adding: bool,
     awaits_flush: bool,
-    policy: Policy,
-    log: LogEnds,
-    /// Where the log ended when this epoch began.
+    policy: IsrPolicy,
+    log: LogOffsets,
+    /// The log end offset when this leader epoch began.
     epoch_start: Offset,
     high_watermark: Offset,
-    /// Few, in ascending order of id.
+    /// The followers, sorted by id.
     followers: Vec<RemoteReplica>,
-    proposing: Proposing,
+    proposal_state: ProposalState,
     attempt: u32,
-    /// An attempt at this partition epoch got no answer and may still be applied.
+    /// Whether a proposal at this partition epoch got no response and may still be applied.
     in_doubt: bool,
     wake_at: Option<Millis>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Proposing {
+enum ProposalState {
     Idle,
     InFlight,
-    Resting {
+    Backoff {
         until: Millis,
     },
-    /// R10: the controller knows more than we do; retrying would only repeat the answer.
+    /// The controller has newer metadata, so a retry would be rejected again (R10).
     Stopped,
 }
 
 impl Leader {
-    /// Takes over with the log as it is. The high watermark starts at the last one known (R14); the caller has put
-    /// `(leader epoch, log end)` into the epoch cache and rebuilt the producers' sequences before.
+    /// Creates a leader that starts at the replica's last known high watermark (R14). The caller must first add
+    /// `(leader epoch, log end)` to the epoch cache and rebuild the producer state.
     pub(super) fn new(
         replica: Follower,
         me: NodeId,
-        assignment: &Assignment,
-        policy: Policy,
+        assignment: &LeaderAssignment,
+        policy: IsrPolicy,
         now: Millis,
         effects: &mut LeaderEffects,
     ) -> Self {
         let (log, high_watermark) = (replica.log(), replica.high_watermark());
-        let mine = assignment.replica(me);
-        assert!(mine.in_isr, "broker {me} was made leader without being in the ISR");
+        let local = assignment.replica(me);
+        assert!(local.in_isr, "broker {me} was made leader without being in the ISR");
         let mut leader = Self {
             me,
-            my_broker_epoch: mine.standing.broker_epoch,
+            my_broker_epoch: local.status.broker_epoch,
             leader_epoch: assignment.leader_epoch,
             partition_epoch: assignment.partition_epoch,
-            adding_me: mine.adding,
+            self_adding: local.adding,
             awaits_flush: assignment.awaits_flush,
             policy,
             log,
             epoch_start: log.end,
             high_watermark,
-            followers: assignment.others(me).map(|replica| RemoteReplica::new(replica, log.end, now)).collect(),
-            proposing: Proposing::Idle,
+            followers: assignment.followers(me).map(|replica| RemoteReplica::new(replica, log.end, now)).collect(),
+            proposal_state: ProposalState::Idle,
             attempt: 0,
             in_doubt: false,
             wake_at: None,
         };
         leader.followers.sort_by_key(|follower| follower.id);
-        leader.review(now, effects);
+        leader.reevaluate(now, effects);
         leader
     }
 
-    /// Another broker leads now, or this one in another epoch. What becomes of the producers that wait, the caller
-    /// decides (`partition/role.rs`): the next leader may still commit what they wrote.
+    /// Converts this leader into a follower when its epoch ends. The caller handles waiting produce requests
+    /// (`partition/role.rs`), because the next leader may still commit their records.
     pub fn resign(self) -> Follower {
         Follower::after_leading(self.log, self.high_watermark, self.leader_epoch)
     }
 
-    /// Whether a batch may be taken at all.
+    /// Checks that the ISR is large enough for an append with the given `acks`.
     pub fn may_append(&self, acks: Acks) -> Result<(), NotEnoughReplicas> {
         if acks == Acks::All && !self.has_enough_replicas() {
             return Err(NotEnoughReplicas { in_sync: self.isr_len(), required: self.effective_min_isr() });
@@ -152,208 +149,203 @@ impl Leader {
         Ok(())
     }
 
-    /// The log was written up to `end`.
+    /// Records that the log was written up to `end`.
     pub fn on_appended(&mut self, end: Offset, now: Millis, effects: &mut LeaderEffects) {
         assert!(end >= self.log.end, "an append moved the log end from {} back to {end}", self.log.end);
         for follower in &mut self.followers {
-            follower.before_change(self.log.end, now, &self.policy);
+            follower.refresh_caught_up(self.log.end, now, &self.policy);
         }
         self.log.end = end;
-        self.review(now, effects);
+        self.reevaluate(now, effects);
     }
 
-    /// The log is on disk up to `flushed_end`.
+    /// Records that the log was flushed up to `flushed_end`.
     pub fn on_flushed(&mut self, flushed_end: Offset, now: Millis, effects: &mut LeaderEffects) {
         assert!(flushed_end <= self.log.end, "flushed to {flushed_end}, past the log end {}", self.log.end);
         self.log.flushed_end = self.log.flushed_end.max(flushed_end);
-        self.review(now, effects);
+        self.reevaluate(now, effects);
     }
 
-    /// Retention or DeleteRecords moved the log's start.
+    /// Records that retention or DeleteRecords advanced the log start.
     pub fn on_log_start(&mut self, log_start: Offset) {
-        assert!(log_start <= self.high_watermark, "the log cannot start at {log_start}, past the high watermark");
+        assert!(log_start <= self.high_watermark, "log start {log_start} is past the high watermark");
         self.log.log_start = self.log.log_start.max(log_start);
     }
 
-    /// A follower opens the partition. Unless it is refused, its older stream ends here.
+    /// Handles a follower's open request. A request with valid epochs closes the follower's previous stream.
     pub fn on_open(
         &mut self,
-        from: Opener,
-        open: &Open,
+        from: FollowerId,
+        request: &OpenRequest,
         epochs: &dyn EpochLookup,
         now: Millis,
         effects: &mut LeaderEffects,
-    ) -> Opened {
-        // R1: both must be in the same leader epoch, or another leader may change a log after the two were compared.
-        if open.leader_epoch < self.leader_epoch {
-            return Opened::FencedLeaderEpoch;
+    ) -> OpenResponse {
+        // R1: the leader epochs must match, or another leader could change a log after the two were compared.
+        if request.leader_epoch < self.leader_epoch {
+            return OpenResponse::FencedLeaderEpoch;
         }
-        if open.leader_epoch > self.leader_epoch {
-            return Opened::UnknownLeaderEpoch;
+        if request.leader_epoch > self.leader_epoch {
+            return OpenResponse::UnknownLeaderEpoch;
         }
         let Some(follower) = self.followers.iter_mut().find(|follower| follower.id == from.id) else {
-            return Opened::NotReplica;
+            return OpenResponse::NotReplica;
         };
-        let Ok(displaced) = follower.reopen_as(from.broker_epoch) else { return Opened::StaleBrokerEpoch };
-        // This Open may be late, from a connection already given up: then the follower must open its newer stream
-        // again.
-        effects.extend(displaced.map(LeaderEffect::RefuseStream));
-        if open.log_end < self.log.log_start {
-            return Opened::OutOfRange { log_start: self.log.log_start };
+        let Ok(displaced) = follower.reopen_as(from.broker_epoch) else { return OpenResponse::StaleBrokerEpoch };
+        // This request may be a late one from an abandoned connection. The follower must then reopen its newer stream.
+        effects.extend(displaced.map(LeaderEffect::RejectStream));
+        if request.log_end < self.log.log_start {
+            return OpenResponse::OutOfRange { log_start: self.log.log_start };
         }
-        if let Some(divergence) = divergence(open, self.log, epochs) {
-            return Opened::Diverged(divergence);
+        if let Some(divergence) = find_divergence(request, self.log, epochs) {
+            return OpenResponse::Diverged(divergence);
         }
-        // The first acknowledgement will say how much is flushed.
-        let ends = LogEnds { log_start: open.log_start, end: open.log_end, flushed_end: open.log_start };
-        follower.open(open.stream, ends, self.log.end, now);
-        follower.flushes_while_adding = open.flushes_while_adding;
-        self.review(now, effects);
-        Opened::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start }
+        // The first acknowledgement will report the flushed offset.
+        let offsets = LogOffsets { log_start: request.log_start, end: request.log_end, flushed_end: request.log_start };
+        follower.open(request.stream, offsets, self.log.end, now);
+        follower.flushes_while_adding = request.flushes_while_adding;
+        self.reevaluate(now, effects);
+        OpenResponse::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start }
     }
 
-    /// A follower tells how far its log reaches.
+    /// Handles a follower's acknowledgement of its log offsets.
     pub fn on_ack(&mut self, from: NodeId, ack: &Ack, now: Millis, effects: &mut LeaderEffects) {
         let log_end = self.log.end;
         let Some(follower) = self.followers.iter_mut().find(|follower| follower.id == from) else {
-            return effects.push(LeaderEffect::RefuseStream(ack.stream));
+            return effects.push(LeaderEffect::RejectStream(ack.stream));
         };
-        if !follower.speaks_on(ack.stream) && !Mutant::AckOfOldStream.lives() {
-            return effects.push(LeaderEffect::RefuseStream(ack.stream)); // R6
+        if !follower.owns_stream(ack.stream) && !Mutant::AckOfOldStream.is_enabled() {
+            return effects.push(LeaderEffect::RejectStream(ack.stream)); // R6
         }
-        if ack.ends.end > log_end {
-            follower.forget(); // it has what we never sent: compare logs again
-            return effects.push(LeaderEffect::RefuseStream(ack.stream));
+        if ack.offsets.end > log_end {
+            follower.reset(); // the follower is ahead of the leader, so the logs must be compared again
+            return effects.push(LeaderEffect::RejectStream(ack.stream));
         }
-        follower.advance(ack.ends, log_end, now, &self.policy);
-        self.review(now, effects);
+        follower.advance(ack.offsets, log_end, now, &self.policy);
+        self.reevaluate(now, effects);
     }
 
-    /// The connection under a stream ended, or its follower closed it.
+    /// Handles a stream that was closed by its follower or lost its connection.
     pub fn on_stream_closed(&mut self, stream: StreamId, now: Millis, effects: &mut LeaderEffects) {
-        if let Some(follower) = self.followers.iter_mut().find(|follower| follower.speaks_on(stream)) {
+        if let Some(follower) = self.followers.iter_mut().find(|follower| follower.owns_stream(stream)) {
             follower.close();
-            self.review(now, effects);
+            self.reevaluate(now, effects);
         }
     }
 
-    /// Metadata has changed the partition without changing its leader or leader epoch (R11), or the topic's settings:
-    /// streams go on.
+    /// Applies a change to the partition or its topic settings within the same leader epoch. Streams stay open (R11).
     ///
-    /// Both are of one moment. A leader that knew of a smaller ISR before it knew of a larger min ISR would commit
-    /// alone, while the controller counts on whoever has left the ISR (R7).
+    /// `assignment` and `policy` must come from the same metadata version. A leader that saw a smaller ISR before a
+    /// larger min ISR would commit alone, while the controller still treats the removed replicas as electable (R7).
     pub fn on_partition_changed(
         &mut self,
-        assignment: &Assignment,
-        policy: Policy,
+        assignment: &LeaderAssignment,
+        policy: IsrPolicy,
         now: Millis,
         effects: &mut LeaderEffects,
     ) {
         assert!(
             assignment.leader_epoch == self.leader_epoch,
-            "leader epoch {} is another leadership than {}: resign first",
+            "leader epoch {} differs from the current epoch {}; call `resign` first",
             assignment.leader_epoch,
             self.leader_epoch
         );
-        self.followers.iter_mut().for_each(|follower| follower.before_change(self.log.end, now, &self.policy));
+        self.followers.iter_mut().for_each(|follower| follower.refresh_caught_up(self.log.end, now, &self.policy));
         self.policy = policy;
         if assignment.partition_epoch < self.partition_epoch {
-            return self.review(now, effects); // the answer to a proposal has already told of a later epoch
+            return self.reevaluate(now, effects); // a proposal's response already carried a newer epoch
         }
-        let mut known = mem::take(&mut self.followers);
-        for replica in assignment.others(self.me) {
-            let place = known.iter().position(|follower| follower.id == replica.id);
-            let mut follower = match place {
-                Some(place) => known.swap_remove(place),
+        let mut previous = mem::take(&mut self.followers);
+        for replica in assignment.followers(self.me) {
+            let index = previous.iter().position(|follower| follower.id == replica.id);
+            let mut follower = match index {
+                Some(index) => previous.swap_remove(index),
                 None => RemoteReplica::new(replica, self.log.end, now),
             };
-            follower.member = replica.in_isr;
+            follower.in_isr = replica.in_isr;
             follower.adding = replica.adding;
-            effects.extend(follower.stand(replica.standing).map(LeaderEffect::RefuseStream));
+            effects.extend(follower.update_status(replica.status).map(LeaderEffect::RejectStream));
             self.followers.push(follower);
         }
         self.followers.sort_by_key(|follower| follower.id);
-        effects.extend(known.iter().filter_map(RemoteReplica::stream).map(LeaderEffect::RefuseStream));
-        self.adding_me = assignment.replica(self.me).adding;
+        effects.extend(previous.iter().filter_map(RemoteReplica::stream).map(LeaderEffect::RejectStream));
+        self.self_adding = assignment.replica(self.me).adding;
         self.awaits_flush = assignment.awaits_flush;
-        self.settle_at(assignment.partition_epoch);
-        self.review(now, effects);
+        self.advance_partition_epoch(assignment.partition_epoch);
+        self.reevaluate(now, effects);
     }
 
-    /// Metadata tells something new of a broker: registered again, fenced, unfenced, shutting down.
-    pub fn on_broker_changed(&mut self, id: NodeId, standing: Standing, now: Millis, effects: &mut LeaderEffects) {
+    /// Applies a change in a broker's status, such as a new registration, fencing, unfencing or shutdown.
+    pub fn on_broker_changed(&mut self, id: NodeId, status: BrokerStatus, now: Millis, effects: &mut LeaderEffects) {
         if id == self.me {
-            self.my_broker_epoch = standing.broker_epoch;
+            self.my_broker_epoch = status.broker_epoch;
         }
         if let Some(follower) = self.followers.iter_mut().find(|follower| follower.id == id) {
-            effects.extend(follower.stand(standing).map(LeaderEffect::RefuseStream));
+            effects.extend(follower.update_status(status).map(LeaderEffect::RejectStream));
         }
-        self.review(now, effects);
+        self.reevaluate(now, effects);
     }
 
-    /// What became of a proposal. To be told once this leader has been told the metadata in which it was decided, as
-    /// `on_partition_changed` explains.
-    ///
-    /// A late answer to an earlier attempt only counts if it tells of a later partition epoch; one to a proposal of an
-    /// earlier leader epoch is ignored.
+    /// Handles a proposal's outcome. Call this only after applying the metadata in which it was decided (see
+    /// `on_partition_changed`). Proposals from an earlier leader epoch are ignored, and so are late responses to
+    /// earlier attempts unless they carry a newer partition epoch.
     pub fn on_proposal_outcome(
         &mut self,
-        proposal: &Proposal,
-        outcome: Outcome,
+        proposal: &IsrProposal,
+        outcome: ProposalOutcome,
         now: Millis,
         effects: &mut LeaderEffects,
     ) {
         if proposal.leader_epoch != self.leader_epoch {
             return;
         }
-        let expected = proposal.attempt == self.attempt && self.proposing == Proposing::InFlight;
+        let expected = proposal.attempt == self.attempt && self.proposal_state == ProposalState::InFlight;
         match outcome {
-            Outcome::Accepted { partition_epoch, isr } if partition_epoch > self.partition_epoch => {
+            ProposalOutcome::Accepted { partition_epoch, isr } if partition_epoch > self.partition_epoch => {
                 for follower in &mut self.followers {
-                    follower.member = isr.contains(&follower.id);
+                    follower.in_isr = isr.contains(&follower.id);
                 }
                 self.awaits_flush &= !proposal.flushed;
-                self.settle_at(partition_epoch);
+                self.advance_partition_epoch(partition_epoch);
             }
             _ if !expected => return,
-            Outcome::Outdated => self.proposing = Proposing::Stopped,
-            Outcome::Accepted { .. } => self.rest(now),
-            Outcome::Refused => {
-                // Replicas named by an earlier attempt without an answer may yet become members, although this one was
-                // refused.
-                self.forget_proposed_unless(self.in_doubt);
-                self.rest(now);
+            ProposalOutcome::Outdated => self.proposal_state = ProposalState::Stopped,
+            ProposalOutcome::Accepted { .. } => self.back_off(now),
+            ProposalOutcome::Rejected => {
+                // An earlier attempt that got no response may still add the replicas it named.
+                self.clear_proposed_unless(self.in_doubt);
+                self.back_off(now);
             }
-            Outcome::Unknown => {
+            ProposalOutcome::Unknown => {
                 self.in_doubt = true;
-                self.rest(now);
+                self.back_off(now);
             }
         }
-        self.review(now, effects);
+        self.reevaluate(now, effects);
     }
 
-    /// The time of a `WakeAt` has come.
+    /// Handles the timer requested by `WakeAt`.
     pub fn tick(&mut self, now: Millis, effects: &mut LeaderEffects) {
         if self.wake_at.is_some_and(|at| at <= now) {
             self.wake_at = None;
         }
-        self.review(now, effects);
+        self.reevaluate(now, effects);
     }
 
-    /// Whether nobody is connected who may have been elected without this leader knowing: another member of the ISR, or
-    /// if there is none, a replica of the ELR. This leader does not know who is in the ELR, only that nobody is while
-    /// the ISR is as large as min ISR.
-    pub fn is_cut_off(&self) -> bool {
+    /// Returns whether this leader has lost contact with every replica that could replace it, if there are any. Those
+    /// are the other ISR members or, failing that, the ELR. The leader does not know the ELR, so it assumes that any
+    /// follower may be in it while the ISR is below min ISR.
+    pub fn is_isolated(&self) -> bool {
         let is_alone = self.isr_len() == 1;
         let may_be_in_elr = is_alone && self.effective_min_isr() > 1;
-        let mut candidates = self.followers.iter().filter(|follower| follower.member || may_be_in_elr).peekable();
+        let mut candidates = self.followers.iter().filter(|follower| follower.in_isr || may_be_in_elr).peekable();
         candidates.peek().is_some() && !candidates.any(RemoteReplica::is_live)
     }
 
-    /// Whether who speaks on this stream copies for a reassignment, and nothing waits for it yet.
+    /// Returns whether a reassignment is adding the follower on `stream` and commits do not wait for it yet.
     pub fn is_being_added(&self, stream: StreamId, now: Millis) -> bool {
-        let is_awaited = |it: &RemoteReplica| it.holds_high_watermark(self.log.end, now, &self.policy);
-        self.followers.iter().any(|it| it.speaks_on(stream) && it.adding && !is_awaited(it))
+        let is_awaited = |f: &RemoteReplica| f.holds_high_watermark(self.log.end, now, &self.policy);
+        self.followers.iter().any(|f| f.owns_stream(stream) && f.adding && !is_awaited(f))
     }
 
     pub fn leader_epoch(&self) -> LeaderEpoch {
@@ -368,25 +360,25 @@ impl Leader {
         self.high_watermark
     }
 
-    /// The committed ISR, in ascending order.
+    /// Returns the committed ISR, in ascending order.
     pub fn isr(&self) -> Vec<NodeId> {
-        let mut isr: Vec<_> = self.followers.iter().filter(|f| f.member).map(|f| f.id).chain([self.me]).collect();
+        let mut isr: Vec<_> = self.followers.iter().filter(|f| f.in_isr).map(|f| f.id).chain([self.me]).collect();
         isr.sort();
         isr
     }
 
-    /// Whether every replica is in the ISR, and so has everything below the high watermark.
+    /// Returns whether every replica is in the ISR, and so has everything below the high watermark.
     pub fn is_fully_replicated(&self) -> bool {
-        self.followers.iter().all(|follower| follower.member)
+        self.followers.iter().all(|follower| follower.in_isr)
     }
 
-    /// Whether the high watermark stands still for want of in-sync replicas.
+    /// Returns whether the ISR is too small for the high watermark to advance.
     pub fn is_under_min_isr(&self) -> bool {
         !self.has_enough_replicas()
     }
 
-    /// ListOffsets(LATEST). Before the high watermark has reached the epoch's start, an earlier leader may have told
-    /// a consumer of a later one (R14, KIP-207).
+    /// Returns the offset for ListOffsets(LATEST). Fails until the high watermark reaches the start of this epoch,
+    /// because an earlier leader may have returned a higher offset (R14, KIP-207).
     pub fn latest_offset(&self) -> Result<Offset, OffsetNotAvailable> {
         if self.high_watermark < self.epoch_start {
             return Err(OffsetNotAvailable { high_watermark: self.high_watermark, epoch_start: self.epoch_start });
@@ -394,28 +386,28 @@ impl Leader {
         Ok(self.high_watermark)
     }
 
-    /// DeleteRecords' low watermark: where the log starts on every replica that is heard.
+    /// Returns the low watermark for DeleteRecords: the lowest log start among the leader and its live followers.
     pub fn low_watermark(&self) -> Offset {
-        let heard = self.followers.iter().filter(|follower| follower.is_live()).filter_map(RemoteReplica::ends);
-        heard.map(|ends| ends.log_start).fold(self.log.log_start, Offset::min)
+        let live = self.followers.iter().filter(|follower| follower.is_live()).filter_map(RemoteReplica::offsets);
+        live.map(|offsets| offsets.log_start).fold(self.log.log_start, Offset::min)
     }
 
-    /// After every event, in this order: a new member must hold the high watermark back before it moves.
-    fn review(&mut self, now: Millis, effects: &mut LeaderEffects) {
-        self.review_isr(now, effects);
-        self.raise_high_watermark(now, effects);
-        self.arrange_wake(now, effects);
+    /// Runs after every event. The ISR is updated first, so that a new member holds back the high watermark.
+    fn reevaluate(&mut self, now: Millis, effects: &mut LeaderEffects) {
+        self.maybe_change_isr(now, effects);
+        self.advance_high_watermark(now, effects);
+        self.schedule_wake(now, effects);
     }
 
-    /// R7: only what the whole maximal ISR has is committed, and only while there are enough members.
-    fn raise_high_watermark(&mut self, now: Millis, effects: &mut LeaderEffects) {
+    /// Advances the high watermark to the offset that the whole maximal ISR has reached, if min ISR is met (R7).
+    fn advance_high_watermark(&mut self, now: Millis, effects: &mut LeaderEffects) {
         if !self.has_enough_replicas() {
             return;
         }
-        let mut committed = self.policy.durability.counted(self.log.end, self.log.flushed_end);
+        let mut committed = self.policy.durability.durable_end(self.log.end, self.log.flushed_end);
         for follower in &self.followers {
             if follower.holds_high_watermark(self.log.end, now, &self.policy) {
-                let Some(end) = follower.counted(&self.policy) else { return }; // not heard in this epoch
+                let Some(end) = follower.acked_end(&self.policy) else { return }; // no progress reported in this epoch
                 committed = committed.min(end);
             }
         }
@@ -425,86 +417,83 @@ impl Leader {
         }
     }
 
-    /// Strict min ISR (KIP-966): with fewer members nothing is committed, so the replica that left the ISR last still
-    /// has all that ever was. Replicas still being added do not count, or growing a topic from one replica would freeze
-    /// it.
+    /// Returns whether the ISR meets min ISR. Nothing is committed below it, so the last replica to leave the ISR has
+    /// every committed record (KIP-966). Replicas being added do not count, or growing a single-replica topic would
+    /// block writes.
     fn has_enough_replicas(&self) -> bool {
-        self.isr_len() >= self.effective_min_isr() || Mutant::MinIsrSkipped.lives()
+        self.isr_len() >= self.effective_min_isr() || Mutant::MinIsrSkipped.is_enabled()
     }
 
     fn effective_min_isr(&self) -> usize {
-        let mine = usize::from(!self.adding_me);
-        let settled = mine + self.followers.iter().filter(|follower| !follower.adding).count();
-        self.policy.min_insync_replicas.min(settled).max(1)
+        let local = usize::from(!self.self_adding);
+        let existing = local + self.followers.iter().filter(|follower| !follower.adding).count();
+        self.policy.min_insync_replicas.min(existing).max(1)
     }
 
     fn isr_len(&self) -> usize {
-        1 + self.followers.iter().filter(|follower| follower.member).count()
+        1 + self.followers.iter().filter(|follower| follower.in_isr).count()
     }
 
-    /// R8, R9, R10: proposes to shrink or expand the ISR (Kafka's `maybeShrinkIsr` and `maybeExpandIsr`), unless it is
-    /// as it should be or another proposal stands in the way.
-    fn review_isr(&mut self, now: Millis, effects: &mut LeaderEffects) {
-        let committed = self.committed_at_most();
+    /// Proposes an ISR change if one is needed and no other proposal blocks it (R8, R9, R10). This corresponds to
+    /// Kafka's `maybeShrinkIsr` and `maybeExpandIsr`.
+    fn maybe_change_isr(&mut self, now: Millis, effects: &mut LeaderEffects) {
+        let committed = self.max_committed();
         for follower in &mut self.followers {
             follower.update_flush_target(committed, self.log.end, now, &self.policy);
         }
-        match self.proposing {
-            Proposing::InFlight | Proposing::Stopped => return,
-            Proposing::Resting { until } if now < until => return,
-            Proposing::Resting { .. } | Proposing::Idle => self.proposing = Proposing::Idle,
+        match self.proposal_state {
+            ProposalState::InFlight | ProposalState::Stopped => return,
+            ProposalState::Backoff { until } if now < until => return,
+            ProposalState::Backoff { .. } | ProposalState::Idle => self.proposal_state = ProposalState::Idle,
         }
-        let as_it_is = |follower: &RemoteReplica| self.belongs(follower, now) == follower.member && !follower.proposed;
-        let has_flushed = self.awaits_flush && self.is_flushed(|follower| follower.member);
-        if self.followers.iter().all(as_it_is) && !has_flushed {
+        let unchanged = |f: &RemoteReplica| self.belongs(f, now) == f.in_isr && !f.proposed;
+        let has_flushed = self.awaits_flush && self.is_flushed(|follower| follower.in_isr);
+        if self.followers.iter().all(unchanged) && !has_flushed {
             return;
         }
         self.propose(now, effects);
     }
 
-    /// Whether a follower should be in the ISR.
     fn belongs(&self, follower: &RemoteReplica, now: Millis) -> bool {
-        if follower.member {
+        if follower.in_isr {
             return follower.in_sync(self.log.end, now, &self.policy);
         }
-        let must_have = match Mutant::JoinBelowEpochStart.lives() {
+        let min_end = match Mutant::JoinBelowEpochStart.is_enabled() {
             true => self.high_watermark,
-            false => self.committed_at_most(),
+            false => self.max_committed(),
         };
-        follower.may_join(must_have, self.log.end, now, &self.policy) && follower.has_reached_flush_target()
+        follower.may_join(min_end, self.log.end, now, &self.policy) && follower.has_reached_flush_target()
     }
 
-    /// Nothing that this leader does not know to be committed is so past here: an earlier one may have committed all
-    /// that this one started with.
-    fn committed_at_most(&self) -> Offset {
+    /// Returns an upper bound on the committed offset. An earlier leader may have committed up to this epoch's start.
+    fn max_committed(&self) -> Offset {
         self.high_watermark.max(self.epoch_start)
     }
 
-    /// Whether this leader and these followers have everything that may be committed on their disks, and nothing is
-    /// committed any more before it is.
-    fn is_flushed(&self, counts: impl Fn(&RemoteReplica) -> bool) -> bool {
-        let committed = self.committed_at_most();
+    /// Returns whether `fsync` is on and the leader and selected followers have flushed all that may be committed.
+    fn is_flushed(&self, filter: impl Fn(&RemoteReplica) -> bool) -> bool {
+        let committed = self.max_committed();
         self.policy.durability == Durability::Fsync
             && self.log.flushed_end >= committed
-            && self.followers.iter().filter(|follower| counts(follower)).all(|follower| follower.has_flushed(committed))
+            && self.followers.iter().filter(|f| filter(f)).all(|f| f.has_flushed(committed))
     }
 
     fn propose(&mut self, now: Millis, effects: &mut LeaderEffects) {
         let mut isr = vec![(self.me, self.my_broker_epoch)];
-        for place in 0..self.followers.len() {
-            if self.belongs(&self.followers[place], now) {
-                let follower = &mut self.followers[place];
-                follower.proposed |= !follower.member;
-                isr.push((follower.id, follower.standing.broker_epoch));
+        for index in 0..self.followers.len() {
+            if self.belongs(&self.followers[index], now) {
+                let follower = &mut self.followers[index];
+                follower.proposed |= !follower.in_isr;
+                isr.push((follower.id, follower.status.broker_epoch));
             }
         }
         isr.sort();
         let stays = |follower: &RemoteReplica| isr.iter().any(|(id, _)| *id == follower.id);
-        let lagging = self.followers.iter().filter(|it| it.member && !stays(it)).map(|it| it.id).collect();
+        let lagging = self.followers.iter().filter(|f| f.in_isr && !stays(f)).map(|f| f.id).collect();
         let flushed = self.is_flushed(stays);
         self.attempt += 1;
-        self.proposing = Proposing::InFlight;
-        effects.push(LeaderEffect::ProposeIsr(Proposal {
+        self.proposal_state = ProposalState::InFlight;
+        effects.push(LeaderEffect::ProposeIsr(IsrProposal {
             attempt: self.attempt,
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
@@ -514,38 +503,37 @@ impl Leader {
         }));
     }
 
-    /// The partition epoch is known to be at least this: every proposal made at an earlier one is settled.
-    fn settle_at(&mut self, partition_epoch: PartitionEpoch) {
+    /// Advances the partition epoch, which resolves every proposal made at an earlier one.
+    fn advance_partition_epoch(&mut self, partition_epoch: PartitionEpoch) {
         if partition_epoch > self.partition_epoch {
             self.partition_epoch = partition_epoch;
-            self.proposing = Proposing::Idle;
+            self.proposal_state = ProposalState::Idle;
             self.in_doubt = false;
-            self.forget_proposed_unless(false);
+            self.clear_proposed_unless(false);
         }
     }
 
-    fn forget_proposed_unless(&mut self, in_doubt: bool) {
+    fn clear_proposed_unless(&mut self, in_doubt: bool) {
         for follower in &mut self.followers {
             follower.proposed &= in_doubt;
         }
     }
 
-    fn rest(&mut self, now: Millis) {
-        self.proposing = Proposing::Resting { until: now.plus(PROPOSAL_REST_MS) };
+    fn back_off(&mut self, now: Millis) {
+        self.proposal_state = ProposalState::Backoff { until: now.plus(PROPOSAL_BACKOFF_MS) };
     }
 
-    /// Time matters while a follower that holds the high watermark lags, or while a proposal rests; an idle partition
-    /// has no timer.
-    fn arrange_wake(&mut self, now: Millis, effects: &mut LeaderEffects) {
-        let falls_out = |follower: &RemoteReplica| match follower.member || follower.is_live() {
-            true => follower.falls_out_at(self.log.end, &self.policy).filter(|at| *at > now),
+    /// Schedules a timer for the next lag deadline or the end of the proposal backoff. Idle partitions need none.
+    fn schedule_wake(&mut self, now: Millis, effects: &mut LeaderEffects) {
+        let lag_deadline = |follower: &RemoteReplica| match follower.in_isr || follower.is_live() {
+            true => follower.lag_deadline(self.log.end, &self.policy).filter(|at| *at > now),
             false => None,
         };
-        let rested = match self.proposing {
-            Proposing::Resting { until } => Some(until),
+        let backoff_end = match self.proposal_state {
+            ProposalState::Backoff { until } => Some(until),
             _ => None,
         };
-        let next = self.followers.iter().filter_map(falls_out).chain(rested).min();
+        let next = self.followers.iter().filter_map(lag_deadline).chain(backoff_end).min();
         let Some(next) = next else { return };
         if self.wake_at.is_none_or(|at| next < at) {
             self.wake_at = Some(next);
@@ -554,27 +542,27 @@ impl Leader {
     }
 }
 
-impl Assignment {
-    fn replica(&self, id: NodeId) -> &Replica {
+impl LeaderAssignment {
+    fn replica(&self, id: NodeId) -> &ReplicaInfo {
         let found = self.replicas.iter().find(|replica| replica.id == id);
-        found.expect("metadata makes a broker leader only of partitions it is a replica of")
+        found.expect("the leader must be one of the partition's replicas")
     }
 
-    fn others(&self, me: NodeId) -> impl Iterator<Item = &Replica> {
+    fn followers(&self, me: NodeId) -> impl Iterator<Item = &ReplicaInfo> {
         self.replicas.iter().filter(move |replica| replica.id != me)
     }
 }
 
-/// R2: where the follower's log can no longer be a prefix of ours; `None` if all of it is.
-fn divergence(open: &Open, log: LogEnds, epochs: &dyn EpochLookup) -> Option<EpochEnd> {
-    let Some(last_epoch) = open.last_epoch else {
-        // No records to compare: an empty log only must not start past our end.
+/// Returns where the follower's log diverges from the leader's, or `None` if it is a prefix (R2).
+fn find_divergence(request: &OpenRequest, log: LogOffsets, epochs: &dyn EpochLookup) -> Option<EpochEnd> {
+    let Some(last_epoch) = request.last_epoch else {
+        // An empty log has no records to compare, and only diverges if it starts past the leader's log end.
         let end = EpochEnd { epoch: LeaderEpoch(-1), end: log.end };
-        return (open.log_end > log.end).then_some(end);
+        return (request.log_end > log.end).then_some(end);
     };
-    // If all our epochs are later, what the follower has past our start is not of our history.
+    // If the leader only has later epochs, all of the follower's records past the leader's log start diverge.
     let unknown = EpochEnd { epoch: last_epoch, end: log.log_start };
     let ours = epochs.end_offset_for(last_epoch).unwrap_or(unknown);
-    let prefix = ours.epoch == last_epoch && open.log_end <= ours.end;
+    let prefix = ours.epoch == last_epoch && request.log_end <= ours.end;
     (!prefix).then_some(ours)
 }

@@ -1,74 +1,74 @@
-//! The core of one replica: when a leader may acknowledge records, and what a follower may append, cut and serve.
+//! The replication protocol: when a leader may acknowledge records, and what a follower may append or truncate.
 //!
 //! ```text
-//!   log start        last stable     high watermark          log end
-//!       │                 │                 │                   │
-//!  ░░░░░├─────────────────┼─────────────────┼───────────────────┤
-//!  gone │  read_committed │ read_uncommitted│ taken, not yet    │ next append
-//!       │  may read       │ may read        │ promised          │
+//!     log start        last stable     high watermark          log end
+//!         │                 │                 │                   │
+//!  ░░░░░░░├─────────────────┼─────────────────┼───────────────────┤
+//! deleted │  read_committed │ read_uncommitted│ appended, but not │ next append
+//!         │  may read       │ may read        │ committed         │
 //! ```
 //!
-//! * The *log end* is the offset the next record gets. The *high watermark* is how far every replica that could be
-//!   elected is known to reach: a record below it is committed, is never truncated, and is what `acks=all` waits for.
-//!   The *last stable offset* is the same, or where the first transaction begins whose end is not committed yet.
-//! * The *in-sync replicas* (ISR) are those a leader may be elected from; only the controller changes them, on the
-//!   leader's proposal, compared with the partition epoch. The *maximal ISR* is all that may be in it already: the
-//!   committed ISR, and those named by proposals whose outcome is not known yet.
-//! * A *stream* is one opening of the partition by a follower: follower and leader compare their histories once, then
-//!   the leader pushes and the follower acknowledges. Messages of an older stream are ignored.
+//! * The *log end* is the offset of the next record. The *high watermark* is the offset that every electable replica is
+//!   known to have reached. Records below it are committed, which is what `acks=all` waits for. The *last stable
+//!   offset* is the high watermark or, if lower, the start of the first transaction without a committed marker.
+//! * Leaders are elected from the *in-sync replicas* (ISR). Only the controller changes the ISR. The leader proposes
+//!   changes, which are checked against the partition epoch. The *maximal ISR* is the committed ISR plus the replicas
+//!   named in proposals whose outcome is still unknown.
+//! * A follower replicates over a *stream*. It sends an `OpenRequest`, the two logs are compared once, and then the
+//!   leader pushes records and the follower acknowledges them. Messages from an older stream are ignored.
+//! * An *unclean election* picks a leader that may lack committed records, because no other replica is left or an
+//!   operator requested it. The partition is then RECOVERING until the first follower joins. Replicas that have the
+//!   lost records may return much later, under another leader, so metadata keeps the latest unclean epoch permanently.
 //!
-//! A **leader** promises: a record is acknowledged with `acks=all` only when it is below the high watermark; the high
-//! watermark moves only over what the maximal ISR has, and only with enough in-sync replicas (R7); a replica that joins
-//! the ISR has everything that was committed before and in its epoch (R8). A **follower** promises: its log is a copy
-//! of the log of the leader of its epoch up to its last acknowledgement (R2, R4), and what it once knew to be committed
-//! it never drops (R3), unless an unclean election has given it up.
+//! # Rules
 //!
-//! The rules, wherever a comment says so:
+//! The **leader** guarantees that it acknowledges an `acks=all` record only once it is committed (R7), and that a
+//! replica joining the ISR has every committed record (R8). The **follower** guarantees that its log matches its
+//! leader's up to its last acknowledgement (R2, R4), and that it keeps records it knows to be committed (R3).
 //!
-//! | rule | says | lives in |
-//! |---|---|---|
-//! | R1 | an Open of another leader epoch is refused | `leader.rs` |
-//! | R2 | logs are compared by their last record's epoch, and cut where they part | `leader.rs`, `follower.rs` |
-//! | R3 | no truncation below the local high watermark, but for an unclean election since | `follower.rs` |
-//! | R4 | data counts only in its epoch, on its stream and at the log end | `follower.rs` |
-//! | R5 | a follower's high watermark is the leader's, as far as its own log reaches | `follower.rs` |
-//! | R6 | acknowledgements count only on the stream opened in this epoch | `leader.rs` |
-//! | R7 | high watermark: least end of all that may be in the ISR; strict min ISR | `leader.rs`, `isr.rs` |
-//! | R8 | who may join the ISR; a replica that a reassignment adds must flush first | `isr.rs` |
-//! | R9 | who is too late to stay in it | `isr.rs` |
-//! | R10 | one proposal in flight, built anew from state for every attempt | `leader.rs` |
-//! | R11 | a change of the ISR alone ends no stream | `leader.rs` |
-//! | R12 | fencing a broker is the controller's; here its ISR is taken as given | `controller/nodes.rs` |
-//! | R13 | consumers read from the leader alone | `partition/fetch.rs` |
-//! | R14 | where a new leader starts; producers' sequences outlive leaders | `leader.rs`, `producers.rs` |
+//! * **R1.** The leader rejects an `OpenRequest` whose leader epoch differs from its own (`leader.rs`).
+//! * **R2.** The logs are compared by the epoch of the follower's last record. If they diverge, the follower truncates
+//!   to the first offset at which they may differ (`leader.rs`, `follower.rs`).
+//! * **R3.** A follower never truncates below its own high watermark; it stops and keeps its data instead. The
+//!   exception is an unclean election after its log last matched a leader's: it then truncates whatever the leader
+//!   lacks, committed or not, and rejoins (`follower.rs`).
+//! * **R4.** A follower appends data only if it is from the current leader epoch, arrives on the current stream and
+//!   starts exactly at the log end (`follower.rs`).
+//! * **R5.** A follower raises its high watermark to the minimum of the leader's and its own log end (`follower.rs`).
+//! * **R6.** The leader accepts acknowledgements only on a follower's current stream of this leader epoch
+//!   (`leader.rs`).
+//! * **R7.** The high watermark advances to the lowest log end (flushed end, under `fsync`) among the maximal ISR and
+//!   the followers about to join it, and only while the ISR is at least the effective min ISR (`leader.rs`, `isr.rs`).
+//! * **R8.** A follower joins the ISR only if it is in sync, has a stream under its current, active broker
+//!   registration, and has reached both the high watermark and the start of the leader epoch. A replica that a
+//!   reassignment is adding must also flush those records first (`isr.rs`).
+//! * **R9.** The leader proposes to remove a follower from the ISR if it is behind and has not caught up within
+//!   `replica.lag.time.max.ms`, or within a shorter limit if its disk is full (`isr.rs`).
+//! * **R10.** At most one ISR proposal is in flight, and each attempt is rebuilt from the current state (`leader.rs`).
+//! * **R11.** A change to the ISR alone keeps the leader epoch and closes no stream (`leader.rs`).
+//! * **R12.** The controller fences brokers and removes them from the ISR. The leader takes that ISR as given
+//!   (`controller/nodes.rs`).
+//! * **R13.** Consumers read only from the leader; KIP-392 is not supported (`partition/fetch.rs`).
+//! * **R14.** A new leader starts at the last high watermark it knew, and reports no latest offset until that reaches
+//!   the start of its epoch. Producer sequences survive a change of leader (`leader.rs`, `producers.rs`).
 //!
-//! An *unclean election* makes a leader of a replica that may lack committed records, because no other replica is left
-//! or an operator wants it so. The partition is then RECOVERING until the first follower joins that leader. The
-//! replicas that have those records may come back long after that, under yet another leader: so metadata keeps the
-//! latest epoch that began uncleanly for good, and a replica that last agreed with a leader before that epoch cuts what
-//! its leader does not have, committed or not, and joins (R3).
+//! # Usage
 //!
-//! `Leader` and `Follower` are pure state machines: an event goes in, effects come out, the caller (`partition/mod.rs`,
-//! under one short lock around state machine and log) carries them out and reports back. No IO, no clock, no
-//! randomness. Effects are pushed on a list the caller owns and reuses, so that the path of a produce and of an
-//! acknowledgement allocates nothing.
+//! `Leader` and `Follower` are pure state machines, without IO, clock or randomness. The caller (`partition/mod.rs`)
+//! passes in events, executes the resulting effects and reports back, under one short lock around the state machine and
+//! the log. It owns and reuses the effect list, so produce requests and acknowledgements allocate nothing.
 //!
-//! A produce with `acks=all`, under that lock: `Leader::may_append`, `Producers::check`, the log's append,
-//! `Producers::record`, `ProduceWaiters::wait`, `Leader::on_appended`. An acknowledgement: `Leader::on_ack`, and if it
-//! raises the high watermark, `ProduceWaiters::on_high_watermark`.
+//! An `acks=all` produce calls `Leader::may_append` and `Producers::check`, appends to the log, then calls
+//! `Producers::record`, `ProduceWaiters::wait` and `Leader::on_appended`. An acknowledgement calls `Leader::on_ack`
+//! and, if the high watermark advances, `ProduceWaiters::on_high_watermark`. The caller must:
 //!
-//! What the caller must guarantee:
-//!
-//! * «appended» means that the write has returned; nothing acknowledged is still in user space;
-//! * metadata from before the broker's own registration is not acted on: it may name this broker a leader of an epoch
-//!   whose records it has lost since;
-//! * every proposal gets an outcome, if only that there was none in time;
-//! * a leader learns of its ISR and of min ISR as they were at one moment, and of a proposal's outcome not before the
-//!   metadata of that moment: the controller counts on who has left the ISR by the min ISR of then;
-//! * the epoch cache keeps the contract of [`epochs::EpochLookup`].
-//!
-//! Absent on purpose: the records' bytes (`log`), authorization (`server`), elections (`controller`); what becomes of a
-//! transaction (`coordinator`); reading from followers (KIP-392).
+//! * Report an append only after the write has returned, so that no acknowledged data is still in user space.
+//! * Ignore metadata older than this broker's registration. It may name this broker the leader of an epoch whose
+//!   records the broker has since lost.
+//! * Report an outcome for every proposal, even if it timed out.
+//! * Pass the ISR and min ISR from the same metadata version, and a proposal's outcome only after the metadata in which
+//!   it was decided. The controller uses the min ISR of that version to decide if a removed replica stays electable.
+//! * Provide an epoch cache that meets the contract of [`epochs::EpochLookup`].
 
 pub mod effect;
 pub mod epochs;
@@ -90,18 +90,17 @@ mod tests;
 use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 
-/// Where one replica's log begins and ends, and how much of it has reached the disk.
+/// The start, end and flushed end of one replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LogEnds {
+pub struct LogOffsets {
     pub log_start: Offset,
     pub end: Offset,
     pub flushed_end: Offset,
 }
 
-impl LogEnds {
-    /// Of two reports of one log, the later: as long as it is not truncated, none of its ends goes back. Reports may
-    /// overtake each other.
-    pub fn later(self, other: Self) -> Self {
+impl LogOffsets {
+    /// Merges two reports about one log, which may arrive out of order. Offsets only grow unless the log is truncated.
+    pub fn merge(self, other: Self) -> Self {
         Self {
             log_start: self.log_start.max(other.log_start),
             end: self.end.max(other.end),
@@ -110,28 +109,28 @@ impl LogEnds {
     }
 }
 
-/// What an acknowledgement promises; `interval` differs from `replicated` only in how often the log is flushed.
+/// The guarantee behind an acknowledgement. `interval` differs from `replicated` only in how often the log is flushed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
     /// Written by every in-sync replica.
     Replicated,
-    /// Written by every in-sync replica, and flushed every so often.
+    /// Written by every in-sync replica, and flushed periodically.
     Interval,
     /// Flushed by every in-sync replica.
     Fsync,
 }
 
 impl Durability {
-    /// How much of a log counts for the high watermark.
-    pub fn counted(self, end: Offset, flushed_end: Offset) -> Offset {
+    /// Returns the offset up to which a log counts towards the high watermark.
+    pub fn durable_end(self, end: Offset, flushed_end: Offset) -> Offset {
         match self {
             Self::Replicated | Self::Interval => end,
-            Self::Fsync if Mutant::UnflushedCounted.lives() => end,
+            Self::Fsync if Mutant::UnflushedCounted.is_enabled() => end,
             Self::Fsync => flushed_end.min(end),
         }
     }
 }
 
-/// One opening of a partition by a follower, unique within a broker's process.
+/// The id of a follower's replication stream for one partition, unique within a broker process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StreamId(pub u64);

@@ -1,4 +1,4 @@
-//! Producers: which batch of which one is already in the log, and whose transactions are open.
+//! Per-partition state of idempotent and transactional producers, used to detect duplicates and track transactions.
 //!
 //! ```text
 //!   producer 7, epoch 2        seq 0..4   5..9   10..10  11..19  20..20     next: 21
@@ -6,68 +6,61 @@
 //!                              └──────────── the last five batches ────────────┘
 //! ```
 //!
-//! A batch that is one of the last five is a duplicate: it is not appended, and answered as the original was, once the
-//! high watermark has passed the original (R14). Five, because a producer has at most five requests in flight. Leader
-//! and followers record every batch they append, so that the next leader knows what the last one knew.
+//! A batch that matches one of the last five is a duplicate (a producer has at most five requests in flight). It is not
+//! appended, and gets the original's response once the original is committed (R14). Followers record batches too, so
+//! that the next leader has the same state. Any other batch with a used sequence is rejected as out of order, as in
+//! Kafka. It may be a late retry, but it may also carry new records, and acknowledging those would lose them.
 //!
-//! Any other batch with a used sequence is rejected as out of order, as in Kafka. It may be a late retry, but it may
-//! also carry new records, and acknowledging those would lose them.
+//! Transaction markers and transactional offset commits are recorded, but have no sequence. A marker is validated by
+//! its epochs alone (`check_marker`). Transactions are verified with the coordinator in `verifications.rs`.
 //!
-//! The marker that ends a transaction has no sequence, and neither have offsets that are committed in one: both are
-//! recorded, but not by sequence. A marker is judged by its epochs alone (`check_marker`).
+//! The state always matches the log, and producer and coordinator epochs never decrease. At the producer limit, a new
+//! producer evicts the longest idle ones. A producer with an open transaction or an uncommitted batch is never removed.
 //!
-//! Invariants: what is recorded is what the log holds; a producer with an open transaction or an uncommitted batch is
-//! never forgotten; the epoch of a producer never falls, nor does that of its coordinator.
-//!
-//! The number of producers is bounded. At the limit, a new producer evicts those that have been idle the longest.
-//!
-//! Rebuilt at start in this order: `import_from` and `import` for the snapshot and its rows, then `record` for every
-//! batch of the log after it.
-//!
-//! Absent on purpose: whether a coordinator knows of a transaction (`verifications.rs`); the other checks of produced
-//! batches (`record/check.rs`).
+//! To rebuild the state at startup, call `begin_import`, then `import` for each snapshot row, then `record` for each
+//! batch after the snapshot.
 
 use std::collections::BTreeMap;
 
 pub use super::sequences::Sequence;
-use super::sequences::{Mark, Window};
-use super::transactions::Transactions;
+use super::sequences::{BatchEntry, BatchWindow};
+use super::transactions::OngoingTransactions;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::time::Millis;
 use crate::record::{AbortedTransaction, EndTxnMarker, TransactionMarker, TxnOutcome};
 
-/// The limit may be exceeded by this fraction of it, so that many producers are forgotten at once.
-const SURPLUS_PART: usize = 16;
+/// The producer limit may be exceeded by `limit / EVICTION_SLACK_DIVISOR`, so that evictions happen in bulk.
+const EVICTION_SLACK_DIVISOR: usize = 16;
 
-/// Who sent a batch, and its place among the sender's.
+/// The producer id, epoch and first sequence number of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stamp {
+pub struct ProducerStamp {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,
-    /// `None` if the records are not numbered.
+    /// `None` if the batch has no sequence numbers.
     pub first_sequence: Option<Sequence>,
 }
 
-/// A batch's header, as far as it is judged here.
+/// The batch header fields that producer state tracking needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchInfo {
-    /// Not looked at by `check`: the batch has no offset yet.
+    /// Ignored by `check`, which runs before offsets are assigned.
     pub base_offset: Offset,
     pub last_offset_delta: i32,
     /// `None` for producers without idempotence.
-    pub stamp: Option<Stamp>,
+    pub stamp: Option<ProducerStamp>,
     pub max_timestamp: i64,
     pub is_control: bool,
-    /// What a control batch says, unless compaction has emptied it.
+    /// The transaction marker of a control batch, unless compaction has removed it.
     pub marker: Option<EndTxnMarker>,
     pub is_transactional: bool,
 }
 
-/// What is to be done with batches that are judged together.
+/// The result of checking a group of batches against the producer state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum BatchCheck {
     Append,
-    /// All are in the log already. Answer with these once the high watermark is past `last_offset`.
+    /// All batches are already in the log. Respond with these values once `last_offset` is committed.
     Duplicate {
         base_offset: Offset,
         last_offset: Offset,
@@ -77,7 +70,7 @@ pub enum Verdict {
     OutOfOrderSequence {
         expected: Sequence,
     },
-    /// INVALID_PRODUCER_EPOCH: a later incarnation has written here.
+    /// INVALID_PRODUCER_EPOCH: the producer has already written to this partition with a newer epoch.
     InvalidProducerEpoch {
         current: ProducerEpoch,
     },
@@ -85,152 +78,151 @@ pub enum Verdict {
     TooManyProducers,
 }
 
-/// Who has come since somebody who wants to write in the name of a producer.
+/// The error for a write from a producer or transaction coordinator whose epoch is stale.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Fenced {
-    #[error("the producer has written here in epoch {current}")]
+pub enum FencedError {
+    #[error("fenced by producer epoch {current}")]
     ByProducer { current: ProducerEpoch },
-    #[error("a transaction coordinator of epoch {current} has written here")]
+    #[error("fenced by transaction coordinator epoch {current}")]
     ByCoordinator { current: i32 },
 }
 
-/// One row of a producer snapshot, in the columns of Kafka's.
+/// One row of a producer snapshot, with the same fields as in Kafka.
 ///
-/// Kafka writes one row per producer and so remembers one batch after a restart. Here a producer has a row for each
-/// batch of its window, oldest first: a reader that keeps one row per producer, as Kafka does, ends up with the newest.
+/// Kafka writes one row per producer, and so remembers only one batch after a restart. Dohle writes a row for each
+/// recent batch, oldest first, so a reader that keeps one row per producer ends up with the newest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProducerRow {
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
-    /// -1: no numbered batch in this epoch yet. `last_offset` is that of a marker then, or -1.
+    /// -1 if no batch in this epoch has a sequence. `last_offset` is then a marker's offset, or -1.
     pub last_sequence: i32,
     pub last_offset: Offset,
     pub offset_delta: i32,
     pub timestamp: i64,
     pub coordinator_epoch: i32,
-    /// -1: none is open.
+    /// -1 if no transaction is open.
     pub current_txn_first_offset: Offset,
 }
 
-/// Whether what is in memory was enough to undo the truncated batches.
+/// The result of rolling back the in-memory producer state after a log truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Rollback {
     Done,
-    /// The truncated batches had pushed out what came before them: import and record again.
+    /// The earlier state is no longer in memory. Import the snapshot and replay the log.
     RebuildNeeded,
 }
 
-/// The producers of one partition.
+/// The state of all producers of one partition.
 #[derive(Debug)]
 pub struct Producers {
-    known: BTreeMap<ProducerId, Producer>,
-    transactions: Transactions,
-    count_max: usize,
-    /// What happened before this offset is known from a snapshot only.
+    by_id: BTreeMap<ProducerId, ProducerState>,
+    transactions: OngoingTransactions,
+    limit: usize,
+    /// The offset of the imported snapshot. Batches before it were not replayed.
     imported_to: Offset,
 }
 
 #[derive(Clone, Debug)]
-struct Producer {
+struct ProducerState {
     epoch: ProducerEpoch,
-    window: Window,
-    /// The first batch seen when nothing was known of this producer.
-    since: Offset,
-    /// The last batch that the window does not have: a marker, or one whose records are not numbered.
-    last_unnumbered: Option<Offset>,
+    window: BatchWindow,
+    /// The offset of the first batch recorded for this producer.
+    first_offset: Offset,
+    /// The offset of the producer's last batch without sequence numbers, such as a marker.
+    last_unsequenced: Option<Offset>,
     coordinator_epoch: i32,
     current_txn_first_offset: Option<Offset>,
-    /// R14: idle time is counted from here, not from the records' own timestamps, which may be of any year.
+    /// The time of the last append. Expiry uses this because record timestamps can be arbitrary (R14).
     appended_at: Millis,
 }
 
 impl Producers {
-    pub fn new(count_max: usize) -> Self {
-        Self { known: BTreeMap::new(), transactions: Transactions::default(), count_max, imported_to: Offset(0) }
+    pub fn new(limit: usize) -> Self {
+        Self { by_id: BTreeMap::new(), transactions: OngoingTransactions::default(), limit, imported_to: Offset(0) }
     }
 
     pub fn len(&self) -> usize {
-        self.known.len()
+        self.by_id.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.known.is_empty()
+        self.by_id.is_empty()
     }
 
-    pub fn knows(&self, id: ProducerId) -> bool {
-        self.known.contains_key(&id)
+    pub fn contains(&self, id: ProducerId) -> bool {
+        self.by_id.contains_key(&id)
     }
 
-    /// Judges batches together, of one request or of several: nothing is recorded before all of them may be appended.
-    pub fn check(&self, batches: &[BatchInfo], high_watermark: Offset) -> Verdict {
+    /// Checks batches from one or more requests as a group, without recording any of them.
+    pub fn check(&self, batches: &[BatchInfo], high_watermark: Offset) -> BatchCheck {
         let mut first_duplicate = None;
-        let mut last = Verdict::Append;
-        for (place, batch) in batches.iter().enumerate() {
+        let mut last = BatchCheck::Append;
+        for (index, batch) in batches.iter().enumerate() {
             let Some(stamp) = batch.stamp else { continue };
-            let verdict = self.judge(&batches[..place], &stamp, batch.last_offset_delta, high_watermark);
-            match (verdict, first_duplicate) {
-                (Verdict::Duplicate { base_offset, .. }, None) if place == 0 => first_duplicate = Some(base_offset),
-                // Some are in the log and some are not, and no single answer fits: each is to be judged by itself.
-                (Verdict::Duplicate { .. }, None) | (Verdict::Append, Some(_)) => {
-                    return Verdict::OutOfOrderSequence { expected: stamp.first_sequence.unwrap_or(Sequence(0)) };
+            let result = self.check_one(&batches[..index], &stamp, batch.last_offset_delta, high_watermark);
+            match (result, first_duplicate) {
+                (BatchCheck::Duplicate { base_offset, .. }, None) if index == 0 => first_duplicate = Some(base_offset),
+                // No single result fits a mix of duplicates and new batches. The caller must check each separately.
+                (BatchCheck::Duplicate { .. }, None) | (BatchCheck::Append, Some(_)) => {
+                    return BatchCheck::OutOfOrderSequence { expected: stamp.first_sequence.unwrap_or(Sequence(0)) };
                 }
-                (Verdict::Duplicate { .. }, Some(_)) | (Verdict::Append, None) => {}
-                (refusal, _) => return refusal,
+                (BatchCheck::Duplicate { .. }, Some(_)) | (BatchCheck::Append, None) => {}
+                (rejection, _) => return rejection,
             }
-            last = verdict;
+            last = result;
         }
         match (last, first_duplicate) {
-            (Verdict::Duplicate { last_offset, timestamp, .. }, Some(base_offset)) => {
-                Verdict::Duplicate { base_offset, last_offset, timestamp }
+            (BatchCheck::Duplicate { last_offset, timestamp, .. }, Some(base_offset)) => {
+                BatchCheck::Duplicate { base_offset, last_offset, timestamp }
             }
             _ => last,
         }
     }
 
-    /// Whether no later incarnation of a producer has written here: all that is asked of offsets in a transaction.
-    pub fn check_epoch(&self, id: ProducerId, epoch: ProducerEpoch) -> Result<(), Fenced> {
-        match self.known.get(&id) {
-            Some(producer) if epoch < producer.epoch => Err(Fenced::ByProducer { current: producer.epoch }),
+    /// Checks that the producer epoch is not stale. This is the only check for transactional offset commits.
+    pub fn check_epoch(&self, id: ProducerId, epoch: ProducerEpoch) -> Result<(), FencedError> {
+        match self.by_id.get(&id) {
+            Some(producer) if epoch < producer.epoch => Err(FencedError::ByProducer { current: producer.epoch }),
             _ => Ok(()),
         }
     }
 
-    /// Whether a marker may be appended. One that is repeated may: its coordinator does not know that it is there.
-    pub fn check_marker(&self, marker: &TransactionMarker) -> Result<(), Fenced> {
+    /// Checks that a marker may be appended. Duplicates are allowed, because a coordinator may retry a written marker.
+    pub fn check_marker(&self, marker: &TransactionMarker) -> Result<(), FencedError> {
         self.check_epoch(marker.producer, marker.epoch)?;
-        let Some(producer) = self.known.get(&marker.producer) else { return Ok(()) };
-        // From version 2 on a marker brings the next epoch. With the present one it has come before, or it is late:
-        // then it must not end the transaction that has begun since.
+        let Some(producer) = self.by_id.get(&marker.producer) else { return Ok(()) };
+        // Since transaction version 2, a marker bumps the epoch. A marker with the current epoch is therefore a
+        // duplicate or late, and must not end a transaction that has begun since.
         let is_late =
             marker.version >= 2 && marker.epoch == producer.epoch && producer.current_txn_first_offset.is_some();
         if is_late {
-            return Err(Fenced::ByProducer { current: producer.epoch });
+            return Err(FencedError::ByProducer { current: producer.epoch });
         }
         if marker.coordinator_epoch < producer.coordinator_epoch {
-            return Err(Fenced::ByCoordinator { current: producer.coordinator_epoch });
+            return Err(FencedError::ByCoordinator { current: producer.coordinator_epoch });
         }
         Ok(())
     }
 
-    /// A batch was appended at this time, here or by the leader that sent it: it was judged there. Returns the
-    /// transaction that was given up with it, if one was.
+    /// Records a batch that the leader has already validated. Returns the transaction that it aborts, if any.
     pub fn record(&mut self, batch: &BatchInfo, high_watermark: Offset, at: Millis) -> Option<AbortedTransaction> {
         let stamp = batch.stamp?;
-        let room = self.count_max.saturating_add(self.count_max / SURPLUS_PART);
-        if self.known.len() >= room && !self.known.contains_key(&stamp.id) {
+        let hard_limit = self.limit.saturating_add(self.limit / EVICTION_SLACK_DIVISOR);
+        if self.by_id.len() >= hard_limit && !self.by_id.contains_key(&stamp.id) {
             self.evict(batch, high_watermark);
         }
-        let fresh = || Producer::new(stamp.epoch, batch.base_offset, at);
-        let producer = self.known.entry(stamp.id).or_insert_with(fresh);
+        let new_state = || ProducerState::new(stamp.epoch, batch.base_offset, at);
+        let producer = self.by_id.entry(stamp.id).or_insert_with(new_state);
         producer.appended_at = at;
-        producer.enter(stamp.epoch);
+        producer.advance_epoch(stamp.epoch);
         if batch.is_control {
             return producer.end_transaction(&stamp, batch, &mut self.transactions);
         }
         match stamp.first_sequence.filter(|_| stamp.epoch == producer.epoch) {
-            Some(first_sequence) => producer.window.push(batch.mark(first_sequence)),
-            None => producer.last_unnumbered = Some(batch.base_offset),
+            Some(first_sequence) => producer.window.push(batch.metadata(first_sequence)),
+            None => producer.last_unsequenced = Some(batch.base_offset),
         }
         if batch.is_transactional && producer.current_txn_first_offset.is_none() {
             producer.current_txn_first_offset = Some(batch.base_offset);
@@ -239,39 +231,38 @@ impl Producers {
         None
     }
 
-    /// Whether this incarnation of a producer has begun a transaction here that has not ended.
+    /// Returns whether the producer has an open transaction in this partition at `epoch`.
     pub fn is_in_transaction(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
         self.transaction_epoch(id) == Some(epoch)
     }
 
-    /// In which epoch a producer has a transaction open, if it has.
+    /// Returns the producer epoch of the producer's open transaction, if it has one.
     pub fn transaction_epoch(&self, id: ProducerId) -> Option<ProducerEpoch> {
-        self.known.get(&id).filter(|it| it.current_txn_first_offset.is_some()).map(|it| it.epoch)
+        self.by_id.get(&id).filter(|state| state.current_txn_first_offset.is_some()).map(|state| state.epoch)
     }
 
-    /// Everything below this offset is committed. Says whether `read_committed` consumers have waited for that behind a
-    /// transaction.
+    /// Completes transactions whose markers are now committed. Returns whether the first unstable offset changed.
     pub fn on_high_watermark(&mut self, high_watermark: Offset) -> bool {
         let before = self.transactions.first();
         self.transactions.commit(high_watermark);
         self.transactions.first() != before
     }
 
-    /// Up to where `read_committed` consumers may read: where the first transaction begins whose end is not committed.
-    /// It may begin before the log does, when records were deleted.
+    /// Returns the offset up to which `read_committed` consumers may read. The result is at least `log_start`, because
+    /// the first records of an open transaction may have been deleted.
     pub fn last_stable_offset(&self, high_watermark: Offset, log_start: Offset) -> Offset {
         self.transactions.first().unwrap_or(high_watermark).min(high_watermark).max(log_start)
     }
 
-    /// The log was truncated to `end`: forgets the batches from there on.
+    /// Discards the state of batches at or after `end`, after the log was truncated.
     pub fn truncate_to(&mut self, end: Offset) -> Rollback {
-        self.known.retain(|_, producer| producer.since < end);
+        self.by_id.retain(|_, producer| producer.first_offset < end);
         let is_known = self.transactions.truncate_to(end) && end >= self.imported_to;
         let mut rollback = if is_known { Rollback::Done } else { Rollback::RebuildNeeded };
-        for producer in self.known.values_mut() {
-            let cut = producer.window.truncate_to(end);
-            let unnumbered_cut = producer.last_unnumbered.is_some_and(|at| at >= end);
-            if unnumbered_cut || (cut && producer.window.is_empty()) {
+        for producer in self.by_id.values_mut() {
+            let truncated = producer.window.truncate_to(end);
+            let unsequenced_truncated = producer.last_unsequenced.is_some_and(|at| at >= end);
+            if unsequenced_truncated || (truncated && producer.window.is_empty()) {
                 rollback = Rollback::RebuildNeeded;
             }
             producer.current_txn_first_offset = producer.current_txn_first_offset.filter(|first| *first < end);
@@ -279,140 +270,137 @@ impl Producers {
         rollback
     }
 
-    /// Forgets producers that have not written for `idle_ms`, but none with an uncommitted batch or an open
-    /// transaction.
+    /// Removes producers that have been idle for `idle_ms`, unless they have an uncommitted batch or open transaction.
     pub fn expire(&mut self, now: Millis, idle_ms: u64, high_watermark: Offset) {
-        self.known.retain(|_, producer| {
-            producer.must_be_kept(high_watermark) || now.ms_since(producer.appended_at) < idle_ms
-        });
+        self.by_id
+            .retain(|_, producer| producer.is_pinned(high_watermark) || now.ms_since(producer.appended_at) < idle_ms);
     }
 
-    /// The rows of a snapshot, in ascending order of producer.
+    /// Returns the rows of a snapshot, sorted by producer id.
     pub fn export(&self) -> Vec<ProducerRow> {
-        self.known.iter().flat_map(|(id, producer)| producer.rows(*id)).collect()
+        self.by_id.iter().flat_map(|(id, producer)| producer.rows(*id)).collect()
     }
 
-    /// A snapshot that was taken at this offset is about to be imported.
-    pub fn import_from(&mut self, offset: Offset) {
+    /// Starts importing a snapshot that was taken at `offset`.
+    pub fn begin_import(&mut self, offset: Offset) {
         self.imported_to = offset;
     }
 
-    /// Takes up a row of a snapshot, whose batch was appended at this time.
+    /// Imports a snapshot row whose batch was appended at time `at`.
     pub fn import(&mut self, row: &ProducerRow, at: Millis) {
-        // Where this producer began is unknown: no truncation may take the snapshot's first batch for it.
-        let fresh = || Producer::new(row.producer_epoch, Offset(-1), at);
-        let producer = self.known.entry(row.producer_id).or_insert_with(fresh);
+        // The producer's first offset is unknown. Use -1 so that a truncation never drops the producer as newly added.
+        let new_state = || ProducerState::new(row.producer_epoch, Offset(-1), at);
+        let producer = self.by_id.entry(row.producer_id).or_insert_with(new_state);
         producer.appended_at = at;
-        producer.enter(row.producer_epoch);
+        producer.advance_epoch(row.producer_epoch);
         producer.coordinator_epoch = row.coordinator_epoch;
         producer.current_txn_first_offset = Some(row.current_txn_first_offset).filter(|first| first.0 >= 0);
         if let Some(first) = producer.current_txn_first_offset {
             self.transactions.begin(first);
         }
         if row.last_offset.0 >= 0 && row.last_sequence >= 0 {
-            producer.window.push(Mark {
+            producer.window.push(BatchEntry {
                 last_sequence: Sequence(row.last_sequence),
                 last_offset: row.last_offset,
                 offset_delta: row.offset_delta,
                 timestamp: row.timestamp,
             });
         } else if row.last_offset.0 >= 0 {
-            producer.last_unnumbered = Some(row.last_offset);
+            producer.last_unsequenced = Some(row.last_offset);
         }
     }
 
-    fn judge(&self, earlier: &[BatchInfo], stamp: &Stamp, last_offset_delta: i32, high_watermark: Offset) -> Verdict {
-        let Some(first_sequence) = stamp.first_sequence else { return Verdict::Append };
-        let before = earlier.iter().rev().find_map(|batch| {
+    fn check_one(&self, prior: &[BatchInfo], stamp: &ProducerStamp, delta: i32, high_watermark: Offset) -> BatchCheck {
+        let Some(first_sequence) = stamp.first_sequence else { return BatchCheck::Append };
+        let before = prior.iter().rev().find_map(|batch| {
             let same = batch.stamp.filter(|other| other.id == stamp.id)?;
             Some((same.epoch, same.first_sequence.map(|first| first.plus(batch.last_offset_delta))))
         });
-        let known = self.known.get(&stamp.id);
-        let state = before.or_else(|| known.map(|producer| (producer.epoch, producer.window.last_sequence())));
+        let existing = self.by_id.get(&stamp.id);
+        let state = before.or_else(|| existing.map(|producer| (producer.epoch, producer.window.last_sequence())));
         let Some((epoch, last_sequence)) = state else {
-            return self.admit(earlier.len(), high_watermark);
+            return self.check_capacity(prior.len(), high_watermark);
         };
         if stamp.epoch < epoch {
-            return Verdict::InvalidProducerEpoch { current: epoch };
+            return BatchCheck::InvalidProducerEpoch { current: epoch };
         }
-        if let Some(original) =
-            known.and_then(|producer| producer.original(stamp.epoch, first_sequence, last_offset_delta))
+        if let Some(duplicate) =
+            existing.and_then(|producer| producer.find_duplicate(stamp.epoch, first_sequence, delta))
         {
-            return original;
+            return duplicate;
         }
-        // A new epoch starts at 0 (KIP-360); so does one of which only a transaction marker was written.
-        let within = if stamp.epoch == epoch { last_sequence } else { None };
-        let expected = within.map_or(Sequence(0), |last| last.plus(1));
+        // A new epoch starts at sequence 0 (KIP-360), even if a transaction marker was already written in it.
+        let last_in_epoch = if stamp.epoch == epoch { last_sequence } else { None };
+        let expected = last_in_epoch.map_or(Sequence(0), |last| last.plus(1));
         match first_sequence == expected {
-            true => Verdict::Append,
-            false => Verdict::OutOfOrderSequence { expected },
+            true => BatchCheck::Append,
+            false => BatchCheck::OutOfOrderSequence { expected },
         }
     }
 
-    /// A producer of which nothing is known may begin with any sequence, as in Kafka: its state may have expired, or
-    /// its records been deleted, while it was alive.
-    /// The `earlier` batches judged with it count as if each had a new producer.
-    fn admit(&self, earlier: usize, high_watermark: Offset) -> Verdict {
-        let surplus = (self.known.len() + earlier + 1).saturating_sub(self.count_max);
-        let evictable = self.known.values().filter(|producer| !producer.must_be_kept(high_watermark));
+    /// Checks that there is capacity for a new producer, counting each earlier batch of the group as another one.
+    /// As in Kafka, any first sequence is accepted, because a live producer's state may have expired or been deleted.
+    fn check_capacity(&self, earlier: usize, high_watermark: Offset) -> BatchCheck {
+        let surplus = (self.by_id.len() + earlier + 1).saturating_sub(self.limit);
+        let evictable = self.by_id.values().filter(|producer| !producer.is_pinned(high_watermark));
         match evictable.take(surplus).count() == surplus {
-            true => Verdict::Append,
-            false => Verdict::TooManyProducers,
+            true => BatchCheck::Append,
+            false => BatchCheck::TooManyProducers,
         }
     }
 
-    /// Makes room for the producer of `batch` by evicting the producers whose last batches are the oldest.
+    /// Evicts the producers whose last batches are the oldest, to free capacity for the producer of `batch`.
     ///
     /// Followers and recovery do not know the high watermark that the leader had when it appended the batch, so age is
     /// measured by log position. The leader admitted the producer only because enough of the oldest were committed.
     /// Markers and transactional offsets are not subject to admission, so they evict only what is known to be safe.
     fn evict(&mut self, batch: &BatchInfo, high_watermark: Offset) {
         let was_admitted = batch.stamp.is_some_and(|stamp| stamp.first_sequence.is_some());
-        let is_evictable = |producer: &Producer| match was_admitted || producer.window.is_empty() {
-            true => !producer.must_be_kept(high_watermark.max(batch.base_offset)),
-            false => !producer.must_be_kept(high_watermark),
+        let is_evictable = |producer: &ProducerState| match was_admitted || producer.window.is_empty() {
+            true => !producer.is_pinned(high_watermark.max(batch.base_offset)),
+            false => !producer.is_pinned(high_watermark),
         };
-        let idle = self.known.iter().filter(|(_, producer)| is_evictable(producer));
-        // First those that have no batch to repeat: markers bring producers that no leader has admitted.
-        let mut idle: Vec<_> = idle.map(|(id, it)| (!it.window.is_empty(), it.last_offset(), *id)).collect();
+        let idle = self.by_id.iter().filter(|(_, producer)| is_evictable(producer));
+        // Evict producers without a retryable batch first. Markers can add such producers without a capacity check.
+        let mut idle: Vec<_> = idle.map(|(id, state)| (!state.window.is_empty(), state.last_offset(), *id)).collect();
         idle.sort_unstable();
-        let surplus = (self.known.len() + 1).saturating_sub(self.count_max);
+        let surplus = (self.by_id.len() + 1).saturating_sub(self.limit);
         for (.., id) in idle.into_iter().take(surplus) {
-            self.known.remove(&id);
+            self.by_id.remove(&id);
         }
     }
 }
 
-impl Producer {
-    fn new(epoch: ProducerEpoch, since: Offset, now: Millis) -> Self {
+impl ProducerState {
+    fn new(epoch: ProducerEpoch, first_offset: Offset, now: Millis) -> Self {
         Self {
             epoch,
-            window: Window::default(),
-            since,
-            last_unnumbered: None,
+            window: BatchWindow::default(),
+            first_offset,
+            last_unsequenced: None,
             coordinator_epoch: -1,
             current_txn_first_offset: None,
             appended_at: now,
         }
     }
 
-    /// A new epoch counts its sequences anew. An older one changes nothing: it was taken by a leader that had forgotten
-    /// this producer.
-    fn enter(&mut self, epoch: ProducerEpoch) {
+    /// Moves to a newer epoch and resets the sequences. An older epoch is ignored: it can only have been accepted by a
+    /// leader that had dropped this producer's state.
+    fn advance_epoch(&mut self, epoch: ProducerEpoch) {
         if epoch > self.epoch {
             self.epoch = epoch;
-            self.window = Window::default();
+            self.window = BatchWindow::default();
         }
     }
 
-    /// A control batch was appended.
+    /// Applies a control batch, and returns the transaction that it aborts, if any.
     fn end_transaction(
         &mut self,
-        stamp: &Stamp,
+        stamp: &ProducerStamp,
         batch: &BatchInfo,
-        transactions: &mut Transactions,
+        transactions: &mut OngoingTransactions,
     ) -> Option<AbortedTransaction> {
-        self.last_unnumbered = Some(batch.base_offset);
+        self.last_unsequenced = Some(batch.base_offset);
         if let Some(marker) = batch.marker {
             self.coordinator_epoch = self.coordinator_epoch.max(marker.coordinator_epoch);
         }
@@ -422,41 +410,41 @@ impl Producer {
         is_aborted.then_some(AbortedTransaction { producer: stamp.id, first, last: batch.base_offset, last_stable })
     }
 
-    fn original(&self, epoch: ProducerEpoch, first_sequence: Sequence, last_offset_delta: i32) -> Option<Verdict> {
+    fn find_duplicate(&self, epoch: ProducerEpoch, first_sequence: Sequence, offset_delta: i32) -> Option<BatchCheck> {
         if epoch != self.epoch {
             return None;
         }
-        let last_sequence = first_sequence.plus(last_offset_delta);
-        let same = |mark: &&Mark| mark.last_sequence == last_sequence && mark.offset_delta == last_offset_delta;
-        self.window.marks().iter().find(same).map(|mark| Verdict::Duplicate {
-            base_offset: mark.base_offset(),
-            last_offset: mark.last_offset,
-            timestamp: mark.timestamp,
+        let last_sequence = first_sequence.plus(offset_delta);
+        let is_match = |batch: &&BatchEntry| batch.last_sequence == last_sequence && batch.offset_delta == offset_delta;
+        self.window.batches().iter().find(is_match).map(|batch| BatchCheck::Duplicate {
+            base_offset: batch.base_offset(),
+            last_offset: batch.last_offset,
+            timestamp: batch.timestamp,
         })
     }
 
     fn last_offset(&self) -> Offset {
-        self.window.last().map(|mark| mark.last_offset).max(self.last_unnumbered).unwrap_or(self.since)
+        self.window.last().map(|batch| batch.last_offset).max(self.last_unsequenced).unwrap_or(self.first_offset)
     }
 
-    /// Whether it must not be forgotten: its last batch is not committed, so not answered, or its transaction is open.
-    fn must_be_kept(&self, high_watermark: Offset) -> bool {
+    /// Returns whether the producer has an uncommitted batch or an open transaction, and so must not be removed.
+    fn is_pinned(&self, high_watermark: Offset) -> bool {
         let in_flight = !self.window.is_empty() && self.last_offset() >= high_watermark;
         in_flight || self.current_txn_first_offset.is_some()
     }
 
     fn rows(&self, id: ProducerId) -> impl Iterator<Item = ProducerRow> {
-        // The offset tells compaction which batch to keep for this producer's sake.
-        let last_offset = self.last_unnumbered.unwrap_or(Offset(-1));
-        let none = Mark { last_sequence: Sequence(-1), last_offset, offset_delta: 0, timestamp: -1 };
-        let marks = if self.window.is_empty() { vec![none] } else { self.window.marks().to_vec() };
-        marks.into_iter().map(move |mark| ProducerRow {
+        // Compaction uses this offset to decide which of the producer's batches to keep.
+        let last_offset = self.last_unsequenced.unwrap_or(Offset(-1));
+        let placeholder = BatchEntry { last_sequence: Sequence(-1), last_offset, offset_delta: 0, timestamp: -1 };
+        let batches = if self.window.is_empty() { vec![placeholder] } else { self.window.batches().to_vec() };
+        batches.into_iter().map(move |batch| ProducerRow {
             producer_id: id,
             producer_epoch: self.epoch,
-            last_sequence: mark.last_sequence.0,
-            last_offset: mark.last_offset,
-            offset_delta: mark.offset_delta,
-            timestamp: mark.timestamp,
+            last_sequence: batch.last_sequence.0,
+            last_offset: batch.last_offset,
+            offset_delta: batch.offset_delta,
+            timestamp: batch.timestamp,
             coordinator_epoch: self.coordinator_epoch,
             current_txn_first_offset: self.current_txn_first_offset.unwrap_or(Offset(-1)),
         })
@@ -464,8 +452,8 @@ impl Producer {
 }
 
 impl BatchInfo {
-    fn mark(&self, first_sequence: Sequence) -> Mark {
-        Mark {
+    fn metadata(&self, first_sequence: Sequence) -> BatchEntry {
+        BatchEntry {
             last_sequence: first_sequence.plus(self.last_offset_delta),
             last_offset: self.base_offset.plus(i64::from(self.last_offset_delta)),
             offset_delta: self.last_offset_delta,

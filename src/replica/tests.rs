@@ -1,4 +1,4 @@
-//! Tests of the replica's state machines: a script for each rule, and the whole protocol at random.
+//! Tests of the replica state machines: a script for each rule, and a randomized test of the whole protocol.
 
 mod crowd;
 mod protocol;

@@ -1,4 +1,4 @@
-//! Open transactions: up to where the records of a partition are settled.
+//! Tracks a partition's unfinished transactions, which determine the last stable offset.
 //!
 //! ```text
 //!   producer 1     ├────────── M              M: its marker          last stable offset: where producer 1 began,
@@ -6,23 +6,23 @@
 //!                      high watermark ▲
 //! ```
 //!
-//! Invariant: no more is kept of a transaction than two offsets, and nothing once its marker is committed.
+//! Each transaction takes at most two offsets of memory, and is dropped once its marker is committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::Offset;
 
-/// Where transactions began that have not ended for good. No two of them begin at the same offset.
+/// The transactions without a committed marker, identified by their first offsets, which are unique.
 #[derive(Debug, Default)]
-pub(super) struct Transactions {
-    /// Those without a marker.
+pub(super) struct OngoingTransactions {
+    /// The first offsets of transactions that have no marker yet.
     open: BTreeSet<Offset>,
-    /// Those whose marker may yet be cut off, each with the marker's offset.
+    /// The transactions whose marker is uncommitted and could be truncated, as first offset to marker offset.
     ending: BTreeMap<Offset, Offset>,
 }
 
-impl Transactions {
-    /// Where the first of them began.
+impl OngoingTransactions {
+    /// Returns the first offset of the oldest unfinished transaction.
     pub(super) fn first(&self) -> Option<Offset> {
         let ending = self.ending.first_key_value().map(|(first, _)| *first);
         self.open.first().copied().into_iter().chain(ending).min()
@@ -32,20 +32,20 @@ impl Transactions {
         self.open.insert(first);
     }
 
-    /// The marker of a transaction was appended. Says up to where everything will be settled once it is committed.
+    /// Records a transaction's marker. Returns the last stable offset that will apply once the marker is committed.
     pub(super) fn end(&mut self, first: Offset, marker: Offset) -> Offset {
         self.open.remove(&first);
         self.ending.insert(first, marker);
         self.open.first().copied().unwrap_or(marker.plus(1))
     }
 
-    /// What lies below this offset is committed.
+    /// Drops the transactions whose markers are below the high watermark.
     pub(super) fn commit(&mut self, high_watermark: Offset) {
         self.ending.retain(|_, marker| *marker >= high_watermark);
     }
 
-    /// Forgets what lies from this offset on. False if a marker was there: the transaction that it ended is open again,
-    /// and only the log knows whose it was.
+    /// Drops open transactions that start at or after `end`. Returns false if a marker was truncated, because its
+    /// transaction is open again and the producer can only be recovered from the log.
     pub(super) fn truncate_to(&mut self, end: Offset) -> bool {
         self.open.retain(|first| *first < end);
         self.ending.values().all(|marker| *marker < end)

@@ -1,41 +1,40 @@
-//! Verification: a leader has the coordinator confirm a transaction before it takes the first batch of it.
+//! Transaction verification: a leader checks with the coordinator before it appends a transaction's first batch.
 //!
 //! ```text
-//!   batch of a transaction that is not open here ──ask──► guard ──► coordinator: is the partition in it?
-//!                                                           │                    │ yes
-//!                              a marker makes it worthless ─┴──── confirm ◄──────┘ ──► the batch may be appended
+//!   first batch of a transaction ──start──► guard ──► coordinator: is the partition in the transaction?
+//!                                             │                    │ yes
+//!                     a marker invalidates it ┴──── confirm ◄──────┘ ──► the batch may be appended
 //! ```
 //!
-//! Without it, a batch that was long under way could arrive behind the marker of its transaction and open one that
-//! nobody ends: no `read_committed` consumer would ever get past it (KIP-890).
+//! Otherwise a delayed batch could arrive after its transaction's marker and open a transaction that never ends, which
+//! would block `read_committed` consumers forever (KIP-890). A marker therefore invalidates earlier confirmations.
 //!
-//! A producer may have sent more batches when its first one is refused because the coordinator could not be asked. None
-//! of them may be taken before that one, which the producer sends again: so the lowest sequence is remembered.
+//! If the first batch is rejected because the coordinator is unreachable, later batches may already be in flight. They
+//! must not be appended before the retried first batch, so the lowest sequence is recorded.
 //!
-//! Invariant: what was confirmed before a marker counts no more after it. The list is bounded; who falls out of it is
-//! asked about again.
+//! The list of verifications is bounded. An evicted transaction is verified again.
 
 use std::collections::VecDeque;
 
 use super::producers::Sequence;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 
-/// How many transactions may be about to begin in a partition.
-const VERIFICATIONS_MAX: usize = 1_000;
+/// The maximum number of transactions per partition that are in verification and have not started yet.
+const MAX_VERIFICATIONS: usize = 1_000;
 
-/// Stands for one question to a coordinator.
+/// A token that identifies one verification request to a transaction coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VerificationGuard {
     producer: ProducerId,
     epoch: ProducerEpoch,
-    /// Tells a question from an earlier one about the same producer.
+    /// Distinguishes this request from earlier ones for the same producer.
     number: u64,
 }
 
-/// The transactions that coordinators were asked about and that have not begun here yet, the oldest question first.
+/// The verifications of transactions that have not written to this partition yet, oldest first.
 #[derive(Debug, Default)]
 pub struct Verifications {
-    asked: VecDeque<Verification>,
+    entries: VecDeque<Verification>,
     count: u64,
 }
 
@@ -43,57 +42,56 @@ pub struct Verifications {
 struct Verification {
     guard: VerificationGuard,
     is_confirmed: bool,
-    /// Of the batches for which it was asked.
+    /// The lowest first sequence among the batches that needed this verification.
     lowest: Option<Sequence>,
 }
 
 impl Verifications {
-    /// What to ask the coordinator about, for a batch that begins with this sequence; none if it has confirmed this
-    /// transaction already.
-    pub fn ask(
+    /// Starts or joins a verification for a batch with sequence `first`. Returns `None` if it is already confirmed.
+    pub fn start(
         &mut self,
         producer: ProducerId,
         epoch: ProducerEpoch,
         first: Option<Sequence>,
     ) -> Option<VerificationGuard> {
-        let is_it = |known: &&mut Verification| (known.guard.producer, known.guard.epoch) == (producer, epoch);
-        if let Some(known) = self.asked.iter_mut().find(is_it) {
-            let is_lower = |first: &Sequence| known.lowest.is_none_or(|lowest| first.is_before(lowest));
-            known.lowest = first.filter(is_lower).or(known.lowest);
-            return (!known.is_confirmed).then_some(known.guard);
+        let is_match = |entry: &&mut Verification| (entry.guard.producer, entry.guard.epoch) == (producer, epoch);
+        if let Some(entry) = self.entries.iter_mut().find(is_match) {
+            let is_lower = |first: &Sequence| entry.lowest.is_none_or(|lowest| first.is_before(lowest));
+            entry.lowest = first.filter(is_lower).or(entry.lowest);
+            return (!entry.is_confirmed).then_some(entry.guard);
         }
         self.count += 1;
         let guard = VerificationGuard { producer, epoch, number: self.count };
-        if self.asked.len() == VERIFICATIONS_MAX {
-            self.asked.pop_front();
+        if self.entries.len() == MAX_VERIFICATIONS {
+            self.entries.pop_front();
         }
-        self.asked.push_back(Verification { guard, is_confirmed: false, lowest: first });
+        self.entries.push_back(Verification { guard, is_confirmed: false, lowest: first });
         Some(guard)
     }
 
-    /// The coordinator has confirmed a transaction. That may be old news.
+    /// Records the coordinator's confirmation. Does nothing if the guard is stale.
     pub fn confirm(&mut self, guard: VerificationGuard) {
-        if let Some(known) = self.asked.iter_mut().find(|known| known.guard == guard) {
-            known.is_confirmed = true;
+        if let Some(entry) = self.entries.iter_mut().find(|entry| entry.guard == guard) {
+            entry.is_confirmed = true;
         }
     }
 
     pub fn is_confirmed(&self, producer: ProducerId, epoch: ProducerEpoch) -> bool {
-        self.of(producer, epoch).is_some_and(|known| known.is_confirmed)
+        self.find(producer, epoch).is_some_and(|entry| entry.is_confirmed)
     }
 
-    /// The sequence with which this producer's transaction has to begin, if it has sent a batch for it before.
-    pub fn lowest(&self, producer: ProducerId, epoch: ProducerEpoch) -> Option<Sequence> {
-        self.of(producer, epoch)?.lowest
+    /// Returns the sequence that the transaction must start with, if the producer has already sent a batch for it.
+    pub fn min_sequence(&self, producer: ProducerId, epoch: ProducerEpoch) -> Option<Sequence> {
+        self.find(producer, epoch)?.lowest
     }
 
-    /// A transaction of this producer has begun or ended here.
-    pub fn forget(&mut self, producer: ProducerId) {
-        self.asked.retain(|known| known.guard.producer != producer);
+    /// Removes the producer's verifications after one of its transactions started or ended in this partition.
+    pub fn remove(&mut self, producer: ProducerId) {
+        self.entries.retain(|entry| entry.guard.producer != producer);
     }
 
-    fn of(&self, producer: ProducerId, epoch: ProducerEpoch) -> Option<&Verification> {
-        self.asked.iter().find(|known| (known.guard.producer, known.guard.epoch) == (producer, epoch))
+    fn find(&self, producer: ProducerId, epoch: ProducerEpoch) -> Option<&Verification> {
+        self.entries.iter().find(|entry| (entry.guard.producer, entry.guard.epoch) == (producer, epoch))
     }
 }
 
@@ -104,38 +102,38 @@ mod tests {
     const ONE: ProducerId = ProducerId(1);
 
     #[test]
-    fn a_late_answer_revives_no_transaction() {
+    fn stale_confirmation_is_ignored() {
         let mut verifications = Verifications::default();
-        let guard = verifications.ask(ONE, ProducerEpoch(0), None).expect("nothing is known");
-        assert_eq!(verifications.ask(ONE, ProducerEpoch(0), None), Some(guard), "one question for all that wait");
-        verifications.forget(ONE); // its marker came
-        let second = verifications.ask(ONE, ProducerEpoch(0), None).expect("nothing is known any more");
+        let guard = verifications.start(ONE, ProducerEpoch(0), None).expect("the transaction is not verified yet");
+        assert_eq!(verifications.start(ONE, ProducerEpoch(0), None), Some(guard), "batches share one verification");
+        verifications.remove(ONE); // the transaction's marker was appended
+        let second = verifications.start(ONE, ProducerEpoch(0), None).expect("the marker cleared the verification");
         verifications.confirm(guard);
         assert!(!verifications.is_confirmed(ONE, ProducerEpoch(0)));
         verifications.confirm(second);
         assert!(verifications.is_confirmed(ONE, ProducerEpoch(0)));
-        assert_eq!(verifications.ask(ONE, ProducerEpoch(0), None), None);
-        assert!(!verifications.is_confirmed(ONE, ProducerEpoch(1)), "another incarnation");
+        assert_eq!(verifications.start(ONE, ProducerEpoch(0), None), None);
+        assert!(!verifications.is_confirmed(ONE, ProducerEpoch(1)), "a new epoch needs its own verification");
     }
 
     #[test]
-    fn the_first_batch_that_was_sent_comes_first() {
+    fn lowest_sequence_is_tracked_across_wraparound() {
         let mut verifications = Verifications::default();
         for sequence in [i32::MAX - 4, 0, i32::MAX] {
-            let guard = verifications.ask(ONE, ProducerEpoch(0), Some(Sequence(sequence)));
+            let guard = verifications.start(ONE, ProducerEpoch(0), Some(Sequence(sequence)));
             assert!(guard.is_some());
         }
-        assert_eq!(verifications.lowest(ONE, ProducerEpoch(0)), Some(Sequence(i32::MAX - 4)), "sequences wrap");
-        verifications.forget(ONE); // its transaction has begun, or ended
-        assert_eq!(verifications.lowest(ONE, ProducerEpoch(0)), None);
+        assert_eq!(verifications.min_sequence(ONE, ProducerEpoch(0)), Some(Sequence(i32::MAX - 4)), "sequences wrap");
+        verifications.remove(ONE); // the transaction started or ended
+        assert_eq!(verifications.min_sequence(ONE, ProducerEpoch(0)), None);
     }
 
     #[test]
-    fn questions_without_an_answer_do_not_gather() {
+    fn unconfirmed_verifications_are_bounded() {
         let mut verifications = Verifications::default();
-        for id in 0..3 * VERIFICATIONS_MAX as i64 {
-            assert!(verifications.ask(ProducerId(id), ProducerEpoch(0), None).is_some());
+        for id in 0..3 * MAX_VERIFICATIONS as i64 {
+            assert!(verifications.start(ProducerId(id), ProducerEpoch(0), None).is_some());
         }
-        assert_eq!(verifications.asked.len(), VERIFICATIONS_MAX);
+        assert_eq!(verifications.entries.len(), MAX_VERIFICATIONS);
     }
 }

@@ -1,17 +1,14 @@
-//! Produce requests that wait for the high watermark, in order of offset.
+//! A queue of produce requests that wait for the high watermark, ordered by offset.
 //!
-//! A waiter is a token of the caller's choice, handed back when its records are committed, or can no longer be. The
-//! list allocates nothing before the first wait.
-//!
-//! Absent on purpose: timeouts, which the API handlers apply; fetch requests, which wait for news of many partitions at
-//! once (`partition/watch.rs`).
+//! Each waiter is a caller-defined token, returned once its records are committed or can no longer be. The queue does
+//! not allocate until first used. The API handlers apply timeouts, and fetch requests wait in `partition/watch.rs`.
 
 use std::collections::VecDeque;
 
 use crate::base::ids::Offset;
 
-/// An empty list with more capacity than this gives its memory back.
-const KEPT_CAPACITY: usize = 32;
+/// The largest capacity that an empty queue keeps. Larger allocations are freed.
+const MAX_IDLE_CAPACITY: usize = 32;
 
 /// Produce requests, each waiting until the high watermark has passed its last record.
 #[derive(Debug)]
@@ -37,49 +34,48 @@ impl<T> ProduceWaiters<T> {
         self.waiting.is_empty()
     }
 
-    /// Waits for `last_offset` to be committed. Appends come in order of offset; only a duplicate waits for an earlier
-    /// one, that of its original (R14).
+    /// Queues `token` until `last_offset` is committed. Only duplicates arrive out of offset order (R14).
     pub fn wait(&mut self, last_offset: Offset, token: T) {
         let waiter = ProduceWaiter { last_offset, token };
         match self.waiting.back() {
             Some(back) if back.last_offset > last_offset => {
-                let place = self.waiting.partition_point(|other| other.last_offset <= last_offset);
-                self.waiting.insert(place, waiter);
+                let index = self.waiting.partition_point(|other| other.last_offset <= last_offset);
+                self.waiting.insert(index, waiter);
             }
             _ => self.waiting.push_back(waiter),
         }
     }
 
-    /// Before the list would grow, forgets who has given up: clients ask again and again while nothing is committed.
-    pub fn make_room(&mut self, has_given_up: impl Fn(&T) -> bool) {
+    /// Removes abandoned waiters before the queue would grow, because clients keep retrying while commits are stalled.
+    pub fn purge_if_full(&mut self, is_abandoned: impl Fn(&T) -> bool) {
         if self.waiting.len() == self.waiting.capacity() {
-            self.waiting.retain(|waiter| !has_given_up(&waiter.token));
-            self.waiting.reserve(self.waiting.len()); // so that the next look is as far away as this one was long
+            self.waiting.retain(|waiter| !is_abandoned(&waiter.token));
+            self.waiting.reserve(self.waiting.len()); // amortizes the cost of the scan
         }
     }
 
-    /// The high watermark has moved: hands back those whose last record is below it, in order of offset.
+    /// Passes the waiters whose last record is below the high watermark to `done`, in offset order.
     pub fn on_high_watermark(&mut self, high_watermark: Offset, mut done: impl FnMut(T)) {
         while let Some(waiter) = self.waiting.pop_front_if(|waiter| waiter.last_offset < high_watermark) {
             done(waiter.token);
         }
-        self.tidy();
+        self.shrink_if_empty();
     }
 
-    /// The log was truncated to `end`: hands back those whose records were cut off (NOT_LEADER_OR_FOLLOWER).
-    pub fn on_truncated(&mut self, end: Offset, gone: impl FnMut(T)) {
+    /// Passes the waiters whose records were truncated to `fail` (NOT_LEADER_OR_FOLLOWER).
+    pub fn on_truncated(&mut self, end: Offset, fail: impl FnMut(T)) {
         let kept = self.waiting.partition_point(|waiter| waiter.last_offset < end);
-        self.waiting.split_off(kept).into_iter().map(|waiter| waiter.token).for_each(gone);
-        self.tidy();
+        self.waiting.split_off(kept).into_iter().map(|waiter| waiter.token).for_each(fail);
+        self.shrink_if_empty();
     }
 
-    /// Leadership is lost: hands all of them back (NOT_LEADER_OR_FOLLOWER).
-    pub fn drain(&mut self, gone: impl FnMut(T)) {
-        std::mem::take(&mut self.waiting).into_iter().map(|waiter| waiter.token).for_each(gone);
+    /// Passes all waiters to `fail` after leadership is lost (NOT_LEADER_OR_FOLLOWER).
+    pub fn drain(&mut self, fail: impl FnMut(T)) {
+        std::mem::take(&mut self.waiting).into_iter().map(|waiter| waiter.token).for_each(fail);
     }
 
-    fn tidy(&mut self) {
-        if self.waiting.is_empty() && self.waiting.capacity() > KEPT_CAPACITY {
+    fn shrink_if_empty(&mut self) {
+        if self.waiting.is_empty() && self.waiting.capacity() > MAX_IDLE_CAPACITY {
             self.waiting = VecDeque::new();
         }
     }
@@ -90,13 +86,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiters_that_give_up_do_not_pile_up() {
-        let (mut waiters, mut left) = (ProduceWaiters::default(), Vec::new());
+    fn abandoned_waiters_are_purged() {
+        let (mut waiters, mut remaining) = (ProduceWaiters::default(), Vec::new());
         for number in 0..10_000 {
-            waiters.make_room(|earlier| *earlier != 7);
+            waiters.purge_if_full(|earlier| *earlier != 7);
             waiters.wait(Offset(1), number);
         }
-        waiters.drain(|number| left.push(number));
-        assert!(left.contains(&7) && left.len() < KEPT_CAPACITY, "{left:?}");
+        waiters.drain(|number| remaining.push(number));
+        assert!(remaining.contains(&7) && remaining.len() < MAX_IDLE_CAPACITY, "{remaining:?}");
     }
 }

@@ -1,18 +1,16 @@
-//! The follower's side of replication: one lane to each leader that this node copies from.
+//! The follower side of replication. Runs one lane (a task and its connection) for each leader.
 //!
 //! ```text
-//!   effect Open ────────► pending opens of that leader's lane ─► its task: dials, greets, opens, takes frames
-//!   effect Acknowledge ─► outbox of its connection ────────────► FollowerFrames   (polled by the connection)
+//!   Open effect ────────► the lane's pending opens ─► lane task: connects, opens streams, receives frames
+//!   Acknowledge effect ─► the connection's outbox ──► FollowerFrames (polled by the connection)
 //! ```
 //!
-//! What a reassignment brings is copied on a second lane, with a thread of its own at both ends, until it is in sync:
-//! neither clients nor other partitions wait behind it.
+//! A replica added by a reassignment uses a separate catch-up lane until it is in sync. That lane has its own thread on
+//! both brokers, so it does not delay clients or other partitions.
 //!
-//! A partition that wants to be opened waits as an entry in a list; tasks belong to leaders, not to partitions. A lane
-//! on which nothing is open and for which nothing waits ends by itself.
-//!
-//! Invariants: a partition waits for one leader at most once; when a connection ends, every stream on it is reported to
-//! its partition; credit is granted again for all that a leader sends, whether it was of use or not.
+//! There is no task per partition. A partition that needs a stream is queued at most once per leader, and a lane exits
+//! when it has no open or queued streams. When a connection ends, every partition with a stream on it is notified. Flow
+//! control credit is returned for all received records, even those that are discarded.
 
 mod connection;
 mod lane;
@@ -33,120 +31,121 @@ use crate::partition::{BrokerContext, Partition};
 use crate::replica::effect::Ack;
 use crate::replication::BrokerView;
 
-use lane::Lane;
+use lane::FollowerLane;
 use outbox::Outbox;
 use pending_opens::PendingOpens;
 
-/// Follows the leaders of the partitions that this node has replicas of. Dropping it ends all lanes.
-pub struct Following {
-    shared: Arc<Shared>,
+/// The client that replicates this broker's follower partitions from their leaders. Dropping it stops all lanes.
+pub struct ReplicationFollower {
+    shared: Arc<FollowerShared>,
 }
 
-/// What the lanes have in common.
-struct Shared {
+/// The state shared by all of a follower's replication lanes.
+struct FollowerShared {
     context: Arc<BrokerContext>,
     broker_view: Arc<dyn BrokerView>,
-    /// Of this run of the node.
+    /// The incarnation id of this broker process.
     incarnation: IncarnationId,
-    /// Metadata has changed.
+    /// A signal sent whenever the metadata image changes.
     metadata: watch::Sender<()>,
-    lanes: Mutex<BTreeMap<Route, Entry>>,
-    /// Where lanes of that kind run, if this node has reactors.
+    lanes: Mutex<BTreeMap<LaneKey, LaneHandle>>,
+    /// The dedicated reactor for catch-up lanes, if this node uses reactors.
     catch_up: Option<Arc<dyn Reactor>>,
 }
 
-/// From which leader a partition is copied, and on which kind of lane.
+/// The key of a replication lane: the leader, and whether the lane is for live or catch-up traffic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Route {
+struct LaneKey {
     leader: NodeId,
     kind: net::Lane,
 }
 
-/// The lane to one leader, as others reach it. It ends when this is dropped.
-struct Entry {
+/// A handle to the replication lane for one leader. Dropping the handle stops the lane.
+struct LaneHandle {
     pending_opens: PendingOpens,
-    wished: Arc<Notify>,
-    /// Of the present connection.
+    wakeup: Arc<Notify>,
+    /// The outbox of the lane's current connection, if connected.
     outbox: Option<Arc<Outbox>>,
-    _wanted: oneshot::Sender<()>,
-    _starting: Task,
+    _stop: oneshot::Sender<()>,
+    _task: Task,
 }
 
-impl Following {
+impl ReplicationFollower {
     pub fn new(context: Arc<BrokerContext>, broker_view: Arc<dyn BrokerView>, incarnation: IncarnationId) -> Self {
         let (metadata, lanes) = Default::default();
-        let catch_up = context.reactor().map(|_| context.world.executor.reactor("catch-up-in"));
-        Self { shared: Arc::new(Shared { context, broker_view, incarnation, metadata, lanes, catch_up }) }
+        let catch_up = context.next_reactor().map(|_| context.world.executor.reactor("catch-up-in"));
+        Self { shared: Arc::new(FollowerShared { context, broker_view, incarnation, metadata, lanes, catch_up }) }
     }
 
-    /// Does a [`crate::partition::PartitionEffect::Open`]. Without a reactor a new lane lives on the runtime this is
-    /// called on.
+    /// Executes a [`crate::partition::PartitionEffect::Open`]. Without reactors, a new lane runs on the caller's
+    /// runtime.
     pub fn open(&self, partition: &Arc<Partition>, after_ms: u64) {
         self.shared.open(partition, after_ms);
     }
 
-    /// Does a [`crate::partition::PartitionEffect::Acknowledge`].
+    /// Executes a [`crate::partition::PartitionEffect::Acknowledge`].
     pub fn acknowledge(&self, partition: &Arc<Partition>, ack: &Ack) {
         let Some((leader, _)) = partition.leader() else { return };
         let outboxes = {
             let lanes = self.shared.lock();
-            [net::Lane::Live, net::Lane::CatchUp].map(|kind| lanes.get(&Route { leader, kind })?.outbox.clone())
+            [net::Lane::Live, net::Lane::CatchUp].map(|kind| lanes.get(&LaneKey { leader, kind })?.outbox.clone())
         };
-        // The lane that does not have the stream ignores it.
+        // Send the ack to both lanes. The lane that does not carry the stream ignores it.
         outboxes.iter().flatten().for_each(|outbox| outbox.acknowledge(ack));
     }
 
-    /// The broker's image has changed: addresses and registrations may be others.
+    /// Notifies all lanes of a new metadata image, in which broker addresses and registrations may have changed.
     pub fn on_metadata(&self) {
         self.shared.metadata.send_replace(());
     }
 }
 
-impl Drop for Following {
+impl Drop for ReplicationFollower {
     fn drop(&mut self) {
-        // The tasks hold `Shared`, and it holds them: without this, neither would ever be dropped.
+        // Break the reference cycle between `FollowerShared` and the lane tasks, which own each other.
         drop(std::mem::take(&mut *self.shared.lock()));
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Route, Entry>> {
+impl FollowerShared {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<LaneKey, LaneHandle>> {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A partition takes its role before the image is published: a replica that the image lacks is being added, too.
-    fn route(&self, partition: &Partition) -> Option<Route> {
+    /// Returns the lane that a partition should use, or `None` if it has no leader. Roles are applied before the image
+    /// is published, so a replica missing from the assignment also counts as being added.
+    fn route(&self, partition: &Partition) -> Option<LaneKey> {
         let (leader, _) = partition.leader()?;
         let image = self.broker_view.image();
         let assigned = image.topics().get(partition.topic).and_then(|topic| topic.partition(partition.index));
         let is_new =
             assigned.is_some_and(|it| it.only(self.context.me).is_subset_of(it.state.adding.without(it.state.isr)));
-        Some(Route { leader, kind: if is_new { net::Lane::CatchUp } else { net::Lane::Live } })
+        Some(LaneKey { leader, kind: if is_new { net::Lane::CatchUp } else { net::Lane::Live } })
     }
 
     fn reactor(&self, kind: net::Lane) -> Option<Arc<dyn Reactor>> {
-        if kind == net::Lane::CatchUp { self.catch_up.clone() } else { self.context.reactor() }
+        if kind == net::Lane::CatchUp { self.catch_up.clone() } else { self.context.next_reactor() }
     }
 
     fn open(self: &Arc<Self>, partition: &Arc<Partition>, after_ms: u64) {
-        // Without a leader there is nothing to do: metadata will name one, and then the partition asks again.
+        // If there is no leader, the partition requests a stream again once the metadata names one.
         let Some(route) = self.route(partition) else { return };
         let due = Instant::now() + Duration::from_millis(after_ms);
         let mut lanes = self.lock();
-        let entry = lanes.entry(route).or_insert_with(|| self.start(route));
+        let entry = lanes.entry(route).or_insert_with(|| self.start_lane(route));
         entry.pending_opens.add(due, partition);
-        entry.wished.notify_one();
+        entry.wakeup.notify_one();
     }
 
-    /// Starts a lane, on a reactor where there is one: what comes on it is appended there.
-    fn start(self: &Arc<Self>, route: Route) -> Entry {
-        let wished = Arc::new(Notify::new());
-        let lane = Lane::new(Arc::clone(self), route, Arc::clone(&wished));
-        let (wanted, unwanted) = oneshot::channel();
+    /// Starts a lane, on a reactor if one is available. Received records are appended on that reactor.
+    fn start_lane(self: &Arc<Self>, route: LaneKey) -> LaneHandle {
+        let wakeup = Arc::new(Notify::new());
+        let lane = FollowerLane::new(Arc::clone(self), route, Arc::clone(&wakeup));
+        let (stop, stopped) = oneshot::channel();
         let run = async move {
             tokio::select! {
                 biased;
-                _ = unwanted => {}
+                _ = stopped => {}
                 () = lane.run() => {}
             }
         };
@@ -154,17 +153,17 @@ impl Shared {
             Some(reactor) => Box::pin(async move { reactor.run(Box::new(move || Box::pin(run))).await }),
             None => Box::pin(run),
         };
-        let starting = self.context.world.executor.spawn("replication.follow", start);
-        Entry { pending_opens: PendingOpens::default(), wished, outbox: None, _wanted: wanted, _starting: starting }
+        let task = self.context.world.executor.spawn("replication.follow", start);
+        LaneHandle { pending_opens: PendingOpens::default(), wakeup, outbox: None, _stop: stop, _task: task }
     }
 
-    /// Runs `act` on the entry of the lane of this route, if there is one.
-    fn with<T>(&self, route: Route, act: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+    /// Runs `act` on the handle of the lane for `route`, if the lane exists.
+    fn with_lane<T>(&self, route: LaneKey, act: impl FnOnce(&mut LaneHandle) -> T) -> Option<T> {
         self.lock().get_mut(&route).map(act)
     }
 
-    /// Ends a lane for which nothing waits; false if something does.
-    fn end(&self, route: Route) -> bool {
+    /// Removes the lane for `route` unless it has pending opens. Returns whether the lane is gone.
+    fn remove_if_idle(&self, route: LaneKey) -> bool {
         let mut lanes = self.lock();
         let idle = lanes.get(&route).is_none_or(|entry| entry.pending_opens.is_empty());
         if idle {

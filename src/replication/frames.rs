@@ -1,44 +1,43 @@
-//! Frames of replication to and from the values that partitions speak.
+//! Converts between replication protobuf frames and the types that partitions use.
 //!
-//! Invariants: what comes in is checked here for shape; whether it is acceptable is for the cores (`replica`) to
-//! decide.
+//! Decoding only checks that a frame is well formed. The `replica` state machines validate its contents.
 
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 use crate::log::EpochStart;
 use crate::net::Lane;
-use crate::replica::effect::{Open, Opened};
+use crate::replica::effect::{OpenRequest, OpenResponse};
 use crate::replica::epochs::EpochEnd;
-use crate::replica::follower::Marks;
-use crate::replica::{LogEnds, StreamId};
+use crate::replica::follower::Watermarks;
+use crate::replica::{LogOffsets, StreamId};
 use crate::rpc::replication as proto;
-use crate::rpc::replication::follower_frame::Frame as Up;
-use crate::rpc::replication::leader_frame::Frame as Down;
+use crate::rpc::replication::follower_frame::Frame as FollowerMessage;
+use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
 
-/// The version of these frames that we speak.
+/// The replication protocol version that this broker implements.
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 
-/// A follower's name for one opening on one connection.
-pub(super) type Handle = u32;
+/// A stream identifier chosen by the follower, unique within one connection.
+pub(super) type StreamHandle = u32;
 
-/// A malformed frame, which no broker of ours would send.
+/// The error for a replication frame that violates the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("garbled replication frame: {0}")]
-pub struct Garbled(pub(super) &'static str);
+#[error("malformed replication frame: {0}")]
+pub struct MalformedFrame(pub(super) &'static str);
 
-pub(super) fn up(frame: Up) -> proto::FollowerFrame {
+pub(super) fn follower_frame(frame: FollowerMessage) -> proto::FollowerFrame {
     proto::FollowerFrame { frame: Some(frame) }
 }
 
-pub(super) fn down(frame: Down) -> proto::LeaderFrame {
+pub(super) fn leader_frame(frame: LeaderMessage) -> proto::LeaderFrame {
     proto::LeaderFrame { frame: Some(frame) }
 }
 
-/// An id as it travels.
-pub(super) fn uuid(bytes: &[u8]) -> Result<Uuid, Garbled> {
-    bytes.try_into().map(Uuid).map_err(|_| Garbled("an id has 16 bytes"))
+/// Decodes a 16-byte UUID.
+pub(super) fn decode_uuid(bytes: &[u8]) -> Result<Uuid, MalformedFrame> {
+    bytes.try_into().map(Uuid).map_err(|_| MalformedFrame("a UUID must be 16 bytes long"))
 }
 
-pub(super) fn lane_out(lane: Lane) -> proto::Lane {
+pub(super) fn encode_lane(lane: Lane) -> proto::Lane {
     match lane {
         Lane::Live => proto::Lane::Live,
         Lane::CatchUp => proto::Lane::CatchUp,
@@ -46,8 +45,13 @@ pub(super) fn lane_out(lane: Lane) -> proto::Lane {
     }
 }
 
-pub(super) fn open_out(handle: Handle, topic: TopicId, partition: PartitionIndex, open: &Open) -> Up {
-    Up::Open(proto::Open {
+pub(super) fn encode_open(
+    handle: StreamHandle,
+    topic: TopicId,
+    partition: PartitionIndex,
+    open: &OpenRequest,
+) -> FollowerMessage {
+    FollowerMessage::Open(proto::Open {
         handle,
         topic_id: topic.0.0.to_vec().into(),
         partition: partition.0,
@@ -59,12 +63,15 @@ pub(super) fn open_out(handle: Handle, topic: TopicId, partition: PartitionIndex
     })
 }
 
-/// What is opened, and from where on.
-pub(super) fn open_in(open: &proto::Open, stream: StreamId) -> Result<(TopicId, PartitionIndex, Open), Garbled> {
+/// Decodes an Open frame into the topic id, the partition index and the follower's request.
+pub(super) fn decode_open(
+    open: &proto::Open,
+    stream: StreamId,
+) -> Result<(TopicId, PartitionIndex, OpenRequest), MalformedFrame> {
     if open.log_start < 0 || open.log_end < open.log_start {
-        return Err(Garbled("a log ends after its start, and neither is negative"));
+        return Err(MalformedFrame("log offsets must satisfy 0 <= log_start <= log_end"));
     }
-    let opened = Open {
+    let request = OpenRequest {
         stream,
         leader_epoch: LeaderEpoch(open.leader_epoch),
         log_start: Offset(open.log_start),
@@ -72,75 +79,86 @@ pub(super) fn open_in(open: &proto::Open, stream: StreamId) -> Result<(TopicId, 
         last_epoch: open.last_epoch.map(LeaderEpoch),
         flushes_while_adding: open.flushes_while_adding,
     };
-    Ok((TopicId(uuid(&open.topic_id)?), PartitionIndex(open.partition), opened))
+    Ok((TopicId(decode_uuid(&open.topic_id)?), PartitionIndex(open.partition), request))
 }
 
-/// The answer to an Open; `epochs` are those of all that follows, if it was accepted.
-pub(super) fn opened_out(handle: Handle, opened: Opened, epochs: &[EpochStart]) -> proto::LeaderFrame {
+/// Encodes the response to an Open. If the Open was accepted, `epochs` lists the leader epochs of the records to send.
+pub(super) fn encode_open_result(
+    handle: StreamHandle,
+    opened: OpenResponse,
+    epochs: &[EpochStart],
+) -> proto::LeaderFrame {
     use proto::open_result::Result as Wire;
-    let refusal = |refusal: proto::Refusal| Wire::Refusal(refusal.into());
+    let code = |code: proto::RejectionCode| Wire::RejectionCode(code.into());
     let result = match opened {
-        Opened::Ok { high_watermark, log_start } => Wire::Accepted(proto::Accepted {
+        OpenResponse::Ok { high_watermark, log_start } => Wire::Accepted(proto::Accepted {
             high_watermark: high_watermark.0,
             log_start: log_start.0,
             epoch: epochs.iter().map(|entry| entry.epoch.0).collect(),
             epoch_start: epochs.iter().map(|entry| entry.start.0).collect(),
         }),
-        Opened::Diverged(EpochEnd { epoch, end }) => Wire::Diverged(proto::Diverged { epoch: epoch.0, end: end.0 }),
-        Opened::OutOfRange { log_start } => Wire::OutOfRange(proto::OutOfRange { log_start: log_start.0 }),
-        Opened::FencedLeaderEpoch => refusal(proto::Refusal::FencedLeaderEpoch),
-        Opened::UnknownLeaderEpoch => refusal(proto::Refusal::UnknownLeaderEpoch),
-        Opened::NotLeader => refusal(proto::Refusal::NotLeader),
-        Opened::NotReplica => refusal(proto::Refusal::NotReplica),
-        Opened::StaleBrokerEpoch => refusal(proto::Refusal::StaleBrokerEpoch),
+        OpenResponse::Diverged(EpochEnd { epoch, end }) => {
+            Wire::Diverged(proto::Diverged { epoch: epoch.0, end_offset: end.0 })
+        }
+        OpenResponse::OutOfRange { log_start } => Wire::OutOfRange(proto::OutOfRange { log_start: log_start.0 }),
+        OpenResponse::FencedLeaderEpoch => code(proto::RejectionCode::FencedLeaderEpoch),
+        OpenResponse::UnknownLeaderEpoch => code(proto::RejectionCode::UnknownLeaderEpoch),
+        OpenResponse::NotLeader => code(proto::RejectionCode::NotLeader),
+        OpenResponse::NotReplica => code(proto::RejectionCode::NotReplica),
+        OpenResponse::StaleBrokerEpoch => code(proto::RejectionCode::StaleBrokerEpoch),
     };
-    down(Down::Open(proto::OpenResult { handle, result: Some(result) }))
+    leader_frame(LeaderMessage::Open(proto::OpenResult { handle, result: Some(result) }))
 }
 
-pub(super) fn opened_in(result: &proto::OpenResult) -> Result<Opened, Garbled> {
+pub(super) fn decode_open_result(result: &proto::OpenResult) -> Result<OpenResponse, MalformedFrame> {
     use proto::open_result::Result as Wire;
-    Ok(match result.result.as_ref().ok_or(Garbled("an Open is answered by a result"))? {
-        Wire::Accepted(accepted) => {
-            Opened::Ok { high_watermark: offset(accepted.high_watermark)?, log_start: offset(accepted.log_start)? }
-        }
-        Wire::Diverged(diverged) => {
-            Opened::Diverged(EpochEnd { epoch: LeaderEpoch(diverged.epoch), end: offset(diverged.end)? })
-        }
-        Wire::OutOfRange(range) => Opened::OutOfRange { log_start: offset(range.log_start)? },
-        Wire::Refusal(refusal) => match proto::Refusal::try_from(*refusal) {
-            Ok(proto::Refusal::FencedLeaderEpoch) => Opened::FencedLeaderEpoch,
-            Ok(proto::Refusal::UnknownLeaderEpoch) => Opened::UnknownLeaderEpoch,
-            Ok(proto::Refusal::NotReplica) => Opened::NotReplica,
-            Ok(proto::Refusal::StaleBrokerEpoch) => Opened::StaleBrokerEpoch,
-            // A reason that only a later version knows is taken for NotLeader: the follower opens again after a pause.
-            Ok(proto::Refusal::NotLeader | proto::Refusal::Unspecified) | Err(_) => Opened::NotLeader,
+    Ok(match result.result.as_ref().ok_or(MalformedFrame("OpenResult has no result"))? {
+        Wire::Accepted(accepted) => OpenResponse::Ok {
+            high_watermark: decode_offset(accepted.high_watermark)?,
+            log_start: decode_offset(accepted.log_start)?,
+        },
+        Wire::Diverged(diverged) => OpenResponse::Diverged(EpochEnd {
+            epoch: LeaderEpoch(diverged.epoch),
+            end: decode_offset(diverged.end_offset)?,
+        }),
+        Wire::OutOfRange(range) => OpenResponse::OutOfRange { log_start: decode_offset(range.log_start)? },
+        Wire::RejectionCode(code) => match proto::RejectionCode::try_from(*code) {
+            Ok(proto::RejectionCode::FencedLeaderEpoch) => OpenResponse::FencedLeaderEpoch,
+            Ok(proto::RejectionCode::UnknownLeaderEpoch) => OpenResponse::UnknownLeaderEpoch,
+            Ok(proto::RejectionCode::NotReplica) => OpenResponse::NotReplica,
+            Ok(proto::RejectionCode::StaleBrokerEpoch) => OpenResponse::StaleBrokerEpoch,
+            // Treat unknown codes from newer versions as NotLeader, so that the follower retries after a backoff.
+            Ok(proto::RejectionCode::NotLeader | proto::RejectionCode::Unspecified) | Err(_) => OpenResponse::NotLeader,
         },
     })
 }
 
-/// The epochs of all that follows on a stream that was opened.
-pub(super) fn epochs_in(result: &proto::OpenResult) -> Result<Vec<EpochStart>, Garbled> {
+/// Decodes the leader epochs from the response to an Open. Returns an empty list if the Open was rejected.
+pub(super) fn decode_epochs(result: &proto::OpenResult) -> Result<Vec<EpochStart>, MalformedFrame> {
     let Some(proto::open_result::Result::Accepted(accepted)) = &result.result else { return Ok(Vec::new()) };
     if accepted.epoch.len() != accepted.epoch_start.len() {
-        return Err(Garbled("the columns of epochs have one length"));
+        return Err(MalformedFrame("the epoch arrays differ in length"));
     }
     let rows = accepted.epoch.iter().zip(&accepted.epoch_start);
-    let epochs = rows.map(|(epoch, start)| Ok(EpochStart { epoch: LeaderEpoch(*epoch), start: offset(*start)? }));
-    let epochs: Vec<_> = epochs.collect::<Result<_, Garbled>>()?;
+    let epochs =
+        rows.map(|(epoch, start)| Ok(EpochStart { epoch: LeaderEpoch(*epoch), start: decode_offset(*start)? }));
+    let epochs: Vec<_> = epochs.collect::<Result<_, MalformedFrame>>()?;
     match epochs.is_sorted_by(|one, next| one.epoch < next.epoch && one.start <= next.start) {
         true => Ok(epochs),
-        false => Err(Garbled("epochs ascend")),
+        false => Err(MalformedFrame("leader epochs are not in ascending order")),
     }
 }
 
-/// Rows of acknowledgements, from the columns they travel in.
-pub(super) fn acks_in(acks: &proto::Acks) -> Result<impl Iterator<Item = (Handle, LogEnds)> + '_, Garbled> {
+/// Decodes the parallel arrays of an Acks frame into one entry per stream.
+pub(super) fn decode_acks(
+    acks: &proto::Acks,
+) -> Result<impl Iterator<Item = (StreamHandle, LogOffsets)> + '_, MalformedFrame> {
     let rows = acks.handle.len();
-    if [acks.end.len(), acks.flushed_end.len(), acks.log_start.len()] != [rows; 3] {
-        return Err(Garbled("the columns of acknowledgements have one length"));
+    if [acks.end_offset.len(), acks.flushed_offset.len(), acks.log_start.len()] != [rows; 3] {
+        return Err(MalformedFrame("the acknowledgement arrays differ in length"));
     }
-    let ends = acks.end.iter().zip(&acks.flushed_end).zip(&acks.log_start);
-    let ends = ends.map(|((end, flushed_end), log_start)| LogEnds {
+    let ends = acks.end_offset.iter().zip(&acks.flushed_offset).zip(&acks.log_start);
+    let ends = ends.map(|((end, flushed_end), log_start)| LogOffsets {
         log_start: Offset(*log_start),
         end: Offset(*end),
         flushed_end: Offset(*flushed_end),
@@ -148,41 +166,43 @@ pub(super) fn acks_in(acks: &proto::Acks) -> Result<impl Iterator<Item = (Handle
     Ok(acks.handle.iter().copied().zip(ends))
 }
 
-pub(super) fn acks_out(rows: impl Iterator<Item = (Handle, LogEnds)>) -> Up {
+pub(super) fn encode_acks(rows: impl Iterator<Item = (StreamHandle, LogOffsets)>) -> FollowerMessage {
     let mut acks = proto::Acks::default();
     for (handle, ends) in rows {
         acks.handle.push(handle);
-        acks.end.push(ends.end.0);
-        acks.flushed_end.push(ends.flushed_end.0);
+        acks.end_offset.push(ends.end.0);
+        acks.flushed_offset.push(ends.flushed_end.0);
         acks.log_start.push(ends.log_start.0);
     }
-    Up::Acks(acks)
+    FollowerMessage::Acks(acks)
 }
 
-/// Rows of marks, from the columns they travel in.
-pub(super) fn marks_in(marks: &proto::Marks) -> Result<impl Iterator<Item = (Handle, Marks)> + '_, Garbled> {
+/// Decodes the parallel arrays of a Marks frame into one entry per stream.
+pub(super) fn decode_watermarks(
+    marks: &proto::Watermarks,
+) -> Result<impl Iterator<Item = (StreamHandle, Watermarks)> + '_, MalformedFrame> {
     let rows = marks.handle.len();
     if [marks.high_watermark.len(), marks.log_start.len()] != [rows; 2] {
-        return Err(Garbled("the columns of marks have one length"));
+        return Err(MalformedFrame("the watermark arrays differ in length"));
     }
     let columns = marks.high_watermark.iter().zip(&marks.log_start);
-    let columns = columns.map(|(high_watermark, log_start)| Marks {
+    let columns = columns.map(|(high_watermark, log_start)| Watermarks {
         high_watermark: Offset(*high_watermark),
         log_start: Offset(*log_start),
     });
     Ok(marks.handle.iter().copied().zip(columns))
 }
 
-pub(super) fn marks_out(rows: impl Iterator<Item = (Handle, Marks)>) -> proto::LeaderFrame {
-    let mut marks = proto::Marks::default();
+pub(super) fn encode_watermarks(rows: impl Iterator<Item = (StreamHandle, Watermarks)>) -> proto::LeaderFrame {
+    let mut marks = proto::Watermarks::default();
     for (handle, row) in rows {
         marks.handle.push(handle);
         marks.high_watermark.push(row.high_watermark.0);
         marks.log_start.push(row.log_start.0);
     }
-    down(Down::Marks(marks))
+    leader_frame(LeaderMessage::Watermarks(marks))
 }
 
-fn offset(number: i64) -> Result<Offset, Garbled> {
-    if number < 0 { Err(Garbled("an offset is not negative")) } else { Ok(Offset(number)) }
+fn decode_offset(number: i64) -> Result<Offset, MalformedFrame> {
+    if number < 0 { Err(MalformedFrame("an offset must not be negative")) } else { Ok(Offset(number)) }
 }

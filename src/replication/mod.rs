@@ -1,12 +1,12 @@
-//! Replication between brokers: a follower opens its partitions on long-lived streams, and their leader pushes.
+//! Replication between brokers. A follower opens a long-lived stream for each partition, and the leader pushes records.
 //!
 //! ```text
-//!   Partition (leader) ─► leading ──frames──► following ─► Partition (follower)
-//!                            ▲                    │
-//!                            └── acks, credit ────┘
+//!   Partition (leader) ─► leader ──frames──► follower ─► Partition (follower)
+//!                           ▲                   │
+//!                           └── acks, credit ───┘
 //! ```
 //!
-//! Reading order: what the frames say, the leader's side, the follower's side.
+//! Read `frames` first, then `leader`, then `follower`.
 
 pub mod frames;
 mod view;
@@ -15,6 +15,6 @@ mod leading;
 
 mod following;
 
-pub use following::Following;
-pub use leading::Leading;
+pub use following::ReplicationFollower;
+pub use leading::ReplicationLeader;
 pub use view::BrokerView;

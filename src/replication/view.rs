@@ -1,4 +1,4 @@
-//! What replication needs to know of the broker it runs in.
+//! The interface through which replication accesses the broker's metadata and partitions.
 
 use std::sync::Arc;
 
@@ -6,11 +6,11 @@ use crate::base::ids::{PartitionIndex, TopicId};
 use crate::metadata::Image;
 use crate::partition::Partition;
 
-/// The broker as replication sees it.
+/// Read access to the broker's metadata and local replicas.
 pub trait BrokerView: Send + Sync + 'static {
-    /// Metadata as this broker knows it.
+    /// Returns the broker's current metadata image.
     fn image(&self) -> Arc<Image>;
 
-    /// This broker's replica of a partition.
+    /// Returns this broker's replica of the partition, if it hosts one.
     fn partition(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<Partition>>;
 }

@@ -1,11 +1,11 @@
-//! Messages and services between nodes, and between people and nodes: generated from `proto/*.proto`, nothing else.
+//! The gRPC messages and services of the peer and admin ports, generated from `proto/*.proto`.
 //!
-//! The `.proto` files hold the documentation; a field's meaning is read there.
+//! The fields are documented in the `.proto` files.
 #![allow(unused_qualifications, clippy::large_enum_variant, clippy::too_many_lines, reason = "generated code")]
 
 pub mod words;
 
-/// The packages as protobuf nests them: generated code names its neighbours by that path.
+/// Mirrors the protobuf package hierarchy, because the generated code refers to other packages by relative path.
 mod dohle {
     pub mod admin {
         pub mod v1 {
@@ -26,9 +26,9 @@ mod dohle {
     }
 }
 
-/// What people and their tools ask nodes.
+/// The admin API for operators and tools.
 pub use self::dohle::admin::v1 as admin;
-/// What nodes ask of controllers.
+/// Requests from nodes to controllers.
 pub use self::dohle::controller::v1 as controller;
 /// The metadata log.
 pub use self::dohle::metadata::v1 as metadata;
@@ -48,7 +48,7 @@ pub mod peer {
     tonic::include_proto!("dohle.peer.v1");
 }
 
-/// The admin services as protobuf describes them, documentation included: what reflection tells.
+/// The protobuf descriptors of the admin services, including documentation, for gRPC reflection.
 pub const ADMIN_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.descriptors"));
 
 /// The header that marks an admin response whose data may be out of date.

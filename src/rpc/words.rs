@@ -1,4 +1,4 @@
-//! Enums of the admin services as a word, for people and in JSON: what protobuf calls `NODE_STATE_ACTIVE` is `active`.
+//! Formats admin API enums for text and JSON output. For example, `NODE_STATE_ACTIVE` becomes `active`.
 
 use serde::Serializer;
 
@@ -6,15 +6,15 @@ use super::admin::{Change, NodeState};
 
 pub fn node_state(number: i32) -> String {
     let state = NodeState::try_from(number).unwrap_or_default();
-    word(state.as_str_name(), "NODE_STATE_")
+    short_name(state.as_str_name(), "NODE_STATE_")
 }
 
 pub fn change(number: i32) -> String {
     let change = Change::try_from(number).unwrap_or_default();
-    word(change.as_str_name(), "CHANGE_")
+    short_name(change.as_str_name(), "CHANGE_")
 }
 
-fn word(name: &str, prefix: &str) -> String {
+fn short_name(name: &str, prefix: &str) -> String {
     name.strip_prefix(prefix).unwrap_or(name).to_ascii_lowercase()
 }
 

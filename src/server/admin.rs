@@ -1,7 +1,7 @@
-//! The admin port: gRPC for people and their tools, HTTP for probes, on one listener.
+//! The admin port, which serves the gRPC admin API, HTTP health probes and metrics on one listener.
 //!
-//! It opens before everything else, so that probes can say what a starting node waits for; the admin services answer
-//! only once the node has found its cluster ([`AdminPort::attach`]).
+//! The port opens first, so that probes can report what a starting node is waiting for. The admin services become
+//! available once the node has joined its cluster ([`AdminPort::attach`]).
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,16 +16,16 @@ use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::limits::ACCEPT_RETRY_MS;
 use crate::base::network::Listener;
-use crate::net::Served;
+use crate::net::ServerConnection;
 use crate::telemetry::Health;
 
-pub use super::grpc::admin::{AskQuorum, NodeServices};
+pub use super::grpc::admin::{NodeServices, QuorumQuery};
 
-/// The open admin port; dropping it closes the port and its connections.
+/// The open admin port. Dropping it closes the port and its connections.
 pub struct AdminPort {
     admin: AdminServices,
-    _serving: Task,
-    _recording: Option<Task>,
+    _server: Task,
+    _recorder: Option<Task>,
 }
 
 impl AdminPort {
@@ -33,39 +33,39 @@ impl AdminPort {
         let admin = AdminServices::default();
         let routes = grpc::admin::routes(&admin, health.clone()).merge(http::health::routes(health));
         let routes = routes.merge(http::metrics::routes(admin.clone(), world));
-        let serving = world.executor.spawn_essential("admin.serve", Box::pin(serve(Accepting(listener), routes)));
-        Self { admin, _serving: serving, _recording: None }
+        let server = world.executor.spawn_essential("admin.serve", Box::pin(serve(AxumListener(listener), routes)));
+        Self { admin, _server: server, _recorder: None }
     }
 
-    /// Gives the admin services what they report on; from now on events are recorded.
+    /// Connects the admin services to the node's components and starts recording events.
     ///
     /// # Panics
-    /// When called a second time.
+    /// Panics if called twice.
     pub fn attach(&mut self, world: &World, services: NodeServices) {
-        let recording = self.admin.open_to(world, services);
-        self._recording = Some(world.executor.spawn_essential("admin.events", Box::pin(recording)));
+        let recorder = self.admin.attach(world, services);
+        self._recorder = Some(world.executor.spawn_essential("admin.events", Box::pin(recorder)));
     }
 }
 
-async fn serve(listener: Accepting, routes: Router) {
+async fn serve(listener: AxumListener, routes: Router) {
     if let Err(error) = axum::serve(listener, routes).await {
-        warn!(event = "admin.server_failed", %error, "the admin port ended");
+        warn!(event = "admin.server_failed", %error, "the admin server failed");
     }
 }
 
-/// A listener of the network seam, in the form axum accepts from.
-struct Accepting(Box<dyn Listener>);
+/// An adapter that lets axum accept connections from a [`Listener`].
+struct AxumListener(Box<dyn Listener>);
 
-impl axum::serve::Listener for Accepting {
-    type Io = Served;
+impl axum::serve::Listener for AxumListener {
+    type Io = ServerConnection;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Served, SocketAddr) {
+    async fn accept(&mut self) -> (ServerConnection, SocketAddr) {
         loop {
             match self.0.accept().await.and_then(|connection| Ok((connection.peer_addr()?, connection))) {
-                Ok((from, connection)) => return (Served::new(connection), from),
+                Ok((from, connection)) => return (ServerConnection::new(connection), from),
                 Err(error) => {
-                    warn!(event = "admin.accept_failed", %error, "a connection could not be accepted");
+                    warn!(event = "admin.accept_failed", %error, "failed to accept a connection on the admin port");
                     sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
                 }
             }

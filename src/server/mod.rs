@@ -1,4 +1,5 @@
-//! The APIs of a node: they decode, ask one service, and encode. No state of their own, no decisions.
+//! The node's network APIs. Handlers decode a request, call one service and encode the response. They hold no state and
+//! make no decisions of their own.
 
 pub mod admin;
 pub mod grpc;

@@ -1,8 +1,7 @@
-//! The peer port: accepts connections from other nodes, and hands each to the server of the lane it is for.
+//! The peer port, which accepts connections from other nodes and routes each to the server for its lane.
 //!
-//! The control lane is served on the runtime of the port. Replication is served on the reactors, beside the Kafka
-//! connections whose records it carries: so a partition is touched only there, and Raft never waits behind bulk
-//! transfers.
+//! The control lane runs on the port's own runtime. Replication runs on the reactors, alongside the Kafka connections.
+//! Partitions are therefore accessed only from reactors, and Raft never waits behind bulk transfers.
 
 use std::io;
 use std::sync::Arc;
@@ -16,106 +15,111 @@ use tonic::transport::server::Router;
 use tracing::{debug, warn};
 
 use super::grpc;
-use super::kafka::PeerAnswerer;
+use super::kafka::PeerRequestHandler;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
-use crate::base::limits::{ACCEPT_RETRY_MS, PEER_GREETINGS_MAX};
-use crate::base::network::{Connection, Detached, Listener};
+use crate::base::limits::{ACCEPT_RETRY_MS, MAX_PEER_HANDSHAKES};
+use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::net::{Incoming, Lane};
 use crate::quorum::SetOnce;
-use crate::replication::Leading;
+use crate::replication::ReplicationLeader;
 
 /// The services that a node offers to other nodes.
 pub struct PeerServices {
     /// The gRPC services of the control lane.
     pub control: Router,
-    /// The leader side of replication, once the node's broker exists; until then followers are told to come back later.
-    pub leading: SetOnce<Arc<Leading>>,
-    /// What answers other brokers in Kafka's messages, likewise.
-    pub broker: SetOnce<PeerAnswerer>,
-    /// The reactors that serve replication; empty on a node that is no broker.
+    /// The leader side of replication. Until the broker has started, followers get an error and retry later.
+    pub leader: SetOnce<Arc<ReplicationLeader>>,
+    /// The handler for Kafka requests from other brokers. Unset until the broker has started.
+    pub broker: SetOnce<PeerRequestHandler>,
+    /// The reactors that serve replication. Empty on a node without the broker role.
     pub reactors: Vec<Arc<dyn Reactor>>,
 }
 
-/// The open peer port; dropping it closes the port. Connections end with the runtimes they are on.
+/// The open peer port. Dropping it closes the listener, but connections stay open until their runtimes stop.
 pub struct PeerPort {
-    _accepting: Task,
+    _acceptor: Task,
     _control: Task,
 }
 
-/// Where the connections of each lane go.
-struct Lanes {
+/// Routes each accepted connection to the server for its lane.
+struct LaneRouter {
     control: mpsc::Sender<Connection>,
-    leading: SetOnce<Arc<Leading>>,
-    broker: SetOnce<PeerAnswerer>,
+    leader: SetOnce<Arc<ReplicationLeader>>,
+    broker: SetOnce<PeerRequestHandler>,
     reactors: Vec<Arc<dyn Reactor>>,
-    turn: usize,
-    /// Serves who has much to copy, so that no client waits behind that.
+    next_reactor: usize,
+    /// A dedicated reactor for followers that are catching up, so that their bulk reads do not delay clients.
     catch_up: Option<Arc<dyn Reactor>>,
 }
 
 impl PeerPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, services: PeerServices) -> Self {
-        let PeerServices { control: router, leading, broker, reactors } = services;
+        let PeerServices { control: router, leader, broker, reactors } = services;
         let (control, incoming) = Incoming::queue();
         let catch_up = reactors.first().map(|_| world.executor.reactor("catch-up-out"));
-        let lanes = Lanes { control, leading, broker, reactors, turn: 0, catch_up };
+        let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up };
         Self {
-            _accepting: world.executor.spawn_essential("peer.accept", Box::pin(accept(listener, lanes))),
+            _acceptor: world.executor.spawn_essential("peer.accept", Box::pin(accept(listener, lanes))),
             _control: world.executor.spawn_essential("peer.serve", Box::pin(serve(router, incoming))),
         }
     }
 }
 
-impl Lanes {
-    async fn hand_over(&mut self, lane: Lane, connection: Connection) {
+impl LaneRouter {
+    async fn route(&mut self, lane: Lane, connection: Connection) {
         match lane {
-            // If the control server is gone, it is being stopped together with this task.
+            // A send fails only if the control server is shutting down together with this task.
             Lane::Control => drop(self.control.send(connection).await),
-            Lane::Live | Lane::CatchUp => self.replicate(lane, connection).await,
+            Lane::Live | Lane::CatchUp => self.route_replication(lane, connection).await,
         }
     }
 
-    /// Hands a lane between brokers to the next reactor.
-    async fn replicate(&mut self, lane: Lane, connection: Connection) {
-        self.turn = self.turn.wrapping_add(1);
-        let Some(reactor) = self.reactors.get(self.turn % self.reactors.len().max(1)) else {
-            return debug!(event = "peer.no_broker", "a follower was sent away: this node is no broker");
+    /// Moves an inter-broker connection to the catch-up reactor, or to the next reactor in round-robin order.
+    async fn route_replication(&mut self, lane: Lane, connection: Connection) {
+        self.next_reactor = self.next_reactor.wrapping_add(1);
+        let Some(reactor) = self.reactors.get(self.next_reactor % self.reactors.len().max(1)) else {
+            return debug!(
+                event = "peer.not_a_broker",
+                "rejected a follower's connection because this node is not a broker"
+            );
         };
         let reactor = self.catch_up.as_ref().filter(|_| lane == Lane::CatchUp).unwrap_or(reactor);
         match connection.detach() {
             Ok(connection) => {
-                let services = lane.server().add_service(grpc::replication::service(self.leading.clone()));
+                let services = lane.server().add_service(grpc::replication::service(self.leader.clone()));
                 let services = services.add_service(grpc::peer::service(self.broker.clone()));
-                reactor.run(Box::new(move || Box::pin(replicate(services, connection)))).await;
+                reactor.run(Box::new(move || Box::pin(serve_replication(services, connection)))).await;
             }
-            Err(error) => debug!(event = "peer.lane_lost", %error, "a connection ended at once"),
+            Err(error) => debug!(event = "peer.connection_lost", %error, "failed to detach a peer connection"),
         }
     }
 }
 
-async fn replicate(services: Router, connection: Box<dyn Detached>) {
+async fn serve_replication(services: Router, connection: Box<dyn DetachedStream>) {
     match connection.attach() {
-        Ok(connection) => serve(services, Incoming::one(connection)).await,
-        Err(error) => debug!(event = "peer.lane_lost", %error, "a connection ended at once"),
+        Ok(connection) => serve(services, Incoming::once(connection)).await,
+        Err(error) => {
+            debug!(event = "peer.connection_lost", %error, "failed to attach a peer connection to its reactor")
+        }
     }
 }
 
-/// Accepts connections forever. Greetings are read concurrently, up to a limit, so a slow client delays no other.
-async fn accept(mut listener: Box<dyn Listener>, mut lanes: Lanes) {
-    let mut greetings = FuturesUnordered::new();
+/// Accepts connections forever. A bounded number of handshakes run concurrently, so a slow peer delays no other.
+async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter) {
+    let mut handshakes = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
-            Some(greeted) = greetings.next(), if !greetings.is_empty() => match greeted {
-                Ok(Some((lane, connection))) => lanes.hand_over(lane, connection).await,
-                Ok(None) => {} // a probe: it only checked whether this process answers
-                Err(error) => debug!(event = "peer.stranger", %error, "a connection to the peer port opened no lane"),
+            Some(result) = handshakes.next(), if !handshakes.is_empty() => match result {
+                Ok(Some((lane, connection))) => lanes.route(lane, connection).await,
+                Ok(None) => {} // a liveness probe, which opens no lane
+                Err(error) => debug!(event = "peer.handshake_failed", %error, "the handshake on the peer port failed"),
             },
-            accepted = listener.accept(), if greetings.len() < PEER_GREETINGS_MAX => match accepted {
-                Ok(connection) => greetings.push(greet(connection)),
+            accepted = listener.accept(), if handshakes.len() < MAX_PEER_HANDSHAKES => match accepted {
+                Ok(connection) => handshakes.push(handshake(connection)),
                 Err(error) => {
-                    warn!(event = "peer.accept_failed", %error, "a connection could not be accepted");
+                    warn!(event = "peer.accept_failed", %error, "failed to accept a connection on the peer port");
                     sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
                 }
             },
@@ -123,12 +127,12 @@ async fn accept(mut listener: Box<dyn Listener>, mut lanes: Lanes) {
     }
 }
 
-async fn greet(mut connection: Connection) -> io::Result<Option<(Lane, Connection)>> {
-    Ok(Lane::of(&mut connection).await?.map(|lane| (lane, connection)))
+async fn handshake(mut connection: Connection) -> io::Result<Option<(Lane, Connection)>> {
+    Ok(Lane::read_handshake(&mut connection).await?.map(|lane| (lane, connection)))
 }
 
 async fn serve(services: Router, incoming: Incoming) {
     if let Err(error) = services.serve_with_incoming(incoming).await {
-        warn!(event = "peer.server_failed", %error, "a lane of the peer port ended");
+        warn!(event = "peer.server_failed", %error, "a gRPC server on the peer port failed");
     }
 }

@@ -1,29 +1,29 @@
-//! Metrics as Prometheus reads them: text, one sample in each line, under a line each for the help and the type.
+//! Writes metrics in the Prometheus text exposition format.
 
 use std::fmt::{Display, Write as _};
 
-/// The answer to a scrape while it is written.
+/// A builder for the response to a Prometheus scrape.
 #[derive(Default)]
 pub struct Exposition {
     text: String,
 }
 
-/// One metric; what differs are the labels of its samples.
+/// A metric family: samples that share a name and differ in their labels.
 pub struct Family<'a> {
     text: &'a mut String,
     name: &'static str,
 }
 
-/// What tells the samples of a metric apart, by name.
+/// The label names and values of a sample.
 pub type Labels<'a> = &'a [(&'a str, &'a dyn Display)];
 
 impl Exposition {
-    /// Something that only grows; its name ends in `_total` or `_count`.
+    /// Starts a counter. Its name ends in `_total` or `_count`.
     pub fn counter(&mut self, name: &'static str, help: &str) -> Family<'_> {
         self.family(name, "counter", help)
     }
 
-    /// Something that rises and falls.
+    /// Starts a gauge.
     pub fn gauge(&mut self, name: &'static str, help: &str) -> Family<'_> {
         self.family(name, "gauge", help)
     }
@@ -33,29 +33,29 @@ impl Exposition {
     }
 
     fn family(&mut self, name: &'static str, kind: &str, help: &str) -> Family<'_> {
-        write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n").expect("a string takes all text");
+        write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n").expect("writing to a String cannot fail");
         Family { text: &mut self.text, name }
     }
 }
 
 impl Family<'_> {
-    /// The only sample of a metric without labels.
+    /// Writes the single sample of a metric without labels.
     pub fn value(&mut self, value: impl Display) {
         self.sample(&[], value);
     }
 
     pub fn sample(&mut self, labels: Labels<'_>, value: impl Display) {
         self.text.push_str(self.name);
-        for (place, (name, label)) in labels.iter().enumerate() {
-            let before = if place == 0 { '{' } else { ',' };
-            write!(self.text, "{before}{name}=\"{}\"", escaped(label)).expect("a string takes all text");
+        for (index, (name, label)) in labels.iter().enumerate() {
+            let before = if index == 0 { '{' } else { ',' };
+            write!(self.text, "{before}{name}=\"{}\"", escape(label)).expect("writing to a String cannot fail");
         }
         let after = if labels.is_empty() { "" } else { "}" };
-        writeln!(self.text, "{after} {value}").expect("a string takes all text");
+        writeln!(self.text, "{after} {value}").expect("writing to a String cannot fail");
     }
 }
 
-fn escaped(label: &dyn Display) -> String {
+fn escape(label: &dyn Display) -> String {
     label.to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_stand_below_their_metric_and_labels_are_quoted() {
+    fn samples_follow_their_header_and_labels_are_escaped() {
         let mut exposition = Exposition::default();
         exposition.gauge("up", "Whether it is up.").value(1);
         let mut bytes = exposition.counter("bytes_total", "Bytes.");

@@ -1,29 +1,29 @@
-//! Whether a node is ready: a list of conditions, each of which is met at some moment of its start.
+//! Tracks a node's readiness as a set of conditions that are met during startup.
 //!
-//! Invariants: a condition that is not met keeps the node from being ready, unless clients are served without it; once
-//! met it may be lost again.
+//! An unmet condition makes the node unready, or only degraded if clients can still be served. A condition that was met
+//! may become unmet again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Something a node must have before it can serve.
+/// A requirement for a node to be ready.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Condition {
-    /// The data directory is ours alone and can be written.
+    /// The data directory is locked and writable.
     DataDirectory,
     /// The node knows which cluster it belongs to.
     Cluster,
-    /// A controller is active, and this node hears it.
+    /// The node is in contact with an active controller.
     QuorumLeader,
-    /// The node votes in the quorum, where it is one of those that should.
+    /// The node is a voter in the quorum, if it is meant to be one.
     Vote,
-    /// The metadata here reaches up to the present leader term.
+    /// The local metadata has caught up to the current leader's term.
     Metadata,
-    /// The cluster has let this node's broker in, where it has one.
+    /// The node's broker is unfenced, if the node has the broker role.
     Broker,
-    /// The node is up: every server it should have is open.
+    /// All of the node's servers are listening.
     Started,
 }
 
@@ -38,7 +38,7 @@ impl Condition {
         Self::Started,
     ];
 
-    /// The condition as a probe shows it.
+    /// Returns the name of the condition, as shown by the readiness probe.
     pub fn name(self) -> &'static str {
         match self {
             Self::DataDirectory => "data directory locked",
@@ -46,21 +46,20 @@ impl Condition {
             Self::QuorumLeader => "quorum has a leader",
             Self::Vote => "votes in the quorum",
             Self::Metadata => "metadata caught up",
-            Self::Broker => "broker let in",
+            Self::Broker => "broker unfenced",
             Self::Started => "servers open",
         }
     }
 
-    /// What is wrong with a node that serves clients although this condition is not met; none if it does not serve
-    /// them.
+    /// Returns the warning to show while this condition is unmet, or `None` if it is required for readiness.
     pub fn degradation(self) -> Option<&'static str> {
-        let degradation = "its vote in the quorum was on a disk that was replaced: until it has got one again, the \
-                           cluster can lose one controller fewer, which `dohle quorum status` counts";
+        let degradation = "this node lost its quorum vote when its disk was replaced; until it votes again, the \
+             cluster tolerates one controller failure fewer (see `dohle quorum status`)";
         (self == Self::Vote).then_some(degradation)
     }
 }
 
-/// A node's conditions. Clones are the same conditions.
+/// The state of a node's readiness conditions, shared between clones.
 #[derive(Clone)]
 pub struct Health {
     met: Arc<watch::Sender<BTreeMap<Condition, bool>>>,
@@ -82,12 +81,12 @@ impl Health {
         !self.unmet().contains(&condition)
     }
 
-    /// What still keeps the node from being ready.
+    /// Returns the unmet conditions that keep the node from being ready.
     pub fn missing(&self) -> Vec<Condition> {
         self.unmet().into_iter().filter(|condition| condition.degradation().is_none()).collect()
     }
 
-    /// What is wrong with the node although it may be ready.
+    /// Returns the warnings for unmet conditions that do not affect readiness.
     pub fn degraded(&self) -> Vec<&'static str> {
         self.unmet().into_iter().filter_map(Condition::degradation).collect()
     }
@@ -101,7 +100,7 @@ impl Health {
         let is_ready =
             |met: &BTreeMap<Condition, bool>| met.iter().all(|(it, is_met)| *is_met || it.degradation().is_some());
         let waited = self.met.subscribe().wait_for(is_ready).await.is_ok();
-        assert!(waited, "the conditions are ours, and cannot be gone");
+        assert!(waited, "`self` owns the sender");
     }
 }
 
@@ -110,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_ready_when_nothing_is_missing_and_no_longer_when_something_is_lost() {
+    fn node_is_ready_only_while_conditions_are_met() {
         let health = Health::default();
         assert_eq!(health.missing().len(), Condition::ALL.len() - 1);
         Condition::ALL.into_iter().for_each(|condition| health.set(condition, true));
@@ -121,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_has_lost_its_vote_is_ready_and_says_what_is_wrong() {
+    async fn node_without_its_vote_is_ready_but_degraded() {
         let health = Health::default();
         Condition::ALL.into_iter().for_each(|condition| health.set(condition, condition != Condition::Vote));
         health.ready().await;

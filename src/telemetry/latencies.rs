@@ -1,30 +1,30 @@
-//! How long requests took: counted in buckets that are a 64th of their value wide, so that a day of them needs 30 KiB.
+//! A latency histogram with a relative precision of 1/64, which needs 30 KiB even for a day of samples.
 
 use std::time::Duration;
 
-/// Buckets for each doubling.
-const FINE: u64 = 64;
-const FINE_BITS: u32 = FINE.ilog2();
-/// Enough for 2^40 ns, which is 18 minutes; what takes longer is counted as that.
-const BUCKETS: usize = (40 - FINE_BITS as usize + 1) * FINE as usize;
+/// The number of buckets per power of two.
+const SUB_BUCKETS: u64 = 64;
+const SUB_BUCKET_BITS: u32 = SUB_BUCKETS.ilog2();
+/// Enough buckets for 2^40 ns (18 minutes). Longer durations are counted in the last bucket.
+const BUCKETS: usize = (40 - SUB_BUCKET_BITS as usize + 1) * SUB_BUCKETS as usize;
 
 /// A histogram of durations.
 #[derive(Clone, Default)]
 pub struct Latencies {
-    /// Empty until there is something to count.
+    /// The count per bucket, allocated when the first sample is recorded.
     counts: Vec<u64>,
     total: u64,
 }
 
 impl Latencies {
-    pub fn record(&mut self, took: Duration) {
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+    pub fn record(&mut self, duration: Duration) {
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.counts.resize(BUCKETS, 0);
         self.counts[bucket(nanos).min(BUCKETS - 1)] += 1;
         self.total += 1;
     }
 
-    pub fn add(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         self.counts.resize(self.counts.len().max(other.counts.len()), 0);
         for (mine, theirs) in self.counts.iter_mut().zip(&other.counts) {
             *mine += theirs;
@@ -32,29 +32,29 @@ impl Latencies {
         self.total += other.total;
     }
 
-    /// What so many thousandths of the requests stayed below; nothing, if there were none.
-    pub fn below(&self, thousandths: u64) -> Option<Duration> {
-        let wanted = (self.total * thousandths).div_ceil(1000).max(1);
+    /// Returns the quantile given in thousandths (990 for p99), or `None` if there are no samples.
+    pub fn quantile(&self, thousandths: u64) -> Option<Duration> {
+        let rank = (self.total * thousandths).div_ceil(1000).max(1);
         let mut seen = 0;
         let at = self.counts.iter().position(|count| {
             seen += count;
-            seen >= wanted
+            seen >= rank
         });
-        at.map(|bucket| Duration::from_nanos(end(bucket)))
+        at.map(|bucket| Duration::from_nanos(upper_bound(bucket)))
     }
 }
 
-/// Where a value is counted: below 64 each has its own bucket, above that each doubling has 64.
+/// Returns the bucket for a value. Values below 64 have one bucket each, and each higher power of two has 64.
 fn bucket(nanos: u64) -> usize {
-    let doublings = (nanos | 1).ilog2().saturating_sub(FINE_BITS);
-    (u64::from(doublings) * FINE + (nanos >> doublings)) as usize
+    let doublings = (nanos | 1).ilog2().saturating_sub(SUB_BUCKET_BITS);
+    (u64::from(doublings) * SUB_BUCKETS + (nanos >> doublings)) as usize
 }
 
-/// The largest value that is counted there.
-fn end(bucket: usize) -> u64 {
+/// Returns the largest value in a bucket.
+fn upper_bound(bucket: usize) -> u64 {
     let bucket = bucket as u64;
-    let doublings = (bucket / FINE).saturating_sub(1);
-    ((bucket - doublings * FINE + 1) << doublings) - 1
+    let doublings = (bucket / SUB_BUCKETS).saturating_sub(1);
+    ((bucket - doublings * SUB_BUCKETS + 1) << doublings) - 1
 }
 
 #[cfg(test)]
@@ -62,25 +62,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_is_in_a_bucket_that_ends_at_most_a_64th_above_it() {
+    fn bucket_error_is_at_most_one_64th() {
         let values = (0..5000).chain((0..34).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]));
         for value in values {
-            let end = end(bucket(value));
-            assert!(end >= value && end - value <= value / FINE, "{value} is counted up to {end}");
+            let end = upper_bound(bucket(value));
+            assert!(end >= value && end - value <= value / SUB_BUCKETS, "{value} is counted up to {end}");
         }
     }
 
     #[test]
-    fn quantiles_are_those_of_all_that_were_added() {
+    fn quantiles_include_merged_samples() {
         let (mut all, mut others) = (Latencies::default(), Latencies::default());
-        assert_eq!(all.below(500), None);
+        assert_eq!(all.quantile(500), None);
         (1..=990).for_each(|_| all.record(Duration::from_nanos(10)));
         (1..=10).for_each(|_| others.record(Duration::from_nanos(50)));
-        all.add(&others);
-        assert_eq!(all.below(500), Some(Duration::from_nanos(10)));
-        assert_eq!(all.below(990), Some(Duration::from_nanos(10)));
-        assert_eq!(all.below(991), Some(Duration::from_nanos(50)));
+        all.merge(&others);
+        assert_eq!(all.quantile(500), Some(Duration::from_nanos(10)));
+        assert_eq!(all.quantile(990), Some(Duration::from_nanos(10)));
+        assert_eq!(all.quantile(991), Some(Duration::from_nanos(50)));
         all.record(Duration::from_secs(86_400));
-        assert!(all.below(1000) > Some(Duration::from_secs(1000)), "too long is not lost");
+        assert!(all.quantile(1000) > Some(Duration::from_secs(1000)), "an overlong duration must be counted");
     }
 }

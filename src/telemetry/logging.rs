@@ -1,7 +1,7 @@
-//! Where log events go: readable lines for people, one JSON object a line for programs.
+//! Sets up logging, as human-readable text or as one JSON object per line.
 //!
-//! The log level can be changed while the node runs (`server/kafka/loggers.rs`): a restart would end the very state
-//! that somebody wants to look into. An event below the level costs no more for that.
+//! The log level can be changed at runtime (`server/kafka/loggers.rs`), because a restart would destroy the state being
+//! investigated. This adds no cost to disabled events.
 
 use std::io;
 use std::sync::{PoisonError, RwLock};
@@ -13,14 +13,14 @@ use tracing_subscriber::fmt;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry;
 
-/// How events are written.
+/// The output format of log events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFormat {
     Text { colours: bool },
     Json,
 }
 
-/// The least important events that are still written.
+/// The lowest severity that is logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogLevel {
     Error,
@@ -31,13 +31,13 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
-    /// The level of this process; none if `start_logging` has not made its log, as in the simulator.
+    /// Returns the current log level, or `None` if `start_logging` was not called, as in the simulator.
     pub fn current() -> Option<Self> {
         dispatcher::get_default(|log| log.downcast_ref::<Threshold>().map(Threshold::level))
     }
 
-    /// Makes this the level of the process, until it ends.
-    pub fn make_current(self) {
+    /// Sets the log level of the process. The change is not persisted.
+    pub fn set_current(self) {
         dispatcher::get_default(|log| {
             if let Some(Threshold(level)) = log.downcast_ref() {
                 *level.write().unwrap_or_else(PoisonError::into_inner) = self;
@@ -57,18 +57,18 @@ impl LogLevel {
     }
 }
 
-/// Writes the events of this process to standard error, from now on. Only the first call of a process counts.
+/// Starts logging to standard error. Only the first call in a process has an effect.
 pub fn start_logging(format: LogFormat, level: LogLevel) {
     let lines = fmt::layer().with_writer(io::stderr).with_target(false);
     let layer = match format {
         LogFormat::Text { colours } => lines.with_ansi(colours).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_current_span(false).with_span_list(false).boxed(),
     };
-    // A second node in one process, as tests have it, keeps the first one's log.
+    // Tests run several nodes in one process, and later nodes reuse the first node's subscriber.
     drop(tracing::subscriber::set_global_default(registry().with(layer).with(Threshold(RwLock::new(level)))));
 }
 
-/// Decides which events are written. `tracing` remembers the answer for each place in the code.
+/// A log level filter that can be changed at runtime. `tracing` caches its decision for each call site.
 struct Threshold(RwLock<LogLevel>);
 
 impl Threshold {
@@ -76,26 +76,26 @@ impl Threshold {
         *self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn passes(&self, event: &Metadata<'_>) -> bool {
-        let most = match event.target() {
+    fn is_enabled(&self, event: &Metadata<'_>) -> bool {
+        let max_level = match event.target() {
             ours if ours.starts_with("dohle") => LevelFilter::TRACE,
-            // Here it logs what its calls also return, such as that Raft has stopped when a node does.
+            // `openraft::raft` logs errors that it also returns, such as Raft having stopped during shutdown.
             raft if raft.starts_with("openraft::raft::") => LevelFilter::OFF,
             raft if raft.starts_with("openraft") => LevelFilter::ERROR,
-            // What our libraries say below `warn` is for their developers.
+            // Library events below `warn` are only useful to the developers of those libraries.
             _ => LevelFilter::WARN,
         };
-        *event.level() <= self.level().filter().min(most)
+        *event.level() <= self.level().filter().min(max_level)
     }
 }
 
 impl<S: Subscriber> Layer<S> for Threshold {
     fn register_callsite(&self, event: &'static Metadata<'static>) -> Interest {
-        if self.passes(event) { Interest::always() } else { Interest::never() }
+        if self.is_enabled(event) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, event: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        self.passes(event)
+        self.is_enabled(event)
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

@@ -1,7 +1,7 @@
-//! What a node says about itself: logs, metrics, and whether it is ready.
+//! A node's logs, metrics and readiness.
 //!
-//! Every log event from `info` up carries `event = "noun.verb"`, an id that stays the same when its sentence changes:
-//! alerts and tests look for it. Metrics are counted where things happen and gathered by `server/http/metrics.rs`.
+//! Every log event at `info` or above has an `event = "noun.verb"` id for alerts and tests, which stays stable when the
+//! message changes. Metrics are counted by each component and collected in `server/http/metrics.rs`.
 
 mod exposition;
 mod health;

@@ -1,41 +1,41 @@
-//! The table of APIs: keys, names, versions, and who in the cluster knows the answer.
+//! The table of Kafka APIs: their keys, names and versions, and the role that handles each.
 //!
-//! Its entries are the `api` lines of `proto/kafka/*.wire`; here stands what is made of them.
+//! The entries are generated from the `api` lines of `proto/kafka/*.wire`.
 
 use std::fmt;
 
-/// One API as its schema declares it.
+/// The description of an API, from its schema.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Api {
     pub key: ApiKey,
     pub name: &'static str,
-    /// The versions we encode and decode.
+    /// The versions that can be encoded and decoded.
     pub versions: Versions,
-    /// The versions ApiVersions names; wider than `versions` only for Produce.
+    /// The versions that ApiVersions reports. Wider than `versions` only for Produce.
     pub advertised: Versions,
     /// The first version with compact lengths and tagged fields.
     pub flexible_from: Option<i16>,
-    /// For the reader: nothing routes by it.
+    /// The role that handles the request. This is documentation only, and is not used for routing.
     pub answered_by: AnsweredBy,
 }
 
-/// An unbroken range of versions, both ends included.
+/// An inclusive range of versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
     pub first: i16,
     pub last: i16,
 }
 
-/// Who in the cluster knows the answer to a request.
+/// The role in the cluster that handles a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AnsweredBy {
-    /// The broker that is asked: from its image of the metadata, or about itself.
+    /// The receiving broker, which responds from its metadata image or its own state.
     Broker,
-    /// The leader of the partition; other brokers say NOT_LEADER_OR_FOLLOWER.
+    /// The partition leader. Other brokers return `NOT_LEADER_OR_FOLLOWER`.
     Leader,
-    /// The coordinator of the group, transaction or share partition; other brokers say NOT_COORDINATOR.
+    /// The coordinator of the group, transaction or share partition. Other brokers return `NOT_COORDINATOR`.
     Coordinator,
-    /// The active controller, to which every broker forwards.
+    /// The active controller. Brokers forward the request to it.
     Controller,
 }
 
@@ -45,7 +45,7 @@ macro_rules! apis {
         $name:ident = $key:literal, $first:literal..=$last:literal, $seen_first:literal..=$seen_last:literal,
         $flexible:expr, $answered_by:ident, $request:path;
     )*) => {
-        /// The APIs we have messages for.
+        /// The Kafka APIs that have a schema.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(i16)]
         pub enum ApiKey {
@@ -53,7 +53,7 @@ macro_rules! apis {
         }
 
         impl ApiKey {
-            /// In the order of their numbers.
+            /// All API keys, in ascending order.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             pub const fn from_number(number: i16) -> Option<Self> {
@@ -91,7 +91,7 @@ impl ApiKey {
         self.entry().name
     }
 
-    /// Whether this version has compact lengths and tagged fields, and the newer header.
+    /// Returns whether `version` uses compact lengths, tagged fields and the newer header.
     #[inline]
     pub const fn is_flexible(self, version: i16) -> bool {
         match self.entry().flexible_from {
@@ -109,7 +109,7 @@ impl fmt::Display for ApiKey {
 
 impl Versions {
     #[inline]
-    pub const fn contain(self, version: i16) -> bool {
+    pub const fn contains(self, version: i16) -> bool {
         self.first <= version && version <= self.last
     }
 
@@ -129,14 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn produce_is_advertised_from_0_and_spoken_from_3() {
+    fn produce_is_advertised_from_v0_and_supported_from_v3() {
         let produce = ApiKey::Produce.entry();
         assert_eq!(produce.advertised, Versions { first: 0, last: 13 });
         assert_eq!(produce.versions, Versions { first: 3, last: 13 });
     }
 
     #[test]
-    fn keys_find_their_entries_and_only_theirs() {
+    fn key_numbers_map_to_their_entries() {
         for key in i16::MIN..=i16::MAX {
             assert!(ApiKey::from_number(key).is_none_or(|api| api.number() == key && api.entry().key == api));
         }

@@ -1,7 +1,7 @@
-//! What classic consumers tell each other through the group: the metadata of JoinGroup and the assignment of SyncGroup,
-//! for protocol type `consumer`.
+//! The payloads of the classic `consumer` protocol: the JoinGroup subscription and the SyncGroup assignment.
 //!
-//! A coordinator only passes them on, except where it assigns itself while classic and newer consumers share a group.
+//! The coordinator normally passes them through. It interprets them when it computes the assignment itself, for a group
+//! with both classic and KIP-848 members.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -11,37 +11,37 @@ use super::{DecodeError, Text};
 /// The protocol type of Kafka's consumers.
 pub const PROTOCOL_TYPE: &str = "consumer";
 
-/// The versions only add fields at the end, so a later one is read as this.
-const LATEST: i16 = 3;
+/// The latest known version. New versions only append fields, so they are decoded as this one.
+const LATEST_VERSION: i16 = 3;
 
-/// The partitions of topics, by name.
+/// Partition indexes, grouped by topic name.
 pub type NamedPartitions = Vec<(Text, Vec<i32>)>;
 
-/// What a consumer joins with.
+/// The subscription that a consumer sends in JoinGroup.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ConsumerSubscription {
     pub version: i16,
     pub topics: Vec<Text>,
-    /// What it still has; nothing if it gives up everything before it joins.
+    /// The partitions that the consumer still owns. Empty if it revokes all partitions before it joins.
     pub owned: NamedPartitions,
     pub rack_id: Option<Text>,
 }
 
-/// What a consumer's leader assigned to it.
+/// The partitions that the group leader assigned to a consumer.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ConsumerAssignment {
     pub partitions: NamedPartitions,
-    /// Only the assignor that wrote it knows what this is.
+    /// Opaque data that only the assignor can interpret.
     pub user_data: Bytes,
 }
 
 impl ConsumerSubscription {
     pub fn decode(metadata: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(metadata, false);
-        let version = r.int16("version")?.min(LATEST);
+        let version = r.int16("version")?.min(LATEST_VERSION);
         let topics = r.array("topics", 2, |r| r.text("topic"))?;
         r.nullable_bytes("user_data")?;
-        let owned = if version >= 1 { r.array("owned_partitions", 6, partitions)? } else { Vec::new() };
+        let owned = if version >= 1 { r.array("owned_partitions", 6, read_partitions)? } else { Vec::new() };
         if version >= 2 {
             r.int32("generation_id")?;
         }
@@ -57,17 +57,17 @@ impl ConsumerAssignment {
         }
         let mut r = Reader::new(assignment, false);
         r.int16("version")?;
-        let partitions = r.array("assigned_partitions", 6, partitions)?;
+        let partitions = r.array("assigned_partitions", 6, read_partitions)?;
         Ok(Self { partitions, user_data: r.nullable_bytes("user_data")?.unwrap_or_default() })
     }
 
-    /// In the version of the member's subscription.
+    /// Encodes the assignment. `version` is the version of the member's subscription.
     pub fn encode(&self, version: i16) -> Bytes {
         let mut bytes = BytesMut::new();
         bytes.put_i16(version);
         bytes.put_i32(self.partitions.len() as i32);
         for (topic, partitions) in &self.partitions {
-            bytes.put_i16(topic.as_bytes().len() as i16); // names of topics have 249 bytes at most
+            bytes.put_i16(topic.as_bytes().len() as i16); // topic names are at most 249 bytes long
             bytes.put_slice(topic.as_bytes());
             bytes.put_i32(partitions.len() as i32);
             partitions.iter().for_each(|partition| bytes.put_i32(*partition));
@@ -78,7 +78,7 @@ impl ConsumerAssignment {
     }
 }
 
-fn partitions(r: &mut Reader) -> Result<(Text, Vec<i32>), DecodeError> {
+fn read_partitions(r: &mut Reader) -> Result<(Text, Vec<i32>), DecodeError> {
     Ok((r.text("topic")?, r.array("partitions", 4, |r| r.int32("partition"))?))
 }
 
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn assignment_survives_its_bytes() {
+    fn assignment_round_trips() {
         let assignment = ConsumerAssignment {
             partitions: vec![("crows".into(), vec![0, 2]), ("jays".into(), vec![1])],
             user_data: Bytes::new(),

@@ -1,4 +1,4 @@
-//! Whole frames: a header, and the message that belongs to it.
+//! Encodes a header and a message into a request or response frame.
 
 use bytes::Bytes;
 
@@ -8,16 +8,16 @@ use super::message::{Message, Request};
 use super::writer::{EncodeError, Writer};
 
 impl Frame {
-    /// The response to the request that has this header.
-    pub fn response<M: Message>(w: &mut Writer, to: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
-        assert!(M::API == to.api, "{} is no answer to {:?}", M::NAME, to.api);
+    /// Encodes the response to the request with the header `request`.
+    pub fn response<M: Message>(w: &mut Writer, request: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
+        assert!(M::API == request.api, "{} is not a response to {:?}", M::NAME, request.api);
         w.begin();
-        ResponseHeader::to(to).write(M::API, to.version, w);
-        message.encode(to.version, w);
+        ResponseHeader::for_request(request).write(M::API, request.version, w);
+        message.encode(request.version, w);
         w.finish()
     }
 
-    /// A request whose body is written already.
+    /// Encodes a request from a header and an already encoded body.
     pub fn request_with(w: &mut Writer, header: &RequestHeader, body: &Bytes) -> Result<Self, EncodeError> {
         w.begin();
         header.write(w);
@@ -25,9 +25,9 @@ impl Frame {
         w.finish()
     }
 
-    /// A request; the header says in which version.
+    /// Encodes a request in the version that `header` specifies.
     pub fn request<M: Request>(w: &mut Writer, header: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
-        assert!(M::API == header.api, "{} under the header of {:?}", M::NAME, header.api);
+        assert!(M::API == header.api, "{} does not match a {:?} header", M::NAME, header.api);
         w.begin();
         header.write(w);
         message.encode(header.version, w);

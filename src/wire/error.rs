@@ -1,10 +1,10 @@
-//! The protocol's error codes, all of Kafka 4.3's, each with the sentence that Kafka's clients have for it.
+//! All error codes of Kafka 4.3, each with the message that Kafka's clients use for it.
 //!
-//! Scripts look for these sentences in logs. An answer that can tell more says that afterwards.
+//! Scripts search logs for these messages, so a response with more detail appends it after the message.
 
 use std::fmt;
 
-/// Whether a client may send the same request again. Clients decide by themselves; this says how they decide.
+/// Whether Kafka's clients retry a request after an error. This only describes their behaviour; the client decides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Again {
     Retriable,
@@ -13,7 +13,7 @@ enum Again {
 
 macro_rules! error_codes {
     ($($(#[$default:meta])? $name:ident = $number:literal, $published:literal, $again:ident, $sentence:literal;)*) => {
-        /// What went wrong, in the words of the protocol.
+        /// An error code of the Kafka protocol.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
         #[repr(i16)]
         pub enum ErrorCode {
@@ -23,7 +23,7 @@ macro_rules! error_codes {
         impl ErrorCode {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// A number that a newer peer may know and we do not means what Kafka's clients take it for.
+            /// Converts a wire value. As in Kafka's clients, an unknown code becomes `UnknownServerError`.
             pub const fn from_number(number: i16) -> Self {
                 match number {
                     $($number => Self::$name,)*
@@ -31,7 +31,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// As Kafka's documentation spells it: `OFFSET_OUT_OF_RANGE`.
+            /// Returns the name used in Kafka's documentation, such as `OFFSET_OUT_OF_RANGE`.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => $published,)*
@@ -292,12 +292,12 @@ impl ErrorCode {
         self as i16
     }
 
-    /// The sentence, and then what is known beyond it. That begins with a common noun, because it gets a capital.
-    pub fn explained(self, why: impl fmt::Display) -> String {
-        let why = why.to_string();
-        let mut letters = why.chars();
-        let first = letters.next().map_or_else(String::new, |first| first.to_uppercase().to_string());
-        format!("{} {first}{}", self.message(), letters.as_str())
+    /// Returns Kafka's message followed by `detail`, which is capitalised and so must not start with a name.
+    pub fn explained(self, detail: impl fmt::Display) -> String {
+        let detail = detail.to_string();
+        let mut chars = detail.chars();
+        let first = chars.next().map_or_else(String::new, |first| first.to_uppercase().to_string());
+        format!("{} {first}{}", self.message(), chars.as_str())
     }
 
     pub const fn is_retriable(self) -> bool {
@@ -328,9 +328,9 @@ mod tests {
     }
 
     #[test]
-    fn a_client_retries_what_kafkas_clients_retry() {
+    fn retriable_codes_match_kafka() {
         assert!(ErrorCode::NotLeaderOrFollower.is_retriable());
-        assert!(ErrorCode::UnknownTopicOrPartition.is_retriable()); // it may have been created a moment ago
+        assert!(ErrorCode::UnknownTopicOrPartition.is_retriable()); // the topic may have just been created
         assert!(!ErrorCode::OffsetOutOfRange.is_retriable());
         assert!(!ErrorCode::None.is_retriable());
     }

@@ -1,4 +1,4 @@
-//! Frames: four bytes of length, then a request or a response.
+//! Kafka protocol framing. A frame is a 4-byte length followed by a request or a response.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -6,44 +6,43 @@ use super::records::Records;
 
 const LENGTH_BYTES: usize = 4;
 
-/// A frame to be sent: its own bytes with its length, and what is spliced in without having been copied.
+/// An outgoing frame: an encoded buffer that starts with the length, plus records spliced in without copying.
 #[derive(Clone, Debug)]
 pub struct Frame {
-    own: Bytes,
-    /// Where in `own` which bytes come in, in order.
+    buffer: Bytes,
+    /// The spliced records, each with its position in `buffer`, in ascending order.
     splices: Vec<(usize, Records)>,
 }
 
 impl Frame {
-    pub(super) fn new(own: Bytes, splices: Vec<(usize, Records)>) -> Self {
-        Self { own, splices }
+    pub(super) fn new(buffer: Bytes, splices: Vec<(usize, Records)>) -> Self {
+        Self { buffer, splices }
     }
 
-    /// In bytes, the length in front included.
+    /// Returns the size in bytes, including the length prefix.
     pub fn size(&self) -> usize {
-        self.own.len() + self.splices.iter().map(|(_, records)| records.len()).sum::<usize>()
+        self.buffer.len() + self.splices.iter().map(|(_, records)| records.len()).sum::<usize>()
     }
 
-    /// How many of its bytes are in memory; the others lie in files.
-    pub fn memory(&self) -> usize {
+    /// Returns the number of bytes held in memory, which excludes records that are sent from files.
+    pub fn memory_bytes(&self) -> usize {
         let stored = |(_, records): &(usize, Records)| matches!(records, Records::Stored(_)).then(|| records.len());
         self.size() - self.splices.iter().filter_map(stored).sum::<usize>()
     }
 
-    /// What to send, in order.
+    /// Returns the segments to write to the socket, in order.
     pub fn segments(&self) -> impl Iterator<Item = Records> {
         let starts = std::iter::once(0).chain(self.splices.iter().map(|(at, _)| *at));
-        let ends = self.splices.iter().map(|(at, _)| *at).chain([self.own.len()]);
+        let ends = self.splices.iter().map(|(at, _)| *at).chain([self.buffer.len()]);
         let spliced = self.splices.iter().map(|(_, records)| records.clone()).chain([Records::default()]);
-        let own = starts.zip(ends).map(|(start, end)| self.own.slice(start..end).into());
-        own.zip(spliced).flat_map(|(own, spliced)| [own, spliced]).filter(|segment| !segment.is_empty())
+        let buffered = starts.zip(ends).map(|(start, end)| self.buffer.slice(start..end).into());
+        buffered.zip(spliced).flat_map(|(buffered, spliced)| [buffered, spliced]).filter(|segment| !segment.is_empty())
     }
 
-    /// All in one piece, without the length: for those who look at frames rather than send them. Copied only where
-    /// something is spliced in.
+    /// Returns the frame as one buffer, without the length prefix, for inspection. Copies only if there are splices.
     pub fn body(&self) -> Bytes {
         if self.splices.is_empty() {
-            return self.own.slice(LENGTH_BYTES..);
+            return self.buffer.slice(LENGTH_BYTES..);
         }
         let mut body = BytesMut::with_capacity(self.size());
         for segment in self.segments() {
@@ -53,57 +52,57 @@ impl Frame {
         body.freeze()
     }
 
-    /// Like `body`, without counting another owner of the bytes.
+    /// Like `body`, but consumes the frame to avoid incrementing the buffer's reference count.
     pub(super) fn into_body(mut self) -> Bytes {
         if !self.splices.is_empty() {
             return self.body();
         }
-        self.own.advance(LENGTH_BYTES);
-        self.own
+        self.buffer.advance(LENGTH_BYTES);
+        self.buffer
     }
 }
 
-/// How long the first frame is, without its length; `None` if that is not all there.
-pub fn length_of(received: &[u8], bytes_max: usize) -> Result<Option<usize>, FrameError> {
+/// Parses the length prefix at the start of `received`. Returns `None` if the prefix is incomplete.
+pub fn peek_length(received: &[u8], max_bytes: usize) -> Result<Option<usize>, FrameError> {
     let Some(prefix) = received.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     match usize::try_from(i32::from_be_bytes(*prefix)) {
-        Ok(bytes) if bytes <= bytes_max => Ok(Some(bytes)),
-        _ => Err(FrameError::of(*prefix, bytes_max)),
+        Ok(bytes) if bytes <= max_bytes => Ok(Some(bytes)),
+        _ => Err(FrameError::from_prefix(*prefix, max_bytes)),
     }
 }
 
-/// Takes the first complete frame out of what has been received, without its length; `None` if it is not all there.
-pub fn next_frame(received: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, FrameError> {
-    let Some(bytes) = length_of(received, bytes_max)?.filter(|bytes| received.len() - LENGTH_BYTES >= *bytes) else {
+/// Removes the first frame from `received` and returns it without its length prefix, or `None` if it is incomplete.
+pub fn next_frame(received: &mut BytesMut, max_bytes: usize) -> Result<Option<Bytes>, FrameError> {
+    let Some(bytes) = peek_length(received, max_bytes)?.filter(|bytes| received.len() - LENGTH_BYTES >= *bytes) else {
         return Ok(None);
     };
     received.advance(LENGTH_BYTES);
     Ok(Some(received.split_to(bytes).freeze()))
 }
 
-/// Four bytes that are not the length of a frame we would take.
+/// An invalid length prefix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    #[error("this is TLS, and a listener without it")]
+    #[error("received a TLS handshake on a plaintext listener")]
     Tls,
-    #[error("this is HTTP, and a listener that speaks Kafka's protocol")]
+    #[error("received an HTTP request on a Kafka listener")]
     Http,
-    #[error("declared a frame of {length} bytes")]
+    #[error("invalid frame length {length}")]
     Negative { length: i32 },
-    #[error("declared a frame of {length} bytes, at most {bytes_max} are taken: see socket.request.max.bytes")]
-    TooLong { length: i32, bytes_max: usize },
+    #[error("the frame length {length} exceeds the limit of {max_bytes} bytes (socket.request.max.bytes)")]
+    TooLong { length: i32, max_bytes: usize },
 }
 
 impl FrameError {
-    /// Read as a length, the first bytes of the usual strangers are far beyond any limit; so they can be told apart.
-    fn of(prefix: [u8; LENGTH_BYTES], bytes_max: usize) -> Self {
+    /// Classifies an invalid prefix. TLS and HTTP are recognisable, because as lengths they exceed any limit.
+    fn from_prefix(prefix: [u8; LENGTH_BYTES], max_bytes: usize) -> Self {
         const TLS_HANDSHAKE: [u8; 2] = [22, 3];
         let length = i32::from_be_bytes(prefix);
         match &prefix {
             b"GET " | b"HEAD" | b"POST" | b"PUT " | b"OPTI" | b"PRI " => Self::Http,
             [first, second, ..] if [*first, *second] == TLS_HANDSHAKE => Self::Tls,
             _ if length < 0 => Self::Negative { length },
-            _ => Self::TooLong { length, bytes_max },
+            _ => Self::TooLong { length, max_bytes },
         }
     }
 }
@@ -112,25 +111,25 @@ impl FrameError {
 mod tests {
     use super::*;
 
-    const BYTES_MAX: usize = 1000;
+    const MAX_BYTES: usize = 1000;
 
     #[test]
-    fn frames_come_out_as_soon_as_they_are_complete() {
+    fn frames_are_returned_once_complete() {
         let mut received = BytesMut::from(&b"\0\0\0\x02hi\0\0\0\0\0\0\0\x03yo"[..]);
-        assert_eq!(next_frame(&mut received, BYTES_MAX), Ok(Some(Bytes::from_static(b"hi"))));
-        assert_eq!(next_frame(&mut received, BYTES_MAX), Ok(Some(Bytes::new())));
-        assert_eq!(next_frame(&mut received, BYTES_MAX), Ok(None));
+        assert_eq!(next_frame(&mut received, MAX_BYTES), Ok(Some(Bytes::from_static(b"hi"))));
+        assert_eq!(next_frame(&mut received, MAX_BYTES), Ok(Some(Bytes::new())));
+        assert_eq!(next_frame(&mut received, MAX_BYTES), Ok(None));
         received.extend_from_slice(b"u");
-        assert_eq!(next_frame(&mut received, BYTES_MAX), Ok(Some(Bytes::from_static(b"you"))));
-        assert_eq!(next_frame(&mut received, BYTES_MAX), Ok(None));
+        assert_eq!(next_frame(&mut received, MAX_BYTES), Ok(Some(Bytes::from_static(b"you"))));
+        assert_eq!(next_frame(&mut received, MAX_BYTES), Ok(None));
     }
 
     #[test]
-    fn strangers_are_recognised_by_their_first_bytes() {
-        let refused = |first: &[u8]| next_frame(&mut BytesMut::from(first), BYTES_MAX).unwrap_err();
-        assert_eq!(refused(b"GET / HTTP/1.1"), FrameError::Http);
-        assert_eq!(refused(&[22, 3, 1, 2, 0, 1]), FrameError::Tls);
-        assert_eq!(refused(&[0xff, 0xff, 0xff, 0xfe]), FrameError::Negative { length: -2 });
-        assert_eq!(refused(&[0, 0, 3, 0xe9]), FrameError::TooLong { length: 1001, bytes_max: BYTES_MAX });
+    fn invalid_prefixes_are_classified() {
+        let error = |first: &[u8]| next_frame(&mut BytesMut::from(first), MAX_BYTES).unwrap_err();
+        assert_eq!(error(b"GET / HTTP/1.1"), FrameError::Http);
+        assert_eq!(error(&[22, 3, 1, 2, 0, 1]), FrameError::Tls);
+        assert_eq!(error(&[0xff, 0xff, 0xff, 0xfe]), FrameError::Negative { length: -2 });
+        assert_eq!(error(&[0, 0, 3, 0xe9]), FrameError::TooLong { length: 1001, max_bytes: MAX_BYTES });
     }
 }

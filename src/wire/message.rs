@@ -1,4 +1,4 @@
-//! What every generated message can do.
+//! The traits that all generated requests and responses implement.
 
 use std::fmt;
 
@@ -10,26 +10,26 @@ use super::writer::Writer;
 
 /// A request or a response, with the fields of all its versions.
 pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'static {
-    /// `ProduceRequest`.
+    /// The type name, such as `ProduceRequest`.
     const NAME: &'static str;
     const API: ApiKey;
     /// Requests are untrusted, and are decoded with the limits of [`Reader::for_request`].
     const IS_REQUEST: bool;
 
-    /// Reads the fields that `version` has; the others get their defaults. The generated half of [`Self::decode`].
+    /// Reads the fields of `version` and sets the others to their defaults. Generated; called by [`Self::decode`].
     fn read(version: i16, r: &mut Reader) -> Result<Self, DecodeError>;
 
-    /// Writes the fields that `version` has. The generated half of [`Self::encode`].
+    /// Writes the fields of `version`. Generated; called by [`Self::encode`].
     fn write(&self, version: i16, w: &mut Writer);
 
-    /// Reads a body, that is, what stands behind the header. Bytes behind the last field are ignored, as Kafka does.
+    /// Decodes the message body that follows the header. Ignores trailing bytes, as Kafka does.
     fn decode(version: i16, body: Bytes) -> Result<Self, DecodeError> {
         Self::decode_with_rest(version, body).map(|(message, _)| message)
     }
 
-    /// Reads a body and gives back what stands behind its last field: nothing, from any client we know.
+    /// Decodes a message body and also returns the trailing bytes. No known client sends any.
     fn decode_with_rest(version: i16, body: Bytes) -> Result<(Self, Bytes), DecodeError> {
-        if !Self::API.entry().versions.contain(version) {
+        if !Self::API.entry().versions.contains(version) {
             return Err(DecodeError::version(Self::NAME, version));
         }
         let flexible = Self::API.is_flexible(version);
@@ -40,16 +40,16 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
         }
     }
 
-    /// Writes a body. A field that `version` does not have is left out; the schema says where that is refused.
+    /// Encodes the body without the fields that `version` lacks. Omitting a set `must` field fails the frame.
     fn encode(&self, version: i16, w: &mut Writer) {
-        let spoken = Self::API.entry().versions;
-        assert!(spoken.contain(version), "{} v{version}: the caller must choose among {spoken}", Self::NAME);
-        w.message(Self::NAME, version, Self::API.is_flexible(version));
+        let supported = Self::API.entry().versions;
+        assert!(supported.contains(version), "{} v{version} is not in the range {supported}", Self::NAME);
+        w.set_message(Self::NAME, version, Self::API.is_flexible(version));
         self.write(version, w);
     }
 }
 
-/// A message that asks for another.
+/// A request message, linked to its response type.
 pub trait Request: Message {
     type Response: Message;
 }

@@ -1,30 +1,29 @@
-//! Kafka's protocol as values: what clients send and what they are answered, byte by byte.
+//! Encodes and decodes the Kafka protocol.
 //!
-//! A frame is a length, a header and a message. The header ([`header`]) says which of the APIs in the table ([`api`])
-//! is meant and in which version. A message ([`messages`]) is one plain struct for all versions: a handler never asks
-//! which version it serves, unless the behaviour differs.
+//! A frame consists of a length, a header and a message. The [`header`] identifies the [`api`] and its version. Each of
+//! the [`messages`] is one plain struct for all versions, so a handler only checks the version where the behaviour
+//! differs.
 //!
 //! ```text
 //! frame  --RequestHeader::decode-->  header, body  --Message::decode-->  ProduceRequest
 //! frame  <--Frame::response-------  header, ProduceResponse
 //! ```
 //!
-//! What Kafka stores in its own topics ([`internal_topics`]) is encoded in the same way, but says its version itself;
-//! so does what classic consumers tell each other ([`consumer_protocol`]).
+//! The records in [`compile_internal_topics`] and the payloads of the classic [`consumer_protocol`] use the same
+//! encoding, but start with their own version number.
 //!
-//! The structs come out of `proto/kafka/`, our own schema language; its compiler lives beside the schemas and
-//! says what the language can. The generated code only knows the order of the fields. All judgement about bytes is
-//! in [`reader`] and [`writer`]:
+//! The structs are generated from the schemas in `proto/kafka/`, whose language is documented in
+//! `proto/kafka/compiler/mod.rs`. Generated code only determines the order of the fields. Bytes are encoded and
+//! validated in [`reader`] and [`writer`]:
 //!
-//! - A reader trusts nothing: no length allocates, no input panics, and an error names message, field and place.
-//! - Strings, bytes and records are slices of the frame they came in. Records leave as they came, never copied, or
-//!   as a piece of a file.
-//! - Tagged fields that we do not know survive, in order.
+//! - The reader does not trust its input. It never panics or allocates based on a declared length alone, and its errors
+//!   name the message, the field and the byte position.
+//! - Decoded strings, bytes and records are slices of the frame. Outgoing records are sent without copying, from memory
+//!   or from a file.
+//! - Unknown tagged fields are preserved, in order.
 //!
-//! Absent on purpose: what records look like inside (`record/`), who may ask what (`server/kafka/access.rs`), sockets
-//! (`server/`), and the APIs by which Kafka's own brokers and controllers talk to each other: ours use `rpc/`.
-//!
-//! Reading order: the table, the errors, what a message is, its bytes, what stands around it.
+//! The record format is in `record/`, authorization in `server/kafka/access.rs`, and sockets in `server/`. Kafka's
+//! inter-broker and controller APIs are not implemented, because Dohle's nodes use `rpc/`.
 
 pub mod api;
 pub mod error;

@@ -1,13 +1,13 @@
-//! Reads the protocol's primitive types out of a frame, without copying and without trusting a single length.
+//! Reads the Kafka protocol's primitive types from a frame, without copying and without trusting any length.
 //!
-//! Invariants: no call panics, whatever the bytes; no declared length allocates more than a page or so, only bytes that
-//! are there do; what is handed out as [`Bytes`] or [`Text`] shares the frame's memory.
+//! No input causes a panic. A declared length alone causes only a small, bounded allocation; any more memory is backed
+//! by actual input. The returned [`Bytes`] and [`Text`] values share the frame's memory.
 //!
 //! A request also has a budget for its array elements, because handlers spend far more memory on an element than it
 //! takes on the wire. Each element costs a fixed amount plus the strings of the elements around it: handlers copy, hash
 //! or compare a topic's name once for each of its partitions.
 //!
-//! Every method takes the name of the field it reads, for the error only; the good case never looks at it.
+//! Every method takes the name of the field that it reads, which is only used in errors.
 
 use std::fmt;
 
@@ -17,27 +17,27 @@ use super::error::ErrorCode;
 use super::tagged::{TaggedField, TaggedFields};
 use super::text::Text;
 use super::{Records, Uuid};
-use crate::base::limits::{KAFKA_REQUEST_ENTRY_BYTES, KAFKA_REQUEST_EXPANDED_BYTES_MAX, KAFKA_STRING_BYTES_MAX};
+use crate::base::limits::{KAFKA_REQUEST_ENTRY_BYTES, MAX_DECODED_REQUEST_BYTES, MAX_KAFKA_STRING_BYTES};
 
-/// What an array reserves on its count alone. Beyond that it grows with the elements that are really there: a count
-/// that just fits would otherwise be paid for at every level of nesting.
-const RESERVED_BYTES_MAX: usize = 64 * 1024;
+/// The most memory that an array reserves based on its declared count. Beyond this, it grows as elements are decoded.
+/// Otherwise, an inflated count could cause a large allocation at every level of nesting.
+const MAX_RESERVED_BYTES: usize = 64 * 1024;
 
 /// A cursor over the body of a message.
 pub struct Reader {
     bytes: Bytes,
-    at: usize,
-    /// Where reading stops: the end of the bytes, or of the tagged field being read.
+    pos: usize,
+    /// The position where reading stops: the end of the input, or of the current tagged field.
     end: usize,
     flexible: bool,
-    string_bytes_max: usize,
+    max_string_bytes: usize,
     /// The remaining budget for array elements and tagged fields.
     budget_bytes: usize,
     /// Length of the strings read so far in the enclosing array elements. `None` outside of arrays.
     enclosing_bytes: Option<usize>,
 }
 
-/// Declares the methods for numbers of a fixed width.
+/// Defines the read methods for fixed-width types.
 macro_rules! fixed {
     ($($name:ident -> $type:ty = $from:expr;)*) => {
         $(
@@ -49,7 +49,7 @@ macro_rules! fixed {
     };
 }
 
-/// Declares the two methods of a type that carries its length: one that refuses null, one that takes it.
+/// Defines the nullable and non-nullable read methods for length-prefixed types.
 macro_rules! sized {
     ($($name:ident, $nullable:ident -> $type:ty = $read:ident;)*) => {
         $(
@@ -70,14 +70,14 @@ macro_rules! sized {
 }
 
 impl Reader {
-    /// `flexible` versions have compact lengths and tagged fields.
+    /// Creates a reader. If `flexible` is set, it expects compact lengths and tagged fields.
     pub fn new(bytes: Bytes, flexible: bool) -> Self {
         Self {
-            at: 0,
+            pos: 0,
             end: bytes.len(),
             bytes,
             flexible,
-            string_bytes_max: usize::MAX,
+            max_string_bytes: usize::MAX,
             budget_bytes: usize::MAX,
             enclosing_bytes: None,
         }
@@ -86,15 +86,15 @@ impl Reader {
     /// Creates a reader that also enforces the limits on requests.
     pub fn for_request(bytes: Bytes, flexible: bool) -> Self {
         Self {
-            string_bytes_max: KAFKA_STRING_BYTES_MAX,
-            budget_bytes: KAFKA_REQUEST_EXPANDED_BYTES_MAX,
+            max_string_bytes: MAX_KAFKA_STRING_BYTES,
+            budget_bytes: MAX_DECODED_REQUEST_BYTES,
             ..Self::new(bytes, flexible)
         }
     }
 
-    /// What has not been read.
+    /// Returns the unread bytes.
     pub fn rest(self) -> Bytes {
-        self.bytes.slice(self.at..)
+        self.bytes.slice(self.pos..)
     }
 
     fixed! {
@@ -110,20 +110,20 @@ impl Reader {
     }
 
     sized! {
-        text, nullable_text -> Text = some_text;
-        bytes, nullable_bytes -> Bytes = some_bytes;
-        records, nullable_records -> Records = some_bytes;
+        text, nullable_text -> Text = read_text;
+        bytes, nullable_bytes -> Bytes = read_bytes;
+        records, nullable_records -> Records = read_bytes;
     }
 
-    /// An array whose elements take at least `bytes_min` bytes each: a count that cannot be true is refused at once.
+    /// Reads an array whose elements take at least `min_bytes` each. Fails early if the count cannot fit in the input.
     #[inline]
     pub fn array<T>(
         &mut self,
         field: &'static str,
-        bytes_min: usize,
+        min_bytes: usize,
         element: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
-        match self.nullable_array(field, bytes_min, element)? {
+        match self.nullable_array(field, min_bytes, element)? {
             Some(elements) => Ok(elements),
             None => Err(self.fault(field, Fault::Null)),
         }
@@ -133,26 +133,26 @@ impl Reader {
     pub fn nullable_array<T>(
         &mut self,
         field: &'static str,
-        bytes_min: usize,
+        min_bytes: usize,
         mut element: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<Vec<T>>, DecodeError> {
         let Some(count) = self.wide_length(field)? else { return Ok(None) };
-        if count > self.left() / bytes_min.max(1) {
-            return Err(self.fault(field, Fault::Count { declared: count, left: self.left() }));
+        if count > self.remaining() / min_bytes.max(1) {
+            return Err(self.fault(field, Fault::Count { declared: count, left: self.remaining() }));
         }
         self.charge(field, count)?;
         let enclosing_bytes = self.enclosing_bytes;
-        let mut elements = Vec::with_capacity(count.min(RESERVED_BYTES_MAX / size_of::<T>().max(1)));
+        let mut elements = Vec::with_capacity(count.min(MAX_RESERVED_BYTES / size_of::<T>().max(1)));
         for index in 0..count {
             self.enclosing_bytes = enclosing_bytes.or(Some(0));
             let read = element(self);
-            elements.push(read.map_err(|error| error.within(Step::Element(index)).within(Step::Field(field)))?);
+            elements.push(read.map_err(|error| error.push(PathStep::Element(index)).push(PathStep::Field(field)))?);
         }
         self.enclosing_bytes = enclosing_bytes;
         Ok(Some(elements))
     }
 
-    /// Takes `count` elements from the budget.
+    /// Deducts the cost of `count` elements from the budget.
     #[inline]
     fn charge(&mut self, field: &'static str, count: usize) -> Result<(), DecodeError> {
         let bytes = count.saturating_mul(KAFKA_REQUEST_ENTRY_BYTES + self.enclosing_bytes.unwrap_or(0));
@@ -167,31 +167,31 @@ impl Reader {
         field: &'static str,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
-        read(self).map_err(|error| error.within(Step::Field(field)))
+        read(self).map_err(|error| error.push(PathStep::Field(field)))
     }
 
-    /// A structure behind a byte that says whether it is there.
+    /// Reads a nullable struct, which starts with a presence byte.
     #[inline]
     pub fn nullable_structure<T>(
         &mut self,
         field: &'static str,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, DecodeError> {
-        self.structure_unless(-1, field, read)
+        self.read_nullable_struct(-1, field, read)
     }
 
-    /// Like [`Self::nullable_structure`], but as a tagged field, where Kafka says null with another byte.
+    /// Like [`Self::nullable_structure`], but for a tagged field, where Kafka encodes null as 0 instead of -1.
     #[inline]
     pub fn nullable_tagged_structure<T>(
         &mut self,
         field: &'static str,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, DecodeError> {
-        self.structure_unless(0, field, read)
+        self.read_nullable_struct(0, field, read)
     }
 
     #[inline]
-    fn structure_unless<T>(
+    fn read_nullable_struct<T>(
         &mut self,
         null: i8,
         field: &'static str,
@@ -204,8 +204,8 @@ impl Reader {
         }
     }
 
-    /// The tagged fields that end a structure. `known` reads those it knows and says false to the others, which are
-    /// kept. In a version without tagged fields there are none.
+    /// Reads the tagged fields at the end of a struct, in flexible versions. `known` decodes the tags that it
+    /// recognises and returns false for the others, which are returned undecoded.
     #[inline]
     pub fn tagged_fields(
         &mut self,
@@ -216,70 +216,70 @@ impl Reader {
         }
         match self.unsigned_varint("tagged_fields")? {
             0 => Ok(TaggedFields::default()),
-            count => self.some_tagged_fields(count, known),
+            count => self.read_tagged_fields(count, known),
         }
     }
 
-    fn some_tagged_fields(
+    fn read_tagged_fields(
         &mut self,
         count: u32,
         mut known: impl FnMut(&mut Self, u32) -> Result<bool, DecodeError>,
     ) -> Result<TaggedFields, DecodeError> {
         const FIELD: &str = "tagged_fields";
         let mut unknown = Vec::new();
-        let mut before = None;
+        let mut previous = None;
         for _ in 0..count {
             let tag = self.unsigned_varint(FIELD)?;
-            if before.is_some_and(|before| tag <= before) {
-                return Err(self.fault(FIELD, Fault::TagOrder(tag))); // KIP-482: ascending, so that none comes twice
+            if previous.is_some_and(|previous| tag <= previous) {
+                return Err(self.fault(FIELD, Fault::TagOrder(tag))); // KIP-482 requires ascending tags
             }
-            before = Some(tag);
+            previous = Some(tag);
 
             let size = self.unsigned_varint(FIELD)? as usize;
-            if size > self.left() {
-                return Err(self.fault(FIELD, Fault::Length { declared: size, left: self.left() }));
+            if size > self.remaining() {
+                return Err(self.fault(FIELD, Fault::Length { declared: size, left: self.remaining() }));
             }
-            let end_around = std::mem::replace(&mut self.end, self.at + size);
+            let outer_end = std::mem::replace(&mut self.end, self.pos + size);
             if !known(self, tag)? {
                 self.charge(FIELD, 1)?;
                 unknown.push(TaggedField { tag, bytes: self.slice(size) });
             }
-            if self.at != self.end {
-                return Err(self.fault(FIELD, Fault::TagSize { tag, left: self.left() }));
+            if self.pos != self.end {
+                return Err(self.fault(FIELD, Fault::TagSize { tag, left: self.remaining() }));
             }
-            self.end = end_around;
+            self.end = outer_end;
         }
         Ok(unknown.into())
     }
 
-    fn left(&self) -> usize {
-        self.end - self.at
+    fn remaining(&self) -> usize {
+        self.end - self.pos
     }
 
     #[inline]
     fn take<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
-        match self.bytes.get(self.at..self.end).and_then(<[u8]>::first_chunk) {
+        match self.bytes.get(self.pos..self.end).and_then(<[u8]>::first_chunk) {
             Some(chunk) => {
-                self.at += N;
+                self.pos += N;
                 Ok(*chunk)
             }
-            None => Err(self.fault(field, Fault::Length { declared: N, left: self.left() })),
+            None => Err(self.fault(field, Fault::Length { declared: N, left: self.remaining() })),
         }
     }
 
-    /// The next `size` bytes, which the caller has made sure of.
+    /// Returns the next `size` bytes. The caller must have checked that they are available.
     fn slice(&mut self, size: usize) -> Bytes {
-        let slice = self.bytes.slice(self.at..self.at + size);
-        self.at += size;
+        let slice = self.bytes.slice(self.pos..self.pos + size);
+        self.pos += size;
         slice
     }
 
     #[inline]
-    fn some_text(&mut self, field: &'static str) -> Result<Option<Text>, DecodeError> {
+    fn read_text(&mut self, field: &'static str) -> Result<Option<Text>, DecodeError> {
         let length = if self.flexible { self.compact_length(field)? } else { self.short_length(field)? };
-        match self.some_slice(field, length)?.map(Text::try_from) {
+        match self.read_slice(field, length)?.map(Text::try_from) {
             None => Ok(None),
-            Some(Ok(text)) if text.as_bytes().len() > self.string_bytes_max => {
+            Some(Ok(text)) if text.as_bytes().len() > self.max_string_bytes => {
                 Err(self.fault(field, Fault::StringTooLong(text.as_bytes().len())))
             }
             Some(Ok(text)) => {
@@ -291,27 +291,27 @@ impl Reader {
     }
 
     #[inline]
-    fn some_bytes(&mut self, field: &'static str) -> Result<Option<Bytes>, DecodeError> {
+    fn read_bytes(&mut self, field: &'static str) -> Result<Option<Bytes>, DecodeError> {
         let length = self.wide_length(field)?;
-        self.some_slice(field, length)
+        self.read_slice(field, length)
     }
 
     #[inline]
-    fn some_slice(&mut self, field: &'static str, length: Option<usize>) -> Result<Option<Bytes>, DecodeError> {
+    fn read_slice(&mut self, field: &'static str, length: Option<usize>) -> Result<Option<Bytes>, DecodeError> {
         match length {
             None => Ok(None),
-            Some(length) if length <= self.left() => Ok(Some(self.slice(length))),
-            Some(declared) => Err(self.fault(field, Fault::Length { declared, left: self.left() })),
+            Some(length) if length <= self.remaining() => Ok(Some(self.slice(length))),
+            Some(declared) => Err(self.fault(field, Fault::Length { declared, left: self.remaining() })),
         }
     }
 
-    /// Of strings in versions that are not flexible.
+    /// Reads the int16 length of a string in a non-flexible version.
     fn short_length(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
         let length = self.int16(field)?;
         self.length(field, length.into())
     }
 
-    /// Of everything but strings.
+    /// Reads the length of an array or a bytes or records field: compact in flexible versions, otherwise int32.
     #[inline]
     fn wide_length(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
         if self.flexible {
@@ -358,65 +358,65 @@ impl Reader {
 
     #[cold]
     fn fault(&self, field: &'static str, fault: Fault) -> DecodeError {
-        let place = Place { message: "", version: 0, path: Vec::new(), at: self.at, fault };
-        DecodeError(Box::new(place)).within(Step::Field(field))
+        let details = ErrorDetails { message: "", version: 0, path: Vec::new(), pos: self.pos, fault };
+        DecodeError(Box::new(details)).push(PathStep::Field(field))
     }
 }
 
-/// Bytes that are not the message they should be: which message, which field, where, and what is wrong.
+/// An error from decoding a message, with the message name, field path and byte position.
 ///
-/// Boxed, so that in the good case a `Result` stays as small as what was read.
+/// The details are boxed to keep `Result` small on the success path.
 #[derive(Debug, PartialEq, Eq)]
-pub struct DecodeError(Box<Place>);
+pub struct DecodeError(Box<ErrorDetails>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Place {
+struct ErrorDetails {
     message: &'static str,
     version: i16,
-    /// From the inside out.
-    path: Vec<Step>,
-    at: usize,
+    /// The path to the field, innermost step first.
+    path: Vec<PathStep>,
+    pos: usize,
     fault: Fault,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum PathStep {
     Field(&'static str),
     Element(usize),
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Fault {
-    #[error("this version is not spoken here")]
+    #[error("unsupported version")]
     Version,
     #[error("declared {declared} elements, {left} bytes left")]
     Count { declared: usize, left: usize },
     #[error("needs {declared} bytes, {left} left")]
     Length { declared: usize, left: usize },
-    #[error("declared the length {0}")]
+    #[error("invalid length {0}")]
     Negative(i32),
-    #[error("null, where this version wants a value")]
+    #[error("null is not allowed in this version")]
     Null,
-    #[error("not UTF-8")]
+    #[error("invalid UTF-8")]
     NotUtf8,
-    #[error("a string of {0} bytes exceeds the limit of {KAFKA_STRING_BYTES_MAX}")]
+    #[error("a string of {0} bytes exceeds the limit of {MAX_KAFKA_STRING_BYTES}")]
     StringTooLong(usize),
     #[error("the request has too many entries; split it into smaller requests")]
     TooManyEntries,
-    #[error("a number of variable length goes on beyond 32 bits")]
+    #[error("the varint exceeds 32 bits")]
     Varint,
-    #[error("the byte before a structure says {byte}: expected 1 (there) or {null} (null)")]
+    #[error("invalid struct presence byte {byte}: expected 1 (present) or {null} (null)")]
     Presence { byte: i8, null: i8 },
     #[error("tag {0} is out of order")]
     TagOrder(u32),
-    #[error("tag {tag} has {left} bytes more than its field")]
+    #[error("tagged field {tag} has {left} trailing bytes")]
     TagSize { tag: u32, left: usize },
 }
 
 impl DecodeError {
     #[cold]
     pub(super) fn version(message: &'static str, version: i16) -> Self {
-        Self(Box::new(Place { message, version, path: Vec::new(), at: 0, fault: Fault::Version }))
+        Self(Box::new(ErrorDetails { message, version, path: Vec::new(), pos: 0, fault: Fault::Version }))
     }
 
     #[cold]
@@ -427,9 +427,9 @@ impl DecodeError {
     }
 
     #[cold]
-    fn within(mut self, step: Step) -> Self {
-        if step != Step::Field("") {
-            self.0.path.push(step); // elements that are no structures have no field of their own
+    fn push(mut self, step: PathStep) -> Self {
+        if step != PathStep::Field("") {
+            self.0.path.push(step); // primitive array elements have no field name
         }
         self
     }
@@ -437,17 +437,17 @@ impl DecodeError {
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Place { message, version, path, at, fault } = &*self.0;
+        let ErrorDetails { message, version, path, pos, fault } = &*self.0;
         write!(f, "{message} v{version}: ")?;
-        for (place, step) in path.iter().rev().enumerate() {
+        for (depth, step) in path.iter().rev().enumerate() {
             match step {
-                Step::Field(field) if place == 0 => write!(f, "{field}")?,
-                Step::Field(field) => write!(f, ".{field}")?,
-                Step::Element(index) => write!(f, "[{index}]")?,
+                PathStep::Field(field) if depth == 0 => write!(f, "{field}")?,
+                PathStep::Field(field) => write!(f, ".{field}")?,
+                PathStep::Element(index) => write!(f, "[{index}]")?,
             }
         }
         let colon = if path.is_empty() { "" } else { ": " };
-        write!(f, "{colon}{fault} (at byte {at})")
+        write!(f, "{colon}{fault} (at byte {pos})")
     }
 }
 
@@ -462,50 +462,50 @@ mod tests {
     use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
 
     #[test]
-    fn an_error_names_message_version_path_and_place() {
+    fn error_includes_message_version_path_and_position() {
         let mut body = Vec::new();
-        body.extend([0, 0xff, 0xff, 0, 0, 0, 1]); // no transactional id, acks -1, one millisecond
+        body.extend([0, 0xff, 0xff, 0, 0, 0, 1]); // null transactional id, acks -1, timeout 1 ms
         body.extend([3, 2, b'a', 1, 0, 2, b'b']); // two topics: `a` without partitions, then `b`
         body.extend([0xff, 0xff, 0xff, 0xff, 0x07]); // with 2147483646 partitions
         let error = ProduceRequest::decode(9, body.into()).unwrap_err();
-        let says = "ProduceRequest v9: topic_data[1].partition_data: declared 2147483646 elements, 0 bytes left";
-        assert_eq!(error.to_string(), format!("{says} (at byte 19)"));
+        let expected = "ProduceRequest v9: topic_data[1].partition_data: declared 2147483646 elements, 0 bytes left";
+        assert_eq!(error.to_string(), format!("{expected} (at byte 19)"));
         assert_eq!(size_of::<DecodeError>(), size_of::<usize>());
     }
 
     #[test]
-    fn a_version_that_is_not_spoken_is_an_error() {
+    fn unsupported_version_is_an_error() {
         let error = ProduceRequest::decode(2, Bytes::new()).unwrap_err();
-        assert_eq!(error.to_string(), "ProduceRequest v2: this version is not spoken here (at byte 0)");
+        assert_eq!(error.to_string(), "ProduceRequest v2: unsupported version (at byte 0)");
     }
 
     #[test]
-    fn numbers_of_variable_length_end_at_32_bits() {
+    fn varints_are_limited_to_32_bits() {
         let read = |bytes: &'static [u8]| Reader::new(Bytes::from_static(bytes), true).unsigned_varint("n");
         assert_eq!(read(&[0x7f]), Ok(127));
         assert_eq!(read(&[0x80, 0x01]), Ok(128));
         assert_eq!(read(&[0xff, 0xff, 0xff, 0xff, 0x0f]), Ok(u32::MAX));
-        for wrong in [&[0xff, 0xff, 0xff, 0xff, 0x1f][..], &[0x80, 0x80, 0x80, 0x80, 0x80, 0x01], &[0x80], &[]] {
-            assert!(read(wrong).is_err(), "{wrong:?} is no number");
+        for invalid in [&[0xff, 0xff, 0xff, 0xff, 0x1f][..], &[0x80, 0x80, 0x80, 0x80, 0x80, 0x01], &[0x80], &[]] {
+            assert!(read(invalid).is_err(), "{invalid:?} is not a valid varint");
         }
     }
 
     #[test]
-    fn tags_ascend_and_fields_fill_their_size() {
+    fn tagged_fields_must_be_ordered_and_match_their_size() {
         let read = |bytes: &'static [u8]| {
             let mut r = Reader::new(Bytes::from_static(bytes), true);
             r.tagged_fields(|r, tag| if tag == 1 { r.int8("one").map(|_| true) } else { Ok(false) })
         };
         let unknown = read(&[2, 1, 1, 42, 7, 2, b'h', b'i']).unwrap();
         assert_eq!(unknown.iter().map(|field| (field.tag, &field.bytes[..])).collect::<Vec<_>>(), [(7, &b"hi"[..])]);
-        for (wrong, says) in [
+        for (invalid, expected) in [
             (&[2, 7, 0, 7, 0][..], "tag 7 is out of order"),
-            (&[1, 1, 2, 42, 43], "tag 1 has 1 bytes more than its field"),
+            (&[1, 1, 2, 42, 43], "tagged field 1 has 1 trailing bytes"),
             (&[1, 1, 0, 42], "one: needs 1 bytes, 0 left"),
             (&[1, 7, 9, 42], "needs 9 bytes, 1 left"),
         ] {
-            let error = read(wrong).unwrap_err().to_string();
-            assert!(error.contains(says), "{wrong:?}: {error}");
+            let error = read(invalid).unwrap_err().to_string();
+            assert!(error.contains(expected), "{invalid:?}: {error}");
         }
     }
 
@@ -541,8 +541,8 @@ mod tests {
     #[test]
     fn strings_of_flexible_requests_must_fit_in_older_versions() {
         let join = |bytes| JoinGroupRequest { protocol_type: "x".repeat(bytes).into(), ..Default::default() };
-        assert!(round_trip(6, &join(KAFKA_STRING_BYTES_MAX)).is_ok());
-        let error = round_trip(6, &join(KAFKA_STRING_BYTES_MAX + 1)).unwrap_err().to_string();
+        assert!(round_trip(6, &join(MAX_KAFKA_STRING_BYTES)).is_ok());
+        let error = round_trip(6, &join(MAX_KAFKA_STRING_BYTES + 1)).unwrap_err().to_string();
         assert!(error.contains("protocol_type: a string of 32768 bytes exceeds the limit"), "{error}");
     }
 

@@ -1,10 +1,10 @@
-//! Record batches on their way through: never looked into here.
+//! Record batches as opaque bytes in a request or response. The `record` module parses them.
 
 use bytes::Bytes;
 
 use crate::base::disk::FileRange;
 
-/// Batches, one after the other. What has been received is in memory; what is sent may still lie in a file.
+/// A sequence of record batches. Received batches are in memory; outgoing batches may be in a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Records {
     Memory(Bytes),
@@ -12,7 +12,7 @@ pub enum Records {
 }
 
 impl Records {
-    /// How many bytes there are, wherever they are.
+    /// Returns the size in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
@@ -24,11 +24,11 @@ impl Records {
         self.len() == 0
     }
 
-    /// The bytes, where they must be here: whatever was received is, and requests that are sent are, too.
+    /// Returns the in-memory bytes. Panics for a file range, which only occurs in outgoing Fetch responses.
     pub fn bytes(&self) -> &Bytes {
         match self {
             Self::Memory(bytes) => bytes,
-            Self::Stored(range) => unreachable!("only answers to fetches are taken from files, but for {range:?}"),
+            Self::Stored(range) => unreachable!("only Fetch responses are sent from files, but got {range:?}"),
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Tagged fields (KIP-482): what newer peers add to a structure without a new version.
+//! Tagged fields (KIP-482): optional fields that can be added to a message without a new version.
 
 use bytes::Bytes;
 
-/// The tagged fields of a structure that our schema does not know, in the order of their tags.
+/// The tagged fields of a struct that are not in the schema, in ascending tag order.
 ///
-/// Nearly always empty, which costs no memory but the pointer.
+/// This is nearly always empty, and then needs no allocation.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct TaggedFields(Box<[TaggedField]>);
 
@@ -25,22 +25,22 @@ impl TaggedFields {
 }
 
 impl From<Vec<TaggedField>> for TaggedFields {
-    /// Takes the fields as they are: the reader has checked that their tags ascend.
+    /// Keeps the given order. The reader has already checked that the tags are ascending.
     fn from(fields: Vec<TaggedField>) -> Self {
         Self(fields.into_boxed_slice())
     }
 }
 
-/// The tags of the fields that our schema knows and that will be written.
+/// A bit set of the schema-defined tags to write.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct KnownTags(u32);
 
 impl KnownTags {
     pub fn add(&mut self, tag: u32) {
-        self.0 |= 1 << tag; // the compiler of the schemas allows no tag above 31
+        self.0 |= 1 << tag; // the schema compiler rejects tags above 31
     }
 
-    pub fn contain(self, tag: u32) -> bool {
+    pub fn contains(self, tag: u32) -> bool {
         tag < u32::BITS && self.0 & (1 << tag) != 0
     }
 
@@ -48,8 +48,8 @@ impl KnownTags {
         self.0.count_ones()
     }
 
-    /// In ascending order.
+    /// Returns the tags in ascending order.
     pub fn iter(self) -> impl Iterator<Item = u32> {
-        (0..u32::BITS).filter(move |tag| self.contain(*tag))
+        (0..u32::BITS).filter(move |tag| self.contains(*tag))
     }
 }

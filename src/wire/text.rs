@@ -1,4 +1,4 @@
-//! [`Text`]: a string that is a slice of the frame it came in.
+//! [`Text`], a string that shares memory with the frame that it was decoded from.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -8,24 +8,22 @@ use std::str::Utf8Error;
 
 use bytes::Bytes;
 
-/// UTF-8 in shared memory: cloned by counting, read as a `str`.
+/// A reference-counted UTF-8 string that dereferences to `str`.
 ///
-/// As long as it lives, so does the frame around it. What is kept for longer than a request should be
-/// [`detached`](Self::detached).
+/// A `Text` keeps its entire frame in memory. Call [`detached`](Self::detached) to store one beyond the request.
 ///
-/// Without `unsafe` every look at the `str` proves again that it is UTF-8: a few nanoseconds for a name. Comparing does
-/// not look.
+/// To avoid `unsafe`, every conversion to `str` validates the UTF-8 again, which takes a few nanoseconds for a name.
+/// Comparisons use the bytes directly.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(Bytes);
 
 impl Text {
-    /// Text that is part of the program.
     pub const fn from_static(text: &'static str) -> Self {
         Self(Bytes::from_static(text.as_bytes()))
     }
 
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("it was UTF-8 when it was made")
+        std::str::from_utf8(&self.0).expect("validated on construction")
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -36,7 +34,7 @@ impl Text {
         self.0.is_empty()
     }
 
-    /// A copy that does not hold on to the frame.
+    /// Returns a copy that does not keep the frame in memory.
     pub fn detached(&self) -> Self {
         Self(Bytes::copy_from_slice(&self.0))
     }
@@ -78,7 +76,7 @@ impl AsRef<str> for Text {
     }
 }
 
-/// So that a map with `Text` keys is asked with a `str`.
+/// Allows looking up `Text` map keys by `&str`.
 impl Borrow<str> for Text {
     fn borrow(&self) -> &str {
         self
@@ -87,7 +85,7 @@ impl Borrow<str> for Text {
 
 impl Hash for Text {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.as_str().hash(state); // as `Borrow` demands
+        self.as_str().hash(state); // `Borrow` requires the same hash as `str`
     }
 }
 
@@ -121,7 +119,7 @@ mod tests {
     use std::collections::{BTreeMap, HashMap};
 
     #[test]
-    fn maps_with_text_keys_are_asked_with_a_str() {
+    fn text_keys_can_be_looked_up_by_str() {
         let hashed = HashMap::from([(Text::from("orders"), 1)]);
         let ordered = BTreeMap::from([(Text::from("orders"), 2)]);
         assert_eq!((hashed.get("orders"), ordered.get("orders")), (Some(&1), Some(&2)));

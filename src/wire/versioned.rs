@@ -1,4 +1,4 @@
-//! Data that says its own version: what is stored, or rides inside a message, rather than standing behind a header.
+//! Encodes data that starts with its own version number, because it is stored or embedded and has no request header.
 
 use std::fmt;
 
@@ -8,27 +8,27 @@ use super::api::Versions;
 use super::reader::{DecodeError, Reader};
 use super::writer::{EncodeError, Writer};
 
-/// Fields behind two bytes with their version, with the fields of all versions.
+/// A struct that is encoded as an int16 version followed by the fields of that version.
 pub trait Versioned: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'static {
-    /// `OffsetCommitValue`.
+    /// The type name, such as `OffsetCommitValue`.
     const NAME: &'static str;
     const VERSIONS: Versions;
     /// The first version with compact lengths and tagged fields.
     const FLEXIBLE_FROM: Option<i16>;
 
-    /// The version in which Kafka 4.3 writes this.
+    /// Returns the version in which Kafka 4.3 writes this value.
     fn version(&self) -> i16;
 
-    /// Reads the fields that `version` has; the others get their defaults. The generated half of [`Self::decode`].
+    /// Reads the fields of `version` and sets the others to their defaults. Generated; called by [`Self::decode`].
     fn read(version: i16, r: &mut Reader) -> Result<Self, DecodeError>;
 
-    /// Writes the fields that `version` has. The generated half of [`Self::encode`].
+    /// Writes the fields of `version`. Generated; called by [`Self::encode`].
     fn write(&self, version: i16, w: &mut Writer);
 
-    /// Bytes behind the last field are ignored, as Kafka does.
+    /// Decodes a value. Ignores trailing bytes, as Kafka does.
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let (version, fields) = split_version(bytes).map_err(|error| error.in_message(Self::NAME, -1))?;
-        if !Self::VERSIONS.contain(version) {
+        if !Self::VERSIONS.contains(version) {
             return Err(DecodeError::version(Self::NAME, version));
         }
         let mut r = Reader::new(fields, Self::is_flexible(version));
@@ -38,7 +38,7 @@ pub trait Versioned: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 's
     fn encode(&self, w: &mut Writer) -> Result<Bytes, EncodeError> {
         let version = self.version();
         w.begin_value();
-        w.message(Self::NAME, version, Self::is_flexible(version));
+        w.set_message(Self::NAME, version, Self::is_flexible(version));
         w.int16(version);
         self.write(version, w);
         Ok(w.finish()?.into_body())
@@ -49,7 +49,7 @@ pub trait Versioned: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 's
     }
 }
 
-/// The version, and the fields behind it.
+/// Splits `bytes` into the leading int16 version and the encoded fields.
 pub(super) fn split_version(bytes: Bytes) -> Result<(i16, Bytes), DecodeError> {
     let mut r = Reader::new(bytes, false);
     let version = r.int16("version")?;

@@ -1,7 +1,7 @@
-//! Writes the protocol's primitive types into frames.
+//! Writes the Kafka protocol's primitive types into frames.
 //!
-//! Small things are copied into one buffer. Large ones, in practice records, are not: the frame remembers where they
-//! belong and hands them out as segments of their own, for one vectored write.
+//! Small values are copied into one buffer. Large values, in practice records, are spliced instead: the frame stores
+//! their positions and returns them as separate segments for a single vectored write.
 //!
 //! ```text
 //! buffer    length header fields | fields | fields
@@ -20,38 +20,38 @@ use super::frame::Frame;
 use super::tagged::{KnownTags, TaggedFields};
 use super::text::Text;
 use super::{Records, Uuid};
-use crate::base::limits::KAFKA_MESSAGE_BYTES_MAX;
+use crate::base::limits::MAX_KAFKA_MESSAGE_BYTES;
 
-/// From here on a separate segment is cheaper than a copy.
-const SPLICE_BYTES_MIN: usize = 4 * 1024;
+/// The size from which a separate segment is cheaper than a copy.
+const MIN_SPLICE_BYTES: usize = 4 * 1024;
 
-/// What most frames fit in; the buffer is taken back once its frames are sent.
-const FRAME_BYTES_USUAL: usize = 512;
+/// The initial capacity for a frame, which fits most frames. The memory is reused once the frames have been sent.
+const TYPICAL_FRAME_BYTES: usize = 512;
 
-/// What most things fit in that are written one after the other into the same buffer.
-const VALUE_BYTES_USUAL: usize = 128;
+/// The initial capacity for a record key or value, which fits most of them.
+const TYPICAL_VALUE_BYTES: usize = 128;
 
 const LENGTH_BYTES: usize = 4;
 
-/// Writes one frame after the other; a connection keeps one and so reuses its memory.
+/// An encoder for a sequence of frames. Each connection keeps one to reuse its buffer.
 #[derive(Default)]
 pub struct Writer {
     buffer: BytesMut,
-    /// Where in the buffer which bytes come in, in order.
+    /// The spliced records, each with its position in `buffer`, in ascending order.
     splices: Vec<(usize, Records)>,
     spliced_bytes: usize,
     /// Size of the record batches in the frame, whether copied or spliced.
     record_bytes: usize,
     flexible: bool,
-    /// Inside tagged fields nothing is spliced: their size is the distance in the buffer.
+    /// The nesting depth of tagged fields. Their size is measured in the buffer, so their contents are never spliced.
     tag_depth: u32,
     message: (&'static str, i16),
-    refusal: Option<Refusal>,
-    /// The errors that the frame tells of, and how often.
+    failure: Option<EncodeFailure>,
+    /// The number of times that each error code occurs in the frame.
     errors: BTreeMap<ErrorCode, u64>,
 }
 
-/// Declares the methods for numbers of a fixed width.
+/// Defines the write methods for fixed-width numbers.
 macro_rules! fixed {
     ($($name:ident($type:ty);)*) => {
         $(
@@ -68,19 +68,19 @@ impl Writer {
         Self::default()
     }
 
-    /// With room for so many values of records, which then share one piece of memory.
+    /// Creates a writer with capacity for `count` record values, so that they share one allocation.
     pub fn for_values(count: usize) -> Self {
-        Self { buffer: BytesMut::with_capacity(count * VALUE_BYTES_USUAL), ..Self::default() }
+        Self { buffer: BytesMut::with_capacity(count * TYPICAL_VALUE_BYTES), ..Self::default() }
     }
 
-    /// Begins a frame; what belongs to one that was not finished is forgotten.
+    /// Starts a frame, discarding any unfinished one.
     pub(super) fn begin(&mut self) {
-        self.begin_with(FRAME_BYTES_USUAL);
+        self.begin_with(TYPICAL_FRAME_BYTES);
     }
 
-    /// Begins a part of a record.
+    /// Starts a record key or value.
     pub(super) fn begin_value(&mut self) {
-        self.begin_with(VALUE_BYTES_USUAL);
+        self.begin_with(TYPICAL_VALUE_BYTES);
     }
 
     fn begin_with(&mut self, bytes: usize) {
@@ -89,27 +89,27 @@ impl Writer {
         self.put([0; LENGTH_BYTES]);
     }
 
-    /// With the width known here, this is one store; `BufMut` would call `memmove` for it.
+    /// Appends fixed-width bytes. This compiles to a single store, whereas `BufMut` would call `memmove`.
     #[inline]
     fn put<const WIDTH: usize>(&mut self, bytes: [u8; WIDTH]) {
         self.buffer.extend_from_slice(&bytes);
     }
 
-    /// The message that follows: for errors, and whether its version is flexible.
-    pub(super) fn message(&mut self, name: &'static str, version: i16, flexible: bool) {
+    /// Sets the message name and version to report in errors, and whether to use the flexible encoding.
+    pub(super) fn set_message(&mut self, name: &'static str, version: i16, flexible: bool) {
         self.message = (name, version);
         self.flexible = flexible;
     }
 
-    /// The frame that was begun, its length filled in.
+    /// Fills in the length prefix and returns the frame, or the first encoding error.
     pub(super) fn finish(&mut self) -> Result<Frame, EncodeError> {
         let bytes = self.buffer.len() - LENGTH_BYTES + self.spliced_bytes;
         let length = i32::try_from(bytes);
-        let refusal = self.refusal.take().or_else(|| length.is_err().then_some(Refusal::FrameTooLong { bytes }));
-        if let Some(refusal) = refusal {
+        let failure = self.failure.take().or_else(|| length.is_err().then_some(EncodeFailure::FrameTooLong { bytes }));
+        if let Some(failure) = failure {
             let (message, version) = self.message;
             self.reset();
-            return Err(EncodeError { message, version, refusal });
+            return Err(EncodeError { message, version, failure });
         }
         self.buffer[..LENGTH_BYTES].copy_from_slice(&length.unwrap_or_default().to_be_bytes());
         self.spliced_bytes = 0;
@@ -121,7 +121,7 @@ impl Writer {
         self.splices.clear();
         self.spliced_bytes = 0;
         self.record_bytes = 0;
-        self.refusal = None;
+        self.failure = None;
         self.errors.clear();
     }
 
@@ -152,7 +152,7 @@ impl Writer {
         }
     }
 
-    /// The errors that the last frame tells of, and how often; whoever counts them takes them.
+    /// Takes the error code counts of the last frame, for metrics.
     pub fn take_errors(&mut self) -> BTreeMap<ErrorCode, u64> {
         std::mem::take(&mut self.errors)
     }
@@ -172,7 +172,7 @@ impl Writer {
         } else if let Ok(length) = i16::try_from(bytes.len()) {
             self.int16(length);
         } else {
-            self.refusal.get_or_insert(Refusal::TextTooLong { bytes: bytes.len() });
+            self.failure.get_or_insert(EncodeFailure::TextTooLong { bytes: bytes.len() });
         }
         self.buffer.put_slice(bytes);
     }
@@ -216,27 +216,27 @@ impl Writer {
         self.wide_length(elements.map(<[T]>::len));
         for element in elements.unwrap_or_default() {
             write(self, element);
-            if self.buffer.len() + self.spliced_bytes - self.record_bytes > KAFKA_MESSAGE_BYTES_MAX {
-                self.refusal.get_or_insert(Refusal::MessageTooLarge);
+            if self.buffer.len() + self.spliced_bytes - self.record_bytes > MAX_KAFKA_MESSAGE_BYTES {
+                self.failure.get_or_insert(EncodeFailure::MessageTooLarge);
                 return;
             }
         }
     }
 
-    /// A structure behind a byte that says whether it is there.
+    /// Writes a nullable struct, which starts with a presence byte.
     #[inline]
     pub fn nullable_structure<T>(&mut self, structure: Option<&T>, write: impl FnOnce(&mut Self, &T)) {
-        self.structure_or(-1, structure, write);
+        self.write_nullable_struct(-1, structure, write);
     }
 
-    /// Like [`Self::nullable_structure`], but as a tagged field, where Kafka says null with another byte.
+    /// Like [`Self::nullable_structure`], but for a tagged field, where Kafka encodes null as 0 instead of -1.
     #[inline]
     pub fn nullable_tagged_structure<T>(&mut self, structure: Option<&T>, write: impl FnOnce(&mut Self, &T)) {
-        self.structure_or(0, structure, write);
+        self.write_nullable_struct(0, structure, write);
     }
 
     #[inline]
-    fn structure_or<T>(&mut self, null: i8, structure: Option<&T>, write: impl FnOnce(&mut Self, &T)) {
+    fn write_nullable_struct<T>(&mut self, null: i8, structure: Option<&T>, write: impl FnOnce(&mut Self, &T)) {
         match structure {
             None => self.int8(null),
             Some(structure) => {
@@ -246,13 +246,13 @@ impl Writer {
         }
     }
 
-    /// The tagged fields of a structure of which the schema knows none.
+    /// Writes the tagged fields of a struct whose schema defines none.
     #[inline]
     pub fn tagged_fields(&mut self, unknown: &TaggedFields) {
         self.known_and_tagged_fields(KnownTags::default(), unknown, |_, _| {});
     }
 
-    /// `write` is called for each of the known fields, and must write the one whose tag it is given.
+    /// Writes known and unknown tagged fields in tag order. `write` must write the known field with the given tag.
     #[inline]
     pub fn known_and_tagged_fields(
         &mut self,
@@ -266,12 +266,12 @@ impl Writer {
         if known.count() == 0 && unknown.is_empty() {
             return self.put([0]);
         }
-        self.some_tagged_fields(known, unknown, write);
+        self.write_tagged_fields(known, unknown, write);
     }
 
-    fn some_tagged_fields(&mut self, known: KnownTags, unknown: &TaggedFields, mut write: impl FnMut(&mut Self, u32)) {
-        // A field that was unknown in the version it came in may be known in the one it goes out in.
-        let mut unknown = unknown.iter().filter(|field| !known.contain(field.tag)).peekable();
+    fn write_tagged_fields(&mut self, known: KnownTags, unknown: &TaggedFields, mut write: impl FnMut(&mut Self, u32)) {
+        // A tag that was unknown in the decoded version may be known in the version being encoded.
+        let mut unknown = unknown.iter().filter(|field| !known.contains(field.tag)).peekable();
         let count = known.count() + length_u32(unknown.clone().count());
         self.unsigned_varint(count);
         for tag in known.iter() {
@@ -287,28 +287,28 @@ impl Writer {
 
     fn tagged_field(&mut self, tag: u32, write: impl FnOnce(&mut Self)) {
         self.unsigned_varint(tag);
-        let size_at = self.buffer.len();
+        let size_pos = self.buffer.len();
         self.put([0]);
         self.tag_depth += 1;
         write(self);
         self.tag_depth -= 1;
 
-        let size = self.buffer.len() - size_at - 1;
+        let size = self.buffer.len() - size_pos - 1;
         let (prefix, width) = unsigned_varint(length_u32(size));
-        let wider = width - 1;
-        self.buffer.put_bytes(0, wider);
-        self.buffer.copy_within(size_at + 1..size_at + 1 + size, size_at + width);
-        self.buffer[size_at..size_at + width].copy_from_slice(&prefix[..width]);
+        let extra = width - 1;
+        self.buffer.put_bytes(0, extra);
+        self.buffer.copy_within(size_pos + 1..size_pos + 1 + size, size_pos + width);
+        self.buffer[size_pos..size_pos + width].copy_from_slice(&prefix[..width]);
     }
 
-    /// Notes that `field` is set, but has no place in this version although it matters.
+    /// Fails the frame because a `must` field is set but does not exist in this version.
     #[cold]
     pub fn refuse(&mut self, field: &'static str) {
-        self.refusal.get_or_insert(Refusal::NoSuchField { field });
+        self.failure.get_or_insert(EncodeFailure::NoSuchField { field });
     }
 
     pub(super) fn splice_or_copy(&mut self, bytes: &Bytes) {
-        if bytes.len() >= SPLICE_BYTES_MIN && self.tag_depth == 0 {
+        if bytes.len() >= MIN_SPLICE_BYTES && self.tag_depth == 0 {
             self.splice(bytes.clone().into());
         } else {
             self.buffer.put_slice(bytes);
@@ -316,7 +316,7 @@ impl Writer {
     }
 
     fn splice(&mut self, records: Records) {
-        assert!(self.tag_depth == 0, "the schemas put no records into tagged fields");
+        assert!(self.tag_depth == 0, "tagged fields cannot contain records");
         self.spliced_bytes += records.len();
         self.splices.push((self.buffer.len(), records));
     }
@@ -345,12 +345,12 @@ impl Writer {
     }
 }
 
-/// A length as the protocol says it. Beyond 31 bits the frame is refused anyway, by its own length.
+/// Clamps a length to 31 bits. A frame with a longer value is rejected anyway, because of its total size.
 fn length_u32(length: usize) -> u32 {
     u32::try_from(length).map_or(i32::MAX as u32, |length| length.min(i32::MAX as u32))
 }
 
-/// Seven bits a byte, the lowest first; how many bytes it takes.
+/// Encodes a varint with seven bits per byte, lowest first. Returns the bytes and the number used.
 fn unsigned_varint(mut value: u32) -> ([u8; 5], usize) {
     let mut bytes = [0; 5];
     let mut width = 0;
@@ -365,24 +365,24 @@ fn unsigned_varint(mut value: u32) -> ([u8; 5], usize) {
     }
 }
 
-/// Values that cannot be said in this version of a message, or at all.
+/// An error for a message that cannot be encoded in the requested version, or is too large.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message} v{version}: {refusal}")]
+#[error("{message} v{version}: {failure}")]
 pub struct EncodeError {
     message: &'static str,
     version: i16,
-    refusal: Refusal,
+    failure: EncodeFailure,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum Refusal {
-    #[error("no field for {field} in this version, and without it another thing would be asked for")]
+enum EncodeFailure {
+    #[error("{field} is set but does not exist in this version, and omitting it would change the request")]
     NoSuchField { field: &'static str },
-    #[error("a text of {bytes} bytes, at most 32767 fit in this version")]
+    #[error("a string of {bytes} bytes exceeds this version's limit of 32767")]
     TextTooLong { bytes: usize },
-    #[error("a frame of {bytes} bytes, at most 2147483647 can be sent")]
+    #[error("a frame of {bytes} bytes exceeds the limit of 2147483647")]
     FrameTooLong { bytes: usize },
-    #[error("the message exceeds the limit of {KAFKA_MESSAGE_BYTES_MAX} bytes")]
+    #[error("the message exceeds the limit of {MAX_KAFKA_MESSAGE_BYTES} bytes")]
     MessageTooLarge,
 }
 
@@ -403,8 +403,8 @@ mod tests {
     #[test]
     fn large_records_are_spliced_and_the_length_counts_them() {
         let partitions = [3, 10_000, 4, 20_000].map(|size| Bytes::from(vec![size as u8; size]));
-        let of = |records: &Bytes| PartitionData { records: Some(records.clone().into()), ..Default::default() };
-        let topic = FetchableTopicResponse { partitions: partitions.iter().map(of).collect(), ..Default::default() };
+        let data = |records: &Bytes| PartitionData { records: Some(records.clone().into()), ..Default::default() };
+        let topic = FetchableTopicResponse { partitions: partitions.iter().map(data).collect(), ..Default::default() };
         let response = FetchResponse { responses: vec![topic], ..Default::default() };
 
         let mut w = Writer::new();
@@ -415,12 +415,12 @@ mod tests {
         assert_eq!(segments[0][..4], (frame.size() as i32 - 4).to_be_bytes());
         assert_eq!(segments.iter().map(Bytes::len).sum::<usize>(), frame.size());
 
-        let body = frame.body().slice(5..); // behind the correlation id and no tagged fields
+        let body = frame.body().slice(5..); // skip the correlation id and the empty tagged fields
         assert_eq!(FetchResponse::decode(18, body), Ok(response));
     }
 
     #[test]
-    fn tagged_fields_go_out_in_order_with_the_shortest_sizes() {
+    fn tagged_fields_are_written_in_order_with_minimal_sizes() {
         let mut response = ApiVersionsResponse { finalized_features_epoch: 5, ..Default::default() };
         let field = |tag, size| TaggedField { tag, bytes: Bytes::from(vec![b'x'; size]) };
         response.tagged_fields = vec![field(0, 1), field(2, 300), field(9, 0)].into();
@@ -435,20 +435,20 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_said_refuses_the_frame_and_leaves_the_writer_clean() {
+    fn unencodable_value_fails_the_frame_and_resets_the_writer() {
         let mut w = Writer::new();
         let mut request = FetchRequest { replica_id: 3, ..Default::default() };
         let error = Frame::request(&mut w, &header(ApiKey::Fetch, 18), &request).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "FetchRequest v18: no field for FetchRequest.replica_id in this version, \
-             and without it another thing would be asked for"
+            "FetchRequest v18: FetchRequest.replica_id is set but does not exist in this version, and omitting it \
+             would change the request"
         );
 
         let group = DescribedGroup { group_id: "g".repeat(40_000).into(), ..Default::default() };
         let response = DescribeGroupsResponse { groups: vec![group], ..Default::default() };
         let error = Frame::response(&mut w, &header(ApiKey::DescribeGroups, 2), &response).unwrap_err();
-        assert!(error.to_string().ends_with("a text of 40000 bytes, at most 32767 fit in this version"), "{error}");
+        assert!(error.to_string().ends_with("40000 bytes exceeds this version's limit of 32767"), "{error}");
         assert!(Frame::response(&mut w, &header(ApiKey::DescribeGroups, 5), &response).is_ok());
 
         request.replica_id = -1;
@@ -458,14 +458,14 @@ mod tests {
 
     #[test]
     fn encoding_stops_at_the_size_limit_unless_the_bytes_are_records() {
-        let quarter = Bytes::from(vec![0; KAFKA_MESSAGE_BYTES_MAX / 4]);
+        let quarter = Bytes::from(vec![0; MAX_KAFKA_MESSAGE_BYTES / 4]);
         let (mut w, mut written) = (Writer::new(), 0);
         w.begin();
         w.array(&[(); 100], |w, ()| {
             written += 1;
             w.bytes(&quarter);
         });
-        assert_eq!((w.finish().unwrap_err().refusal, written), (Refusal::MessageTooLarge, 4));
+        assert_eq!((w.finish().unwrap_err().failure, written), (EncodeFailure::MessageTooLarge, 4));
 
         w.begin();
         w.array(&[(); 10], |w, ()| w.records(&quarter.clone().into()));

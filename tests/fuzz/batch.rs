@@ -12,10 +12,10 @@ mod common;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use dohle::record::check::{self, Checked, Rules, Timestamps};
+use dohle::record::check::{self, BatchRules, TimestampType, Validation};
 use dohle::record::compression::Compression;
 use dohle::record::{
-    Batch, BatchBuilder, Codec, EndTxnMarker, HEADER_LEN, NO_TIMESTAMP, Record, RecordError, TxnOutcome, Unpacked,
+    Batch, BatchBuilder, Codec, DecodedBatch, EndTxnMarker, HEADER_LEN, NO_TIMESTAMP, Record, RecordError, TxnOutcome,
 };
 use libfuzzer_sys::fuzz_target;
 
@@ -34,16 +34,16 @@ fuzz_target!(init: common::write_seeds(seeds), |input: &[u8]| run(input));
 
 fn run(input: &[u8]) {
     let [flags, codec, bytes @ ..] = input else { return };
-    let rules = Rules {
-        bytes_max: usize::MAX,
+    let rules = BatchRules {
+        max_bytes: usize::MAX,
         keys_required: flags & 1 != 0,
         timestamps: match flags >> 1 & 3 {
-            0 => Timestamps::Append,
-            1 => Timestamps::Create { before_max_ms: 1_000, after_max_ms: 1_000 },
-            _ => Timestamps::Create { before_max_ms: i64::MAX, after_max_ms: i64::MAX },
+            0 => TimestampType::Append,
+            1 => TimestampType::Create { before_max_ms: 1_000, after_max_ms: 1_000 },
+            _ => TimestampType::Create { before_max_ms: i64::MAX, after_max_ms: i64::MAX },
         },
-        compression: CODECS.get(usize::from(*codec)).copied().map(Compression::of),
-        validates_compressed: true,
+        compression: CODECS.get(usize::from(*codec)).copied().map(Compression::new),
+        check_compressed: true,
         now: NOW,
     };
     let mut bytes = bytes.to_vec();
@@ -60,18 +60,18 @@ fn run(input: &[u8]) {
     let Ok([batch]) = replicated.as_deref() else {
         return assert!(checked.is_err(), "the leader accepted a batch that followers reject");
     };
-    let plain = match batch.repacked(Compression::of(Codec::None), MAX_EXPANDED_BYTES) {
+    let plain = match batch.recompress(Compression::new(Codec::None), MAX_EXPANDED_BYTES) {
         Ok(plain) => plain,
-        Err(RecordError::Expands { .. }) => return,
+        Err(RecordError::Expansion { .. }) => return,
         Err(error) => return assert!(finish(checked).is_err(), "accepted a batch that cannot be opened: {error}"),
     };
-    if let Some(marker) = EndTxnMarker::of(&plain) {
+    if let Some(marker) = EndTxnMarker::from_batch(&plain) {
         let encoded = marker.batch(ProducerId(1), ProducerEpoch(0), NOW);
-        assert_eq!(EndTxnMarker::of(&encoded), Some(marker), "the round trip changed the marker");
+        assert_eq!(EndTxnMarker::from_batch(&encoded), Some(marker), "the round trip changed the marker");
     }
 
     let result = finish(checked);
-    let expected = finish(check::from_client(serialize(&plain).into(), &Rules { compression: None, ..rules }));
+    let expected = finish(check::from_client(serialize(&plain).into(), &BatchRules { compression: None, ..rules }));
     assert_eq!(result.as_ref().err(), expected.as_ref().err(), "compression changed the result of validation");
     if let (Ok(accepted), Ok(expected)) = (result, expected) {
         assert_eq!(records(&accepted), records(&expected), "compression changed the records");
@@ -80,14 +80,14 @@ fn run(input: &[u8]) {
 }
 
 /// Completes the validation that the broker leaves to a worker thread.
-fn finish(checked: Result<Checked, RecordError>) -> Result<Batch, RecordError> {
+fn finish(checked: Result<Validation, RecordError>) -> Result<Batch, RecordError> {
     match checked? {
-        Checked::Batch(batch) => Ok(batch),
-        Checked::Unopened(unopened) => unopened.open(),
+        Validation::Done(batch) => Ok(batch),
+        Validation::Deferred(deferred) => deferred.validate(),
     }
 }
 
-fn check_accepted(mut batch: Batch, rules: &Rules) {
+fn check_accepted(mut batch: Batch, rules: &BatchRules) {
     batch.assign(Offset(100), LeaderEpoch(1));
     assert_eq!(check::from_leader(serialize(&batch).into()), Ok(vec![batch.clone()]), "followers see another batch");
 
@@ -100,15 +100,15 @@ fn check_accepted(mut batch: Batch, rules: &Rules) {
         record.headers.clone().for_each(drop);
     }
 
-    let unpacked = Unpacked::of(&batch, MAX_EXPANDED_BYTES).expect("compaction can open an accepted batch");
-    let compacted = unpacked.keep(Some(NOW), |record| record.has_value).expect("an accepted batch can be compacted");
+    let decoded = DecodedBatch::new(&batch, MAX_EXPANDED_BYTES).expect("compaction can open an accepted batch");
+    let compacted = decoded.retain(Some(NOW), |record| record.has_value).expect("an accepted batch can be compacted");
     compacted.verify().expect("a compacted batch has a valid checksum");
     all.retain(|record| record.value.is_some());
     assert_eq!(records(&compacted), all, "compaction changed the records that it kept");
 }
 
 fn records(batch: &Batch) -> Vec<Record> {
-    let records = batch.opened(check::STORED_EXPANDED_BYTES_MAX).and_then(Iterator::collect);
+    let records = batch.decode_records(check::MAX_STORED_EXPANDED_BYTES).and_then(Iterator::collect);
     records.expect("consumers can read an accepted batch")
 }
 
@@ -129,7 +129,7 @@ fn seeds() -> Vec<Vec<u8>> {
             .record(WallMillis(NOW.0 + 5), Some(b"b"), None, &[])
             .record(WallMillis(NOW.0 - 5), None, Some(&value), &[])
             .build();
-        let compress = |codec| serialize(&batch.repacked(Compression::of(codec), MAX_EXPANDED_BYTES).unwrap());
+        let compress = |codec| serialize(&batch.recompress(Compression::new(codec), MAX_EXPANDED_BYTES).unwrap());
         batches.extend(CODECS.map(compress));
     }
     batches.iter().map(|batch| [&[4, u8::MAX], &batch[..]].concat()).collect()

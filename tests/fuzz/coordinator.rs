@@ -18,13 +18,15 @@ use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId, Uuid};
 use dohle::base::time::Millis;
-use dohle::coordinator::group::{self, Client, ConsumerSettings, GroupSettings, Groups, Migration};
+use dohle::coordinator::group::{
+    self, Client, ConsumerSettings, GroupCoordinatorShard, GroupSettings, MigrationPolicy,
+};
 use dohle::coordinator::transaction::{self, TransactionFilter, TransactionSettings, Transactions};
 use dohle::coordinator::{self, LogRecord};
 use dohle::metadata::{Fact, Image, partitions::Partition};
-use dohle::wire::internal_topics::consumer_offsets::OffsetsRecord;
-use dohle::wire::internal_topics::transaction_state::TransactionRecord;
-use dohle::wire::internal_topics::transaction_state::transaction_log::{
+use dohle::wire::compile_internal_topics::consumer_offsets::OffsetsRecord;
+use dohle::wire::compile_internal_topics::transaction_state::TransactionRecord;
+use dohle::wire::compile_internal_topics::transaction_state::transaction_log::{
     PartitionsSchema, TransactionLogKey, TransactionLogValue,
 };
 use dohle::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
@@ -33,7 +35,7 @@ use dohle::wire::{DecodeError, EncodeError, Writer};
 use dohle::{base, record};
 use libfuzzer_sys::fuzz_target;
 
-use fixtures::{Log, Logged, Origin};
+use fixtures::{Log, LogEntry, Origin};
 
 /// Precedes each record in the input. It is followed by a byte that selects the `Origin`, and by the key.
 const RECORD_SEPARATOR: [u8; 4] = *b"#KEY";
@@ -82,7 +84,7 @@ fn parse_log(input: &[u8]) -> Log {
         };
         let mut parts = common::split(bytes, VALUE_SEPARATOR).map(Bytes::copy_from_slice);
         let record = LogRecord { key: parts.next().unwrap(), value: parts.next() };
-        log.records.push(Logged { at: log.end(), origin, record });
+        log.records.push(LogEntry { at: log.end(), origin, record });
     }
     log
 }
@@ -99,7 +101,7 @@ fn check_round_trips<R: PartialEq + Debug>(
         let (key, value) = encode(record, &mut Writer::new()).expect("a decoded record can be encoded");
         decode(key, value).expect("an encoded record can be decoded").expect("the record type is known")
     };
-    for Logged { record, .. } in &log.records {
+    for LogEntry { record, .. } in &log.records {
         if let Ok(Some(decoded)) = decode(record.key.clone(), record.value.clone()) {
             let normalized = round_trip(&decoded);
             assert_eq!(round_trip(&normalized), normalized, "the round trip changed the record");
@@ -134,7 +136,7 @@ fn check_groups(mut log: Log) {
 
 /// Sends a heartbeat for each member. Groups whose id starts with `c` also get a new member, which upgrades a classic
 /// group to the consumer protocol.
-fn send_heartbeats(groups: &mut Groups, env: &mut group::Env<'_>, group_id: &dohle::wire::Text) {
+fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>, group_id: &dohle::wire::Text) {
     let mut members: Vec<_> = groups.describe_consumer_group(env, group_id).response.members;
     if group_id.starts_with('c') {
         members.push(Default::default());
@@ -154,9 +156,9 @@ fn send_heartbeats(groups: &mut Groups, env: &mut group::Env<'_>, group_id: &doh
 }
 
 /// Replays the log and becomes the coordinator. Like the broker, it skips records that cannot be decoded.
-fn load_groups(log: &mut Log, now: u64) -> Groups {
-    let mut groups = Groups::default();
-    for Logged { at, origin, record } in &log.records {
+fn load_groups(log: &mut Log, now: u64) -> GroupCoordinatorShard {
+    let mut groups = GroupCoordinatorShard::default();
+    for LogEntry { at, origin, record } in &log.records {
         let (key, value) = (&record.key, record.value.as_deref());
         match *origin {
             Origin::Plain => drop(groups.replay(*at, key, value)),
@@ -183,7 +185,7 @@ fn with_group_env(log: &mut Log, now: u64, step: impl FnOnce(&mut group::Env<'_>
             assignment_interval_ms: 0,
             max_size: 4,
             assignors: Vec::new(),
-            migration: Migration::Bidirectional,
+            migration: MigrationPolicy::Bidirectional,
             regex_refresh_interval_ms: 600_000,
         },
     };
@@ -224,7 +226,7 @@ fn check_transactions(mut log: Log) {
 
 fn replay_transactions(log: &Log) -> Transactions {
     let mut transactions = Transactions::default();
-    for Logged { at, record, .. } in &log.records {
+    for LogEntry { at, record, .. } in &log.records {
         let _ = transactions.replay(*at, &record.key, record.value.as_deref());
     }
     transactions
@@ -257,7 +259,7 @@ fn step_transactions(
     };
     step(transactions, &mut env);
     while let Some(pending) = env.markers.pop() {
-        transactions.markers_written(&mut env, &pending.transactional_id, &pending.marker, &pending.partitions);
+        transactions.on_markers_written(&mut env, &pending.transactional_id, &pending.marker, &pending.partitions);
     }
 }
 

@@ -19,7 +19,7 @@ use dohle::base::disk::{Disk, Open};
 use dohle::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
 use dohle::base::{self, clock::WallMillis, time::Millis};
 use dohle::log::{Known, LastShutdown, Log, LogError, LogOptions, Opened, ProducerEntry, Read, ReadRequest};
-use dohle::partition::{Moment, ProducersFound};
+use dohle::partition::{Moment, ProducerLoader};
 use dohle::record::{Batch, BatchBuilder, BatchHeader, EndTxnMarker, TxnOutcome, check};
 use libfuzzer_sys::fuzz_target;
 
@@ -31,9 +31,9 @@ const SHUTDOWNS: [LastShutdown; 3] = [LastShutdown::MachineCrash, LastShutdown::
 
 /// Precedes each file in the input. It is followed by an index into `FILE_TYPES`, the base offset, and the contents.
 const FILE_SEPARATOR: [u8; 4] = *b"FILE";
-const EPOCHS: &str = "leader-epoch-checkpoint";
+const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const FILE_TYPES: [&str; 8] =
-    ["log", "index", "timeindex", "txnindex", "snapshot", "log.swap", "txnindex.swap", EPOCHS];
+    ["log", "index", "timeindex", "txnindex", "snapshot", "log.swap", "txnindex.swap", EPOCHS_FILE];
 
 /// Small enough that a few batches fill several segments and indexes. All reads go to the files.
 const OPTIONS: LogOptions = LogOptions {
@@ -109,7 +109,7 @@ fn check_append(disk: &Arc<dyn Disk>, mut log: Log, mut batches: Vec<Batch>) {
 }
 
 fn open(disk: &Arc<dyn Disk>, known: Known) -> Result<Opened, LogError> {
-    let mut producers = ProducersFound::new(Moment { now: Millis(0), wall: NOW });
+    let mut producers = ProducerLoader::new(Moment { now: Millis(0), wall: NOW });
     Log::open(Arc::clone(disk), Path::new(DIRECTORY), OPTIONS, known, &mut producers, NOW)
 }
 
@@ -139,7 +139,11 @@ fn read(log: &mut Log, from: Offset) -> Result<(Vec<Batch>, Offset), LogError> {
 }
 
 fn file_path(file_type: &str, base: Offset) -> PathBuf {
-    Path::new(DIRECTORY).join(if file_type == EPOCHS { EPOCHS.into() } else { format!("{:020}.{file_type}", base.0) })
+    Path::new(DIRECTORY).join(if file_type == EPOCHS_FILE {
+        EPOCHS_FILE.into()
+    } else {
+        format!("{:020}.{file_type}", base.0)
+    })
 }
 
 /// Creates the files that the input describes. Checksums are repaired unless the top bit of the type is set.

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, quorum};
-use crate::kafka_api::Wire;
-use crate::process::{eventually, look_until};
+use crate::kafka_api::WireClient;
+use crate::process::{eventually, poll_until};
 
 const CLUSTER_ID: &str = "dohle.cluster.id=4L6g3nShT-eMCtK--X86sw";
 const RECORDS: i64 = 20;
@@ -29,8 +29,8 @@ fn create_and_fill(cluster: &Cluster, topic: &str) {
 fn append(cluster: &Cluster, topic: &str, count: i64) {
     let leader = json(cluster, 1, &format!("topic describe {topic}"))["partitions"][0]["leader"].as_u64().unwrap();
     let address = cluster.admin(leader as usize);
-    look_until("the leader knows the topic", || json_at(address, &format!("topic describe {topic}")), Value::is_object);
-    let mut wire = Wire::to(cluster.kafka(leader as usize));
+    poll_until("the leader knows the topic", || json_at(address, &format!("topic describe {topic}")), Value::is_object);
+    let mut wire = WireClient::connect(cluster.kafka(leader as usize));
     let id = wire.topic_id(topic);
     (0..count).for_each(|_| wire.produce(id, 0, b"record"));
 }
@@ -51,14 +51,14 @@ fn assert_healthy(cluster: &Cluster) {
 
 fn wait_for_voters(cluster: &Cluster) {
     let has_three = |status: &Value| status["voters"].as_array().is_some_and(|voters| voters.len() == 3);
-    let is_settled = |status: &Value| has_three(status) && status["can_lose"] == 1;
-    look_until("there are three voters", || quorum(cluster.admin(2)), is_settled);
+    let is_settled = |status: &Value| has_three(status) && status["failure_tolerance"] == 1;
+    poll_until("there are three voters", || quorum(cluster.admin(2)), is_settled);
 }
 
 /// Starts three nodes whose only seed is node 1, and fills a topic.
 fn start_with_sole_seed() -> Cluster {
-    let mut cluster = Cluster::planned(3, &[CLUSTER_ID]);
-    cluster.know_only(1);
+    let mut cluster = Cluster::new(3, &[CLUSTER_ID]);
+    cluster.set_only_seed(1);
     (1..=3).for_each(|id| cluster.restart(id));
     wait_for_voters(&cluster);
     create_and_fill(&cluster, "orders");
@@ -88,9 +88,9 @@ fn a_wiped_sole_seed_stops_when_its_former_cluster_returns() {
     assert!(eventually("node 1 detects the older cluster", || fs::read_to_string(&marker)).contains("--seeds"));
     assert_eq!(cluster.wait_for_exit(1), Some(1));
     cluster.launch(1);
-    assert_eq!(cluster.wait_for_exit(1), Some(1), "it stays stopped");
+    assert_eq!(cluster.wait_for_exit(1), Some(1), "node 1 should exit again after a restart");
 
-    (2..=3).for_each(|id| cluster.until_ready(id));
+    (2..=3).for_each(|id| cluster.wait_ready(id));
     assert_eq!(end_offset(&cluster, "orders"), RECORDS);
 }
 
@@ -106,7 +106,7 @@ fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     (1..=3).for_each(|id| cluster.launch(id));
     let strays = |count| {
         let has_count = |strays: &Value| strays.as_array().is_some_and(|strays| strays.len() == count);
-        look_until("the strays are reported", || json_at(cluster.admin(1), "stray list"), has_count)
+        poll_until("the strays are reported", || json_at(cluster.admin(1), "stray list"), has_count)
     };
     let found = strays(6);
     let id_of = |name: &str| {
@@ -121,12 +121,12 @@ fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     append(&cluster, "old-orders", 1);
     assert_eq!((end_offset(&cluster, "old-orders"), end_offset(&cluster, "orders")), (RECORDS + 1, RECORDS));
 
-    let stray_directory = cluster.partition_folder(1, "stray").join(id_of("scratch"));
+    let stray_directory = cluster.partition_dir(1, "stray").join(id_of("scratch"));
     assert_eq!(dohle(&cluster, 1, &format!("stray purge {}", id_of("scratch"))).0, Some(5));
     assert!(stray_directory.exists());
     json(&cluster, 1, &format!("stray purge {} --yes", id_of("scratch")));
     strays(0);
-    look_until("the files are deleted", || stray_directory.exists(), |exists| !exists);
+    poll_until("the files are deleted", || stray_directory.exists(), |exists| !exists);
 }
 
 #[test]
@@ -138,12 +138,12 @@ fn the_longest_log_is_elected_after_a_power_loss() {
         // A session file that cannot be parsed counts as a machine crash.
         fs::write(cluster.data_directory(id).join("session.toml"), "").unwrap();
     }
-    cut_in_half(&cluster.partition_folder(3, "orders-0").join("00000000000000000000.log"));
+    truncate_to_half(&cluster.partition_dir(3, "orders-0").join("00000000000000000000.log"));
 
     (1..=2).for_each(|id| cluster.launch(id));
-    (1..=2).for_each(|id| cluster.until_ready(id));
+    (1..=2).for_each(|id| cluster.wait_ready(id));
     let is_offline = |status: &Value| status["partitions"]["offline"] == 1;
-    look_until("the partition waits for node 3", || json_at(cluster.admin(1), "cluster status"), is_offline);
+    poll_until("the partition waits for node 3", || json_at(cluster.admin(1), "cluster status"), is_offline);
     cluster.restart(3);
     assert_healthy(&cluster);
     assert_eq!(end_offset(&cluster, "orders"), RECORDS);
@@ -162,7 +162,7 @@ fn an_empty_mount_point_is_formatted_only_after_the_loss_is_confirmed() {
 
     cluster.launch(3);
     assert_eq!(cluster.wait_for_exit(3), Some(1));
-    assert_eq!(fs::read_dir(&log_dir).unwrap().count(), 0, "nothing was written to the mount point");
+    assert_eq!(fs::read_dir(&log_dir).unwrap().count(), 0, "nothing should be written to the mount point");
 
     cluster.configure(3, &[&format!("dohle.lost.log.dir.ids={id}")]);
     cluster.restart(3);
@@ -189,14 +189,14 @@ fn a_torn_log_is_repaired_although_the_session_file_is_stale() {
     let clean_session = fs::read(&session_file).unwrap();
     cluster.restart(1);
     // The log must be long enough for index entries, because a process crash is recovered from the last one.
-    let mut wire = Wire::to(cluster.kafka(1));
+    let mut wire = WireClient::connect(cluster.kafka(1));
     let topic = wire.topic_id("orders");
     (0..RECORDS).for_each(|_| wire.produce(topic, 0, &[1; 100_000]));
     cluster.kill(1);
 
-    // The run could not update its session file, and then a power loss damaged the second batch.
+    // Simulate a process that failed to update its session file, then a power loss that damages the second batch.
     fs::write(session_file, clean_session).unwrap();
-    let segment = cluster.partition_folder(1, "orders-0").join("00000000000000000000.log");
+    let segment = cluster.partition_dir(1, "orders-0").join("00000000000000000000.log");
     let mut bytes = fs::read(&segment).unwrap();
     bytes[150_000] = 0;
     fs::write(segment, bytes).unwrap();
@@ -205,11 +205,11 @@ fn a_torn_log_is_repaired_although_the_session_file_is_stale() {
 }
 
 /// Runs an offline command on the data directory of a node.
-fn offline(cluster: &Cluster, node: usize, command: &str) -> (Option<i32>, String) {
+fn run_offline(cluster: &Cluster, node: usize, command: &str) -> (Option<i32>, String) {
     dohle(cluster, node, &format!("{command} --data-dir {}", cluster.data_directory(node).display()))
 }
 
-fn assert_refused((code, output): (Option<i32>, String), expected_code: i32, reason: &str) {
+fn assert_rejected((code, output): (Option<i32>, String), expected_code: i32, reason: &str) {
     assert!(code == Some(expected_code) && output.contains(reason), "exit code {code:?}: {output}");
 }
 
@@ -218,27 +218,27 @@ fn a_survivor_recovers_the_quorum_and_former_voters_rejoin_it() {
     let mut cluster = Cluster::start(3, &[]);
     create_and_fill(&cluster, "orders");
     wait_for_voters(&cluster);
-    assert_refused(offline(&cluster, 1, "quorum recover --yes"), 5, "running node");
+    assert_rejected(run_offline(&cluster, 1, "quorum recover --yes"), 5, "running node");
     cluster.kill(1);
-    look_until("the others have a leader", || quorum(cluster.admin(2)), |it| it["leader"].as_u64() > Some(1));
-    assert_refused(offline(&cluster, 1, "quorum recover --yes"), 5, "still has a quorum");
+    poll_until("the other nodes have a leader", || quorum(cluster.admin(2)), |it| it["leader"].as_u64() > Some(1));
+    assert_rejected(run_offline(&cluster, 1, "quorum recover --yes"), 5, "still has a quorum");
     cluster.restart(1);
     assert_healthy(&cluster);
 
     cluster.kill_all();
     let identity = || fs::read(cluster.data_directory(1).join("node.toml")).unwrap();
     let before = identity();
-    assert_refused(offline(&cluster, 1, "quorum recover"), 5, "orders-0");
-    assert_eq!(identity(), before, "the preview changes nothing");
-    let (code, summary) = offline(&cluster, 1, "quorum recover --yes -o json");
+    assert_rejected(run_offline(&cluster, 1, "quorum recover"), 5, "orders-0");
+    assert_eq!(identity(), before, "the preview should not change node.toml");
+    let (code, summary) = run_offline(&cluster, 1, "quorum recover --yes -o json");
     assert_eq!(code, Some(0), "{summary}");
     assert_eq!(serde_json::from_str::<Value>(&summary).unwrap()["lost_nodes"], serde_json::json!([2, 3]));
 
     cluster.restart(1);
     let has_leader = |topic: &Value| topic["partitions"][0]["leader"] == 1;
-    look_until("the survivor leads", || json_at(cluster.admin(1), "topic describe orders"), has_leader);
+    poll_until("the survivor leads", || json_at(cluster.admin(1), "topic describe orders"), has_leader);
     (2..=3).for_each(|id| cluster.launch(id));
-    (2..=3).for_each(|id| drop(cluster.event(id, "node.recovery_joined")));
+    (2..=3).for_each(|id| drop(cluster.wait_for_event(id, "node.recovery_joined")));
     wait_for_voters(&cluster);
     assert_healthy(&cluster);
     append(&cluster, "orders", 1);
@@ -254,8 +254,8 @@ fn a_backup_restores_topics_with_their_settings_and_later_records() {
     let (backup, restore) =
         (format!("metadata backup {}", file.display()), format!("metadata restore {}", file.display()));
     fs::write(&file, "something else").unwrap();
-    assert_refused(dohle(&cluster, 1, &backup), 5, "not an older backup");
-    assert_refused(offline(&cluster, 1, &restore), 1, "not a metadata backup");
+    assert_rejected(dohle(&cluster, 1, &backup), 5, "not an older backup");
+    assert_rejected(run_offline(&cluster, 1, &restore), 1, "not a metadata backup");
     fs::remove_file(&file).unwrap();
     (0..2).for_each(|_| assert_eq!(json(&cluster, 1, &backup)["topics"], 1));
     let before = json(&cluster, 1, "topic describe orders");
@@ -263,16 +263,16 @@ fn a_backup_restores_topics_with_their_settings_and_later_records() {
     create_and_fill(&cluster, "later");
 
     cluster.kill_all();
-    assert_refused(offline(&cluster, 1, &restore), 5, "still has metadata");
+    assert_rejected(run_offline(&cluster, 1, &restore), 5, "still has metadata");
     (1..=3).for_each(|id| fs::remove_dir_all(cluster.data_directory(id).join("metadata")).unwrap());
-    assert_refused(offline(&cluster, 1, "quorum recover --yes"), 4, "metadata restore");
-    assert_eq!(offline(&cluster, 1, &restore).0, Some(0));
+    assert_rejected(run_offline(&cluster, 1, "quorum recover --yes"), 4, "metadata restore");
+    assert_eq!(run_offline(&cluster, 1, &restore).0, Some(0));
     // Node 2 has lost its identity too, and finds its id in its log directory.
     ["node.toml", "hard_state"].iter().for_each(|it| fs::remove_file(cluster.data_directory(2).join(it)).unwrap());
     (1..=2).for_each(|id| cluster.restart(id));
     let status = json(&cluster, 1, "cluster status");
     assert!(
-        status["partitions_awaiting_recovery"] == 1 && status["brokers_awaited"] == serde_json::json!([3]),
+        status["partitions_awaiting_recovery"] == 1 && status["awaited_brokers"] == serde_json::json!([3]),
         "{status}"
     );
 
@@ -286,12 +286,12 @@ fn a_backup_restores_topics_with_their_settings_and_later_records() {
 }
 
 #[test]
-fn a_node_refuses_to_join_a_recovery_that_competes_with_its_own() {
+fn a_node_does_not_join_a_competing_recovery() {
     let mut cluster = Cluster::start(3, &[]);
     create_and_fill(&cluster, "orders");
     wait_for_voters(&cluster);
     cluster.kill_all();
-    (1..=2).for_each(|id| assert_eq!(offline(&cluster, id, "quorum recover --yes").0, Some(0)));
+    (1..=2).for_each(|id| assert_eq!(run_offline(&cluster, id, "quorum recover --yes").0, Some(0)));
     let recovery_id = |id: &usize| {
         let text = fs::read_to_string(cluster.data_directory(*id).join("node.toml")).unwrap();
         text.lines().find_map(|line| line.strip_prefix("recovery_id = ")?.parse::<u64>().ok()).unwrap()
@@ -304,13 +304,13 @@ fn a_node_refuses_to_join_a_recovery_that_competes_with_its_own() {
 
     // As the error advises, a further recovery resolves the conflict.
     cluster.kill(later);
-    assert_eq!(offline(&cluster, later, "quorum recover --yes").0, Some(0));
+    assert_eq!(run_offline(&cluster, later, "quorum recover --yes").0, Some(0));
     [later, earlier, 3].into_iter().for_each(|id| cluster.restart(id));
     assert_healthy(&cluster);
     assert_eq!(end_offset(&cluster, "orders"), RECORDS);
 }
 
-fn cut_in_half(path: &Path) {
+fn truncate_to_half(path: &Path) {
     let bytes = fs::read(path).unwrap();
     fs::write(path, &bytes[..bytes.len() / 2]).unwrap();
 }

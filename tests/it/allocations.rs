@@ -1,6 +1,6 @@
-//! How many bytes a piece of code allocates: the allocator of this binary counts, for each thread by itself.
+//! A global allocator that counts allocated bytes per thread, so that tests can measure the memory use of a closure.
 //!
-//! Invariants: counting does not allocate; what other threads do is not counted.
+//! Counting does not allocate.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -10,23 +10,23 @@ thread_local! {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// What `work` returns, and how many bytes it asked for, given back or not.
+/// Runs `work`, and returns its result and the bytes that it allocated on this thread, including freed ones.
 pub fn allocated_by<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = ALLOCATED.get();
     let result = work();
     (result, ALLOCATED.get() - before)
 }
 
-struct Counting;
+struct CountingAllocator;
 
 fn count(bytes: usize) {
     ALLOCATED.set(ALLOCATED.get().wrapping_add(bytes));
 }
 
-#[allow(unsafe_code, reason = "an allocator is an unsafe trait; this one only counts and passes on")]
-unsafe impl GlobalAlloc for Counting {
+#[allow(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait; this impl only counts and forwards to `System`")]
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
         unsafe { System.alloc(layout) }

@@ -1,4 +1,4 @@
-//! `dohle bench` against a real node: what it measures is there, and what it checks is checked.
+//! Tests of `dohle bench` against a real node.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::process::DOHLE;
 
-/// Runs it for a moment; what it reports.
+/// Runs a short benchmark, and returns its JSON report.
 fn bench(cluster: &Cluster, arguments: &[&str]) -> Value {
     let mut command = Command::new(DOHLE);
     command.args(["bench", "--bootstrap", &cluster.bootstrap(), "-o", "json"]);
@@ -19,14 +19,14 @@ fn bench(cluster: &Cluster, arguments: &[&str]) -> Value {
 }
 
 #[test]
-fn what_was_produced_is_acknowledged_in_order_and_read_back_whole() {
+fn produced_records_are_acknowledged_in_order_and_consumed() {
     let cluster = Cluster::start(1, &[]);
     let process = std::process::id().to_string();
     for arguments in [
         &["--produce-version", "3", "--acks", "1", "--pid", &process][..],
         &["--idempotent", "--records", "16", "--record-bytes", "1000"],
         &["--idempotent", "--connections", "1", "--in-flight", "1", "--partitions", "1", "--spin"],
-        &["--idempotent", "--connections", "3", "--in-flight", "20", "--partitions", "3"], // which come together
+        &["--idempotent", "--connections", "3", "--in-flight", "20", "--partitions", "3"], // grouped appends
     ] {
         let report = bench(&cluster, arguments);
         let (produced, consumed) = (&report["produce"], &report["consume"]);
@@ -37,11 +37,11 @@ fn what_was_produced_is_acknowledged_in_order_and_read_back_whole() {
     }
     let listed = Command::new(DOHLE).args(["topic", "list", "--admin", cluster.admin(1)]).output().unwrap();
     let listed = String::from_utf8(listed.stdout).unwrap();
-    assert!(!listed.contains("dohle-bench"), "it removes its topics: {listed}");
+    assert!(!listed.contains("dohle-bench"), "the benchmark should delete its topics: {listed}");
 }
 
 #[test]
-fn a_cluster_that_is_not_there_is_told_by_the_exit_code() {
+fn an_unreachable_cluster_exits_with_status_3() {
     let output = Command::new(DOHLE).args(["bench", "--bootstrap", "127.0.0.1:1"]).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(3), "{stderr}");

@@ -1,11 +1,11 @@
-//! A cluster of real server processes on loopback ports, each in a directory of its own: started, killed, restarted.
+//! A test cluster of real server processes on loopback ports, each with its own data directory.
 //!
-//! `DOHLE_TEST_SERVER` names another program that takes the flags of `dohle server`, such as
-//! `tests/clients/kafka-server.sh`: a test that Apache Kafka passes judges Dohle by what Kafka does, and not by what
-//! the author of the test believed.
+//! Nodes are numbered from 1, and keep their ports and directory across restarts. Clusters of concurrent tests never
+//! share an address, even across test processes.
 //!
-//! Invariants: nodes are numbered from 1; a node that is restarted has the ports and the directory it had before;
-//! clusters of tests that run side by side, in one process or in several, never meet.
+//! Set `DOHLE_TEST_SERVER` to run another program that accepts the flags of `dohle server`, such as
+//! `tests/clients/kafka-server.sh`. Running a test against Apache Kafka verifies that it expects Kafka's real
+//! behaviour.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -20,25 +20,25 @@ use tempfile::TempDir;
 
 use crate::harness;
 use crate::health::json_at;
-use crate::process::{DOHLE, Server, http_get, look_until};
+use crate::process::{DOHLE, Server, http_get, poll_until};
 
 pub struct Cluster {
-    /// What runs instead of the Dohle that was built with these tests.
+    /// The server program to run, if it is not the `dohle` binary under test.
     program: Option<PathBuf>,
     nodes: Vec<Node>,
-    /// The node that the others are told of when they start, if that is only one.
+    /// The only node to list in `--seeds`. By default, all nodes are listed.
     only_seed: Option<usize>,
     settings: Vec<String>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 struct Node {
     kafka: String,
     peer: String,
     admin: String,
-    /// Settings besides those that all nodes have.
+    /// Settings for this node only, in addition to the cluster's.
     settings: Vec<String>,
-    /// Nothing after a kill.
+    /// The server process, or `None` while the node is down.
     server: Option<Server>,
 }
 
@@ -49,167 +49,167 @@ impl Node {
 }
 
 impl Cluster {
-    /// Starts `size` nodes that form one cluster, and waits until every one of them serves clients. In a setting,
-    /// `{data}` is the folder of the node.
+    /// Starts a cluster of `size` nodes, and waits until all of them serve clients. `{data}` in a setting is replaced
+    /// by the node's data directory.
     pub fn start(size: usize, settings: &[&str]) -> Self {
-        harness::setup("start a cluster", || Self::start_in(size, settings, |_, _| {}))
+        harness::setup("start a cluster", || Self::start_with(size, settings, |_, _| {}))
     }
 
-    /// The same, once the folder of each node was prepared.
-    pub fn start_in(size: usize, settings: &[&str], prepare: impl Fn(usize, &Path)) -> Self {
-        let mut cluster = Self::launched_in(size, settings, prepare);
-        (1..=size).for_each(|id| cluster.until_ready(id));
+    /// Starts a cluster like [`Self::start`], after calling `prepare` with each node's id and data directory.
+    pub fn start_with(size: usize, settings: &[&str], prepare: impl Fn(usize, &Path)) -> Self {
+        let mut cluster = Self::spawn_with(size, settings, prepare);
+        (1..=size).for_each(|id| cluster.wait_ready(id));
         cluster
     }
 
-    /// One node of another server that takes our flags.
-    pub fn of_program(program: impl Into<PathBuf>) -> Self {
-        let mut cluster = Self::planned(1, &[]);
+    /// Starts a single node of another server program that accepts the flags of `dohle server`.
+    pub fn start_program(program: impl Into<PathBuf>) -> Self {
+        let mut cluster = Self::new(1, &[]);
         cluster.program = Some(program.into());
         harness::setup("start Kafka", || cluster.restart(1));
         cluster
     }
 
-    /// Starts `size` nodes and waits for nothing.
-    pub fn launched(size: usize, settings: &[&str]) -> Self {
-        Self::launched_in(size, settings, |_, _| {})
+    /// Starts `size` nodes without waiting for them.
+    pub fn spawn(size: usize, settings: &[&str]) -> Self {
+        Self::spawn_with(size, settings, |_, _| {})
     }
 
-    fn launched_in(size: usize, settings: &[&str], prepare: impl Fn(usize, &Path)) -> Self {
-        let mut cluster = Self::planned(size, settings);
+    fn spawn_with(size: usize, settings: &[&str], prepare: impl Fn(usize, &Path)) -> Self {
+        let mut cluster = Self::new(size, settings);
         (1..=size).for_each(|id| prepare(id, &cluster.data_directory(id)));
         (1..=size).for_each(|id| cluster.launch(id));
         cluster
     }
 
-    /// Nodes of which none runs yet.
-    pub fn planned(size: usize, settings: &[&str]) -> Self {
+    /// Creates a cluster without starting its nodes.
+    pub fn new(size: usize, settings: &[&str]) -> Self {
         harness::acquire_process_permit();
         let nodes = (0..size).map(|_| Node::new()).collect();
         let settings = settings.iter().map(ToString::to_string).collect();
-        Self { program: other_server(), only_seed: None, nodes, settings, folder: TempDir::new().unwrap() }
+        Self { program: server_override(), only_seed: None, nodes, settings, dir: TempDir::new().unwrap() }
     }
 
-    /// Gives one node settings of its own, from its next start on.
+    /// Replaces the node-specific settings of a node. They take effect at its next start.
     pub fn configure(&mut self, id: usize, settings: &[&str]) {
         self.node(id).settings = settings.iter().map(ToString::to_string).collect();
     }
 
-    /// Has one more node join, and waits until it serves clients and all who run know it; returns its number.
+    /// Adds a node, waits until it serves clients and every running node lists it, and returns its id.
     pub fn join(&mut self) -> usize {
         self.launch_another(&[]);
         let id = self.nodes.len();
-        self.until_ready(id);
+        self.wait_ready(id);
         for node in self.nodes.iter().filter(|node| node.server.is_some()) {
             let is_listed = |nodes: &Value| nodes.as_array().into_iter().flatten().any(|it| it["node_id"] == id);
-            look_until("the new node is known", || json_at(&node.admin, "node list"), is_listed);
+            poll_until("the new node is listed", || json_at(&node.admin, "node list"), is_listed);
         }
         id
     }
 
-    /// Starts one more node with settings of its own, and does not wait for it.
+    /// Starts an additional node with the given settings, without waiting for it.
     pub fn launch_another(&mut self, settings: &[&str]) {
         self.nodes.push(Node::new());
         self.configure(self.nodes.len(), settings);
         self.launch(self.nodes.len());
     }
 
-    /// The addresses at which clients find the cluster.
+    /// Returns the value for a client's `bootstrap.servers`.
     pub fn bootstrap(&self) -> String {
         self.nodes.iter().map(|node| node.kafka.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    /// Where a node's Kafka port is.
+    /// Returns the address of a node's Kafka listener.
     pub fn kafka(&self, id: usize) -> &str {
         &self.nodes[id - 1].kafka
     }
 
-    /// Where a node's admin port is.
+    /// Returns the address of a node's admin port.
     pub fn admin(&self, id: usize) -> &str {
         &self.nodes[id - 1].admin
     }
 
-    /// The node whose controller is the active one, as a node that runs says.
-    pub fn active(&self) -> usize {
-        let asked = self.nodes.iter().find(|node| node.server.is_some()).expect("a node runs");
-        let status = || json_at(&asked.admin, "cluster status");
-        let status = look_until("a controller is active", status, |status| status["controller"]["node_id"].is_u64());
+    /// Waits until the first running node reports an active controller, and returns that controller's node id.
+    pub fn active_controller(&self) -> usize {
+        let running = self.nodes.iter().find(|node| node.server.is_some()).expect("no node is running");
+        let status = || json_at(&running.admin, "cluster status");
+        let status = poll_until("a controller is active", status, |status| status["controller"]["node_id"].is_u64());
         usize::try_from(status["controller"]["node_id"].as_u64().unwrap()).unwrap()
     }
 
-    /// Settings of a client of this cluster.
+    /// Returns a librdkafka configuration for this cluster.
     pub fn client(&self) -> ClientConfig {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", self.bootstrap());
         config
     }
 
-    /// `kill -9`.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, id: usize) {
-        let mut server = self.node(id).server.take().expect("a node that runs is killed");
+        let mut server = self.node(id).server.take().expect("the node is not running");
         server.kill();
     }
 
-    /// Kills all nodes as a power loss would: they are frozen first, so that none sees another die.
+    /// Kills all nodes as a power loss would. They are frozen first, so that no node sees another one fail.
     pub fn kill_all(&mut self) {
-        let processes = (1..=self.nodes.len()).map(|id| self.process(id).to_string());
-        assert!(Command::new("kill").arg("-STOP").args(processes).status().unwrap().success());
+        let pids = (1..=self.nodes.len()).map(|id| self.pid(id).to_string());
+        assert!(Command::new("kill").arg("-STOP").args(pids).status().unwrap().success());
         (1..=self.nodes.len()).for_each(|id| self.kill(id));
     }
 
     /// Waits for a node to exit by itself, and returns its exit code.
     pub fn wait_for_exit(&mut self, id: usize) -> Option<i32> {
-        self.node(id).server.take().expect("the node was started").wait_for_exit()
+        self.node(id).server.take().expect("the node was not started").wait_for_exit()
     }
 
     /// Starts a node that was killed or stopped, and waits until it serves clients.
     pub fn restart(&mut self, id: usize) {
         self.launch(id);
-        self.until_ready(id);
+        self.wait_ready(id);
     }
 
-    /// Has a node that does not run listen for others somewhere else when it is back.
+    /// Assigns a new peer address to a stopped node.
     pub fn move_peer_port(&mut self, id: usize) {
         self.node(id).peer = free_address();
     }
 
-    /// Has nodes be told of this one alone when they start.
-    pub fn know_only(&mut self, id: usize) {
+    /// Makes node `id` the only seed for nodes that start from now on.
+    pub fn set_only_seed(&mut self, id: usize) {
         self.only_seed = Some(id);
     }
 
-    /// Asks a node to stop, as a supervisor does, and waits until it has.
+    /// Stops a node with SIGTERM, and waits until it has exited cleanly.
     pub fn stop(&mut self, id: usize) {
-        let mut server = self.node(id).server.take().expect("a node that runs is stopped");
+        let mut server = self.node(id).server.take().expect("the node is not running");
         let status = server.stop("-TERM");
         let code = status.code();
-        // 143 is how a JVM reports that it was asked; Dohle says 0.
-        assert!(code == Some(0) || other_server().is_some() && code == Some(143), "node {id} stopped with {status}");
+        // A JVM exits with status 143 after SIGTERM. Dohle exits with 0.
+        assert!(code == Some(0) || server_override().is_some() && code == Some(143), "node {id} stopped with {status}");
     }
 
-    /// Waits until `what` holds, for which a node has to run.
-    pub fn until(&mut self, what: &str, holds: impl FnMut() -> bool) {
+    /// Waits until `condition` returns true. Fails if the first running node exits in the meantime.
+    pub fn wait_until(&mut self, what: &str, condition: impl FnMut() -> bool) {
         let mut servers = self.nodes.iter_mut().filter_map(|node| node.server.as_mut());
-        servers.next().expect("a node of the cluster runs").until(what, holds);
+        servers.next().expect("no node is running").wait_until(what, condition);
     }
 
-    /// Reads a node's log up to an event.
-    pub fn event(&mut self, id: usize, name: &str) -> Value {
-        self.node(id).server.as_mut().expect("a node that is listened to runs").event(name)
+    /// Waits for the next event called `name` in a node's log, and returns it.
+    pub fn wait_for_event(&mut self, id: usize, name: &str) -> Value {
+        self.node(id).server.as_mut().expect("the node is not running").wait_for_event(name)
     }
 
-    /// All that comes in a node's log up to an event.
+    /// Returns a node's unread log events, up to and including the next one called `name`.
     pub fn events_until(&mut self, id: usize, name: &str) -> Vec<Value> {
-        self.node(id).server.as_mut().expect("a node that is listened to runs").events_until(name)
+        self.node(id).server.as_mut().expect("the node is not running").events_until(name)
     }
 
-    /// The process of a node that runs.
-    pub fn process(&self, id: usize) -> u32 {
-        self.nodes[id - 1].server.as_ref().expect("a node that is asked about runs").id()
+    /// Returns the process id of a running node.
+    pub fn pid(&self, id: usize) -> u32 {
+        self.nodes[id - 1].server.as_ref().expect("the node is not running").id()
     }
 
-    /// Where a node keeps a partition.
-    pub fn partition_folder(&self, id: usize, partition: &str) -> PathBuf {
+    /// Returns the directory of a partition's replica on a node.
+    pub fn partition_dir(&self, id: usize, partition: &str) -> PathBuf {
         self.data_directory(id).join("log").join(partition)
     }
 
@@ -217,12 +217,12 @@ impl Cluster {
     pub fn launch(&mut self, id: usize) {
         let directory = self.data_directory(id);
         std::fs::create_dir_all(&directory).unwrap();
-        let is_told = |id: usize| self.only_seed.is_none_or(|seed| seed == id);
-        let known = (1..).zip(&self.nodes).filter(|(id, _)| is_told(*id));
-        let seeds: Vec<_> = known.map(|(_, node)| node.peer.clone()).collect();
+        let is_seed = |id: usize| self.only_seed.is_none_or(|seed| seed == id);
+        let seed_nodes = (1..).zip(&self.nodes).filter(|(id, _)| is_seed(*id));
+        let seeds: Vec<_> = seed_nodes.map(|(_, node)| node.peer.clone()).collect();
         let node = &self.nodes[id - 1];
         let mut command = Command::new(self.program.as_deref().unwrap_or(DOHLE.as_ref()));
-        // What is for a test is no setting of a node, which would refuse it as one.
+        // These variables control the tests. A node would reject them as unknown settings.
         command
             .env_remove("DOHLE_KILLS")
             .env_remove("DOHLE_RECOVERY_MIB")
@@ -246,11 +246,11 @@ impl Cluster {
         self.node(id).server = Some(Server::start(&name, &mut command));
     }
 
-    /// A node is ready when its probe says so, and when it is among the brokers that it tells clients about.
-    pub fn until_ready(&mut self, id: usize) {
+    /// Waits until a node's `/readyz` succeeds and its Metadata response lists the node as a broker.
+    pub fn wait_ready(&mut self, id: usize) {
         let address = &self.nodes[id - 1].kafka;
         let mut config = ClientConfig::new();
-        // While a node starts it refuses connections, which is no news.
+        // Silence librdkafka, because refused connections are expected while the node starts.
         config.set("bootstrap.servers", address).set("log_level", "0").set("reconnect.backoff.max.ms", "100");
         let client: BaseConsumer = config.create().unwrap();
         let has_probe = self.program.is_none();
@@ -264,36 +264,35 @@ impl Cluster {
                     brokers.any(|broker| usize::try_from(broker.id()) == Ok(id))
                 })
         };
-        let server = node.server.as_mut().expect("a node that was launched runs");
-        server.until(&format!("node {id} serves clients"), is_ready);
+        let server = node.server.as_mut().expect("the node was not started");
+        server.wait_until(&format!("node {id} serves clients"), is_ready);
     }
 
     fn node(&mut self, id: usize) -> &mut Node {
         &mut self.nodes[id - 1]
     }
 
-    /// The folder of a node.
     pub fn data_directory(&self, id: usize) -> PathBuf {
-        self.folder.path().join(id.to_string())
+        self.dir.path().join(id.to_string())
     }
 }
 
-/// The program that stands in for `dohle`, if the caller wants one.
-fn other_server() -> Option<PathBuf> {
+/// Returns the program that `DOHLE_TEST_SERVER` selects instead of `dohle`, if any.
+fn server_override() -> Option<PathBuf> {
     std::env::var_os("DOHLE_TEST_SERVER").map(PathBuf::from)
 }
 
-/// A host of this test process alone. All of 127/8 is loopback on Linux, and a process id has 22 bits.
-pub fn own_host() -> String {
-    let process = std::process::id();
-    format!("127.{}.{}.{}", (process >> 14) & 255, (process >> 6) & 255, (process & 63) << 2 | 1)
+/// Returns an IP address that is unique to this process. On Linux, all of 127/8 is loopback, and a pid has 22 bits.
+pub fn loopback_host() -> String {
+    let pid = std::process::id();
+    format!("127.{}.{}.{}", (pid >> 14) & 255, (pid >> 6) & 255, (pid & 63) << 2 | 1)
 }
 
-/// An address that nobody listens on, and that nobody else will take while its node is down: its port lies below those
-/// that the system gives to clients, one of which might otherwise hold a dead node's port.
+/// Returns an unused address that stays free while its node is down. The port is below the ephemeral range, so a client
+/// socket cannot take it.
 pub fn free_address() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(20_000);
-    let host = own_host();
+    let host = loopback_host();
     loop {
         let address = format!("{host}:{}", NEXT.fetch_add(1, Ordering::Relaxed));
         if TcpListener::bind(&address).is_ok() {

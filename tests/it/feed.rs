@@ -1,5 +1,4 @@
-//! A broker and controllers that say what a story has them say: what it makes of the metadata feed, and of lost
-//! answers.
+//! Tests of a broker against scripted controllers: how it handles the metadata feed and lost command responses.
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
@@ -13,20 +12,20 @@ use dohle::base::executor::BoxFuture;
 use dohle::base::ids::{
     BrokerEpoch, ControllerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
 };
-use dohle::broker::{ControllerLink, Identity, Joining, Running, SubmitError};
-use dohle::config::{Resolved, Roles};
-use dohle::controller::codec::{decode_command, encode_refused, encode_reply};
+use dohle::broker::{BrokerIdentity, ControllerLink, JoinInfo, RunningBroker, SubmitError};
+use dohle::config::{ResolvedConfig, Roles};
+use dohle::controller::codec::{decode_command, encode_rejection, encode_reply};
 use dohle::controller::{
-    AlterPartitions, AlteredPartition, Command, DeleteTopics, DeletedTopic, Refusal, Refused, Reply, TopicName,
+    AlterPartitions, AlteredPartition, Command, DeleteTopics, DeletedTopic, Rejection, RejectionCode, Reply, TopicRef,
 };
 use dohle::log::{DirMeta, LastShutdown};
 use dohle::metadata::partitions::{Partition, PartitionState};
-use dohle::metadata::record::{Batch, FeatureLevel, Header, Origin};
-use dohle::metadata::{Fact, Image, codec};
+use dohle::metadata::record::{FeatureLevel, MetadataBatch, MetadataHeader, RecordOrigin};
+use dohle::metadata::{Image, MetadataRecord, codec};
 use dohle::quorum::SetOnce;
 use dohle::rpc::controller as proto;
 use dohle::rpc::peer::{ForwardedFor, KafkaRequest};
-use dohle::server::kafka::PeerAnswerer;
+use dohle::server::kafka::PeerRequestHandler;
 use dohle::server::peer::{PeerPort, PeerServices};
 use dohle::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use dohle::wire::{ApiKey, RequestHeader, Writer};
@@ -38,73 +37,78 @@ use tokio::time::timeout;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::controller::{Alone, CLUSTER, IDENTITY, registration, topics};
+use crate::controller::{CLUSTER, IDENTITY, TestController, create_topics, registration};
 use crate::process::TIMEOUT;
 
-/// What one feed says.
+/// The frames that a mock controller sends on one metadata feed.
 #[derive(Clone)]
 struct Script {
     frames: Vec<Frame>,
-    /// It breaks off after that; otherwise its last frame is said again and again.
-    breaks_off: bool,
+    /// Whether the stream ends after `frames`. Otherwise, the last frame repeats forever.
+    disconnects: bool,
 }
 
-/// The feeds of all controllers of a story, in the order in which they are asked for.
+/// The scripts that all mock controllers share, in the order in which feeds are requested.
 type Scripts = Arc<Mutex<VecDeque<Script>>>;
 
-/// What becomes of a command.
-type Decide = Arc<dyn Fn(Command) -> BoxFuture<'static, Result<proto::SubmitReply, Status>> + Send + Sync>;
+/// A function that produces a mock controller's reply to a command.
+type CommandHandler = Arc<dyn Fn(Command) -> BoxFuture<'static, Result<proto::SubmitReply, Status>> + Send + Sync>;
 
-/// A controller that has its feed and its answers from a story. The last script is for it alone, whoever is asked next.
-struct Scripted {
+/// A mock controller. Once it takes a script that does not disconnect, it replays that script for every later feed.
+struct MockController {
     scripts: Scripts,
-    mine: Mutex<Option<Script>>,
-    decide: Decide,
+    current: Mutex<Option<Script>>,
+    on_command: CommandHandler,
 }
 
 type Frames<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Controller for Scripted {
+impl Controller for MockController {
     type FeedStream = Frames<proto::FeedFrame>;
-    type SessionStream = Frames<proto::SessionDown>;
+    type SessionStream = Frames<proto::SessionReply>;
 
     async fn feed(&self, _: Request<proto::FeedRequest>) -> Result<Response<Self::FeedStream>, Status> {
-        let mut mine = self.mine.lock().unwrap();
-        let script = match mine.clone() {
+        let mut current = self.current.lock().unwrap();
+        let script = match current.clone() {
             Some(script) => script,
-            None => self.scripts.lock().unwrap().pop_front().ok_or_else(|| Status::unavailable("the story is over"))?,
+            None => {
+                self.scripts.lock().unwrap().pop_front().ok_or_else(|| Status::unavailable("no scripts are left"))?
+            }
         };
-        *mine = (!script.breaks_off).then(|| script.clone());
-        let said = |frame| Ok(proto::FeedFrame { frame: Some(frame) });
+        *current = (!script.disconnects).then(|| script.clone());
+        let to_item = |frame| Ok(proto::FeedFrame { frame: Some(frame) });
         let last = script.frames.last().cloned();
-        let frames = stream::iter(script.frames).map(said);
-        if script.breaks_off {
+        let frames = stream::iter(script.frames).map(to_item);
+        if script.disconnects {
             return Ok(Response::new(Box::pin(frames)));
         }
-        let again = stream::unfold(tokio::time::interval(Duration::from_millis(100)), move |mut ticks| {
+        let repeated = stream::unfold(tokio::time::interval(Duration::from_millis(100)), move |mut ticks| {
             let frame = last.clone().unwrap();
             async move {
                 ticks.tick().await;
-                Some((said(frame), ticks))
+                Some((to_item(frame), ticks))
             }
         });
-        Ok(Response::new(Box::pin(frames.chain(again))))
+        Ok(Response::new(Box::pin(frames.chain(repeated))))
     }
 
-    async fn submit(&self, asked: Request<proto::SubmitRequest>) -> Result<Response<proto::SubmitReply>, Status> {
-        (self.decide)(decode_command(asked.into_inner().command).unwrap()).await.map(Response::new)
+    async fn submit(&self, request: Request<proto::SubmitRequest>) -> Result<Response<proto::SubmitReply>, Status> {
+        (self.on_command)(decode_command(request.into_inner().command).unwrap()).await.map(Response::new)
     }
 
-    async fn apply(&self, _: Request<proto::ApplyRequest>) -> Result<Response<proto::ApplyReply>, Status> {
-        Err(Status::unimplemented("nobody applies here"))
+    async fn apply(&self, _: Request<proto::JoinQuorumRequest>) -> Result<Response<proto::JoinQuorumReply>, Status> {
+        Err(Status::unimplemented("not supported by the mock controller"))
     }
 
     async fn describe(&self, _: Request<proto::DescribeRequest>) -> Result<Response<proto::DescribeReply>, Status> {
-        Err(Status::unavailable("nothing is decided here"))
+        Err(Status::unavailable("not supported by the mock controller"))
     }
 
-    async fn session(&self, _: Request<Streaming<proto::SessionUp>>) -> Result<Response<Self::SessionStream>, Status> {
+    async fn session(
+        &self,
+        _: Request<Streaming<proto::SessionRequest>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
         Ok(Response::new(Box::pin(stream::pending())))
     }
 
@@ -117,94 +121,105 @@ impl Controller for Scripted {
     }
 }
 
-/// Has a controller listen, and says where.
-async fn listen(world: &World, scripts: &Scripts, decide: &Decide) -> (PeerPort, String) {
+/// Starts a mock controller, and returns its peer port and address.
+async fn listen(world: &World, scripts: &Scripts, on_command: &CommandHandler) -> (PeerPort, String) {
     let listener = world.network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let controller = Scripted { scripts: Arc::clone(scripts), mine: Mutex::default(), decide: Arc::clone(decide) };
+    let controller =
+        MockController { scripts: Arc::clone(scripts), current: Mutex::default(), on_command: Arc::clone(on_command) };
     let control = Server::builder().add_service(ControllerServer::new(controller));
     let services =
-        PeerServices { control, leading: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
+        PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
     (PeerPort::open(world, listener, services), address)
 }
 
-/// A broker with controllers that follow a script.
-struct Story {
-    running: Running,
+/// A running broker that is connected to mock controllers.
+struct TestBroker {
+    running: RunningBroker,
     world: World,
     _ports: Vec<PeerPort>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
-impl Story {
-    async fn begin(controllers: usize, scripts: impl IntoIterator<Item = Script>) -> Self {
-        let undecided = |_| -> BoxFuture<'static, _> { Box::pin(ready(Err(Status::unavailable("not decided here")))) };
-        Self::begin_on(TempDir::new().unwrap(), controllers, scripts, Arc::new(undecided)).await
+impl TestBroker {
+    async fn start(controllers: usize, scripts: impl IntoIterator<Item = Script>) -> Self {
+        let unavailable = |_| -> BoxFuture<'static, _> {
+            Box::pin(ready(Err(Status::unavailable("the mock controller accepts no commands"))))
+        };
+        Self::start_with(TempDir::new().unwrap(), controllers, scripts, Arc::new(unavailable)).await
     }
 
-    /// The same on a disk that has something already, with controllers that decide.
-    async fn begin_on(
-        folder: TempDir,
+    /// Starts a broker on an existing data directory. The mock controllers pass commands to `on_command`.
+    async fn start_with(
+        dir: TempDir,
         controllers: usize,
         scripts: impl IntoIterator<Item = Script>,
-        decide: Decide,
+        on_command: CommandHandler,
     ) -> Self {
         let world = dohle::host::world();
         let scripts = Arc::new(Mutex::new(scripts.into_iter().collect()));
         let (mut ports, mut addresses) = (Vec::new(), Vec::new());
         for _ in 0..controllers {
-            let (port, address) = listen(&world, &scripts, &decide).await;
+            let (port, address) = listen(&world, &scripts, &on_command).await;
             ports.push(port);
             addresses.push(address);
         }
-        let running = Running::start(&world, identity(&folder, addresses), &Resolved::default(), &[]).unwrap();
-        Self { running, world, _ports: ports, _folder: folder }
+        let running = RunningBroker::start(&world, identity(&dir, addresses), &ResolvedConfig::default(), &[]).unwrap();
+        Self { running, world, _ports: ports, _dir: dir }
     }
 
-    async fn until_it_knows(&self, image: &Image) {
-        timeout(TIMEOUT, self.running.broker.image_at(image.applied())).await.expect("the broker has read all");
+    async fn wait_for_image(&self, image: &Image) {
+        timeout(TIMEOUT, self.running.broker.wait_for_index(image.applied()))
+            .await
+            .expect("the broker did not apply the metadata in time");
         assert!(*self.running.broker.image() == *image);
     }
 }
 
-fn identity(folder: &TempDir, controllers: Vec<String>) -> Identity {
+fn identity(dir: &TempDir, controllers: Vec<String>) -> BrokerIdentity {
     let (node, directory) = (NodeId(1), DirectoryId(Uuid([1; 16])));
     let registration = registration(1, directory, Roles { controller: false, broker: true });
-    Identity {
+    BrokerIdentity {
         node,
         cluster: IDENTITY,
         directory: DirMeta { cluster: CLUSTER.to_string(), node, directory, bootstrap: Default::default() },
-        data_dir: folder.path().to_owned(),
-        log_dirs: vec![folder.path().to_owned()],
+        data_dir: dir.path().to_owned(),
+        log_dirs: vec![dir.path().to_owned()],
         last_run: LastShutdown::ProcessCrash,
-        run_in_log_dirs: None,
+        expected_last_run: None,
         controllers,
-        joining: Joining {
+        join_info: JoinInfo {
             registration,
             previous_epoch: None,
-            note: Arc::new(|_| Ok(())),
-            note_unrecovered: Arc::new(|_| Ok(())),
-            disown: Arc::new(|_| Ok(())),
+            save_epoch: Arc::new(|_| Ok(())),
+            save_unrecovered: Arc::new(|_| Ok(())),
+            mark_untrusted: Arc::new(|_| Ok(())),
         },
     }
 }
 
-/// Facts that are not true twice.
-fn facts() -> Vec<Fact> {
-    let topic = |number: u8| Fact::TopicCreated { topic: TopicId(Uuid([number; 16])), name: format!("t{number}") };
+/// Returns metadata records that cannot be applied twice.
+fn records() -> Vec<MetadataRecord> {
+    let topic =
+        |number: u8| MetadataRecord::TopicCreated { topic: TopicId(Uuid([number; 16])), name: format!("t{number}") };
     (1..=4).map(topic).collect()
 }
 
-/// What is made of them, by one entry.
+/// Returns the image that the test records produce, and a frame that contains them as one entry.
 fn entry(feature_level: FeatureLevel) -> (Image, Frame) {
     let mut image = Image::default();
-    let entry = next_entry(&mut image, MetadataIndex(7), feature_level, facts());
+    let entry = next_entry(&mut image, MetadataIndex(7), feature_level, records());
     (image, Frame::Batches(proto::Batches { entries: vec![entry] }))
 }
 
-/// An entry that changes the image in this way.
-fn next_entry(image: &mut Image, index: MetadataIndex, feature_level: FeatureLevel, facts: Vec<Fact>) -> proto::Entry {
-    let header = Header {
+/// Applies metadata records to `image`, and returns them as an encoded log entry.
+fn next_entry(
+    image: &mut Image,
+    index: MetadataIndex,
+    feature_level: FeatureLevel,
+    records: Vec<MetadataRecord>,
+) -> proto::Entry {
+    let header = MetadataHeader {
         controller_epoch: ControllerEpoch(1),
         sequence: 0,
         wall: WallMillis(0),
@@ -212,23 +227,23 @@ fn next_entry(image: &mut Image, index: MetadataIndex, feature_level: FeatureLev
         feature_level,
         origins: Vec::new(),
     };
-    let batch = Batch { header, facts };
+    let batch = MetadataBatch { header, records };
     let _ = image.apply_batch(index, &batch);
     proto::Entry { index: index.0, batch: codec::encode(&batch) }
 }
 
-/// The parts of a snapshot.
-fn parts(image: &Image) -> [Frame; 2] {
-    let facts = facts();
-    let part = |facts: &[Fact], is_last| {
+/// Returns a snapshot of the test records, split into two frames.
+fn snapshot_frames(image: &Image) -> [Frame; 2] {
+    let records = records();
+    let part = |records: &[MetadataRecord], is_last| {
         Frame::Snapshot(proto::Snapshot {
             index: image.applied().0,
-            chunk: codec::encode_chunk(facts),
+            chunk: codec::encode_chunk(records),
             is_last,
             state_hash: image.hash().0,
         })
     };
-    [part(&facts[..2], false), part(&facts[2..], true)]
+    [part(&records[..2], false), part(&records[2..], true)]
 }
 
 fn progress(is_stale: bool) -> Frame {
@@ -236,156 +251,161 @@ fn progress(is_stale: bool) -> Frame {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_broke_off_begins_anew() {
+async fn an_interrupted_snapshot_is_restarted() {
     let (image, _) = entry(FeatureLevel::default());
-    let [first, second] = parts(&image);
-    let broken = Script { frames: vec![first.clone()], breaks_off: true };
-    let whole = Script { frames: vec![first, second, progress(false)], breaks_off: false };
-    let story = Story::begin(1, [broken, whole]).await;
-    story.until_it_knows(&image).await;
+    let [first, second] = snapshot_frames(&image);
+    let broken = Script { frames: vec![first.clone()], disconnects: true };
+    let complete = Script { frames: vec![first, second, progress(false)], disconnects: false };
+    let fixture = TestBroker::start(1, [broken, complete]).await;
+    fixture.wait_for_image(&image).await;
 }
 
 #[tokio::test]
-async fn metadata_of_a_later_version_ends_the_broker_with_a_sentence() {
+async fn an_unsupported_feature_level_stops_the_broker_with_an_error() {
     let (_, later) = entry(FeatureLevel(99));
-    let story = Story::begin(1, [Script { frames: vec![later], breaks_off: false }]).await;
-    let why = timeout(TIMEOUT, story.world.executor.failure().told()).await.expect("it does not try for ever");
-    assert!(why.contains("entry 7") && why.contains("start a newer version"), "{why}");
+    let fixture = TestBroker::start(1, [Script { frames: vec![later], disconnects: false }]).await;
+    let reason = timeout(TIMEOUT, fixture.world.executor.failure().wait())
+        .await
+        .expect("the broker should stop instead of retrying");
+    assert!(reason.contains("entry 7") && reason.contains("start a newer version"), "{reason}");
 }
 
 #[tokio::test]
-async fn a_controller_that_has_lost_the_leader_is_left_for_another() {
-    let (image, news) = entry(FeatureLevel::default());
-    let stale = Script { frames: vec![progress(true)], breaks_off: false };
-    let current = Script { frames: vec![news, progress(false)], breaks_off: false };
-    let story = Story::begin(2, [stale, current]).await;
-    story.until_it_knows(&image).await;
+async fn a_broker_switches_away_from_a_stale_controller() {
+    let (image, update) = entry(FeatureLevel::default());
+    let stale = Script { frames: vec![progress(true)], disconnects: false };
+    let current = Script { frames: vec![update, progress(false)], disconnects: false };
+    let fixture = TestBroker::start(2, [stale, current]).await;
+    fixture.wait_for_image(&image).await;
 }
 
 #[tokio::test]
 async fn client_request_forwarded_by_an_older_release_is_rejected() {
-    let story = Story::begin(1, []).await;
-    let handler = PeerAnswerer::new(story.running.broker.clone());
+    let fixture = TestBroker::start(1, []).await;
+    let handler = PeerRequestHandler::new(fixture.running.broker.clone());
     let api = ApiKey::AddPartitionsToTxn;
     let header =
         RequestHeader { api, version: 5, correlation_id: 0, client_id: None, tagged_fields: Default::default() };
     let frame = dohle::wire::Frame::request(&mut Writer::new(), &header, &AddPartitionsToTxnRequest::default());
-    let own =
+    let direct =
         KafkaRequest { cluster_id: CLUSTER.0.0.to_vec().into(), frame: frame.unwrap().body(), forwarded_for: None };
-    let forwarded = KafkaRequest { forwarded_for: Some(ForwardedFor {}), ..own.clone() };
-    assert!(handler.answer(own).await.is_ok());
-    assert_eq!(handler.answer(forwarded).await.unwrap_err().code(), tonic::Code::Unimplemented);
+    let forwarded = KafkaRequest { forwarded_for: Some(ForwardedFor {}), ..direct.clone() };
+    assert!(handler.handle(direct).await.is_ok());
+    assert_eq!(handler.handle(forwarded).await.unwrap_err().code(), tonic::Code::Unimplemented);
 }
 
-/// What it reports of its disk is refused then, for ever.
+/// The controller rejects every offline replica report from a removed broker, so retrying would never end.
 #[tokio::test]
-async fn a_broker_that_was_removed_ends_although_a_replica_is_offline() {
+async fn a_removed_broker_stops_even_if_a_replica_is_offline() {
     let (topic, node, epoch) = (TopicId(Uuid([1; 16])), NodeId(1), BrokerEpoch(7));
-    let folder = TempDir::new().unwrap();
-    std::fs::create_dir(folder.path().join("t-0")).unwrap();
-    std::fs::write(folder.path().join("t-0/partition.metadata"), "damaged").unwrap();
-    let registration = identity(&folder, Vec::new()).joining.registration;
+    let dir = TempDir::new().unwrap();
+    std::fs::create_dir(dir.path().join("t-0")).unwrap();
+    std::fs::write(dir.path().join("t-0/partition.metadata"), "damaged").unwrap();
+    let registration = identity(&dir, Vec::new()).join_info.registration;
     let joins = vec![
-        Fact::NodeIdAllocated { node, directory: registration.directories[0] },
-        Fact::NodeRegistered { node, epoch, at: WallMillis(0), registration: Box::new(registration) },
-        Fact::TopicCreated { topic, name: "t".to_owned() },
-        Fact::PartitionsCreated {
+        MetadataRecord::NodeIdAllocated { node, directory: registration.directories[0] },
+        MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration: Box::new(registration) },
+        MetadataRecord::TopicCreated { topic, name: "t".to_owned() },
+        MetadataRecord::PartitionsCreated {
             topic,
             first: PartitionIndex(0),
             partitions: vec![Partition { replicas: [node].into(), state: PartitionState::default() }],
         },
     ];
     let mut image = Image::default();
-    let entries = [(7, joins), (8, vec![Fact::NodeRemoved { node }])];
+    let entries = [(7, joins), (8, vec![MetadataRecord::NodeRemoved { node }])];
     let entries =
-        entries.map(|(index, facts)| next_entry(&mut image, MetadataIndex(index), FeatureLevel::default(), facts));
+        entries.map(|(index, records)| next_entry(&mut image, MetadataIndex(index), FeatureLevel::default(), records));
     let script = Script {
         frames: vec![Frame::Batches(proto::Batches { entries: entries.into() }), progress(false)],
-        breaks_off: false,
+        disconnects: false,
     };
-    let decide = move |command| -> BoxFuture<'static, _> {
+    let on_command = move |command| -> BoxFuture<'static, _> {
         let result = match command {
             Command::Register(_) => encode_reply(&Reply::Registered { epoch }),
-            _ => proto::submit_reply::Result::Refused(encode_refused(&Refused {
-                refusal: Refusal::BrokerIdNotRegistered,
-                message: "it was removed".to_owned(),
+            _ => proto::submit_reply::Result::Rejection(encode_rejection(&Rejection {
+                code: RejectionCode::BrokerIdNotRegistered,
+                message: "the node was removed".to_owned(),
             })),
         };
         Box::pin(ready(Ok(proto::SubmitReply { index: 8, result: Some(result) })))
     };
-    let story = Story::begin_on(folder, 1, [script], Arc::new(decide)).await;
-    let why = timeout(TIMEOUT, story.world.executor.failure().told()).await.expect("it does not try for ever");
-    assert!(why.contains("removed from the cluster"), "{why}");
-    assert_eq!(story.running.broker.offline().len(), 1);
+    let fixture = TestBroker::start_with(dir, 1, [script], Arc::new(on_command)).await;
+    let reason = timeout(TIMEOUT, fixture.world.executor.failure().wait())
+        .await
+        .expect("the broker should stop instead of retrying");
+    assert!(reason.contains("removed from the cluster"), "{reason}");
+    assert_eq!(fixture.running.broker.offline_replicas().len(), 1);
 }
 
 #[tokio::test]
-async fn a_stop_before_the_logs_were_opened_is_no_clean_one() {
+async fn a_shutdown_before_the_logs_were_opened_is_not_clean() {
     let registers = |_| -> BoxFuture<'static, _> {
         let result = Some(encode_reply(&Reply::Registered { epoch: BrokerEpoch(7) }));
         Box::pin(ready(Ok(proto::SubmitReply { index: 7, result })))
     };
-    let silent = Script { frames: vec![progress(false)], breaks_off: false };
-    let story = Story::begin_on(TempDir::new().unwrap(), 1, [silent], Arc::new(registers)).await;
+    let silent = Script { frames: vec![progress(false)], disconnects: false };
+    let fixture = TestBroker::start_with(TempDir::new().unwrap(), 1, [silent], Arc::new(registers)).await;
     let registered = async {
-        while story.running.broker.epoch().is_none() {
+        while fixture.running.broker.epoch().is_none() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(TIMEOUT, registered).await.expect("it is registered");
-    assert_eq!(story.running.stop().await, None);
+    timeout(TIMEOUT, registered).await.expect("the broker did not register in time");
+    assert_eq!(fixture.running.stop().await, None);
 }
 
-/// A command whose answer is lost is sent again. By then its topic is gone, and another one may have the name.
+/// A command is resent if its response is lost. By then, a new topic may have the name of the deleted one.
 #[tokio::test]
-async fn a_deletion_whose_answer_is_lost_spares_the_next_topic_of_that_name() {
-    let alone = Arc::new(Alone::fresh().await);
-    alone.live_node(1).await;
-    alone.must(topics(&["orders"])).await;
-    let named = |alone: &Alone| alone.controller.image().topics().named("orders").map(|topic| topic.id);
-    let first = named(&alone);
-    let controller = Arc::clone(&alone);
-    let decide = move |command: Command| -> BoxFuture<'static, _> {
-        let alone = Arc::clone(&controller);
+async fn a_retried_deletion_does_not_delete_a_recreated_topic() {
+    let fixture = Arc::new(TestController::new().await);
+    fixture.add_node(1).await;
+    fixture.submit(create_topics(&["orders"])).await;
+    let named = |fixture: &TestController| fixture.controller.image().topics().named("orders").map(|topic| topic.id);
+    let first = named(&fixture);
+    let controller = Arc::clone(&fixture);
+    let on_command = move |command: Command| -> BoxFuture<'static, _> {
+        let fixture = Arc::clone(&controller);
         Box::pin(async move {
-            let (reply, index) = alone.must(command).await;
-            if named(&alone).is_none() {
-                alone.must(topics(&["orders"])).await;
-                return Err(Status::unavailable("the answer is lost"));
+            let (reply, index) = fixture.submit(command).await;
+            if named(&fixture).is_none() {
+                fixture.submit(create_topics(&["orders"])).await;
+                return Err(Status::unavailable("the response was lost"));
             }
             Ok(proto::SubmitReply { index: index.0, result: Some(encode_reply(&reply)) })
         })
     };
     let world = dohle::host::world();
-    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(decide) as Decide)).await;
+    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
     let link = ControllerLink::new(world, IDENTITY, vec![address]);
-    let delete = DeleteTopics { topics: vec![TopicName::Name("orders".to_owned())], validate_only: false };
-    let (reply, _) = link.submit(&Command::DeleteTopics(delete), &Origin::default(), TIMEOUT).await.unwrap();
+    let delete = DeleteTopics { topics: vec![TopicRef::Name("orders".to_owned())], validate_only: false };
+    let (reply, _) = link.submit(&Command::DeleteTopics(delete), &RecordOrigin::default(), TIMEOUT).await.unwrap();
     let Reply::DeletedTopics(deleted) = reply else { panic!("{reply:?}") };
     assert_eq!(deleted, [DeletedTopic { name: Some("orders".to_owned()), id: first, outcome: Ok(()) }]);
-    assert!(named(&alone).is_some_and(|next| Some(next) != first));
+    assert!(named(&fixture).is_some_and(|next| Some(next) != first));
 }
 
 #[tokio::test]
-async fn isr_change_is_in_doubt_if_it_is_refused_after_an_attempt_without_an_answer() {
+async fn an_isr_change_has_an_unknown_outcome_if_only_its_retry_is_rejected() {
     let is_first = Mutex::new(true);
-    let decide = move |_| -> BoxFuture<'static, _> {
+    let on_command = move |_| -> BoxFuture<'static, _> {
         if std::mem::take(&mut *is_first.lock().unwrap()) {
-            return Box::pin(ready(Err(Status::unavailable("it is held up on its way"))));
+            return Box::pin(ready(Err(Status::unavailable("the request was delayed"))));
         }
-        let outcome = Err(Refused { refusal: Refusal::IneligibleReplica, message: "it is fenced".to_owned() });
+        let outcome =
+            Err(Rejection { code: RejectionCode::IneligibleReplica, message: "the replica is fenced".to_owned() });
         let altered = AlteredPartition { topic: TopicId(Uuid([1; 16])), partition: PartitionIndex(0), outcome };
         let result = Some(encode_reply(&Reply::AlteredPartitions(vec![altered])));
         Box::pin(ready(Ok(proto::SubmitReply { index: 1, result })))
     };
     let world = dohle::host::world();
-    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(decide) as Decide)).await;
+    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
     let link = ControllerLink::new(world, IDENTITY, vec![address]);
     let command =
         Command::AlterPartitions(AlterPartitions { leader: NodeId(1), epoch: BrokerEpoch(1), partitions: Vec::new() });
-    assert!(matches!(link.submit(&command, &Origin::default(), TIMEOUT).await, Err(SubmitError::Unknown(_))));
+    assert!(matches!(link.submit(&command, &RecordOrigin::default(), TIMEOUT).await, Err(SubmitError::Unknown(_))));
     assert!(
-        link.submit(&command, &Origin::default(), TIMEOUT).await.is_ok(),
-        "the rejection of the only attempt is returned"
+        link.submit(&command, &RecordOrigin::default(), TIMEOUT).await.is_ok(),
+        "a rejection of the first attempt should be returned as it is"
     );
 }

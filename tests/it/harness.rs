@@ -51,7 +51,7 @@ pub fn register_log(name: &str, log: Arc<dyn ProcessLog>) {
             previous(info);
             print_logs();
         }));
-        log::set_logger(&LibrdkafkaLogger).expect("no other logger is installed");
+        log::set_logger(&LibrdkafkaLogger).expect("another logger is already installed");
         log::set_max_level(log::LevelFilter::Warn);
     });
     TEST.with_borrow_mut(|test| test.logs.entry(name.to_owned()).or_default().push(log));

@@ -1,6 +1,6 @@
-//! `dohle lab` by script: nodes are struck as a seed says, and what was acknowledged is there in the end.
+//! Tests that run `dohle lab` scenarios, which inject faults from a seed and check that no acknowledged record is lost.
 //!
-//! Longer, and with another seed each time: `dohle lab --headless chaos --seconds 600`.
+//! For a longer run with a random seed, use `dohle lab --headless chaos --seconds 600`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -38,17 +38,17 @@ fn lab(arguments: &[&str]) -> (Value, Option<i32>) {
 fn assert_valid(report: &Value, exit: Option<i32>) {
     println!("{report:#}");
     let outcome = (report["verdict"].as_str(), exit);
-    assert_eq!(outcome, (Some("valid"), Some(0)), "error: {}, findings: {}", report["trouble"], report["findings"]);
+    assert_eq!(outcome, (Some("valid"), Some(0)), "error: {}, findings: {}", report["error"], report["findings"]);
 }
 
 #[test]
-fn nothing_is_lost_whatever_is_done_to_the_nodes() {
+fn the_chaos_scenario_loses_no_records() {
     let (report, exit) = lab(&["chaos", "--seconds", "15", "--seed", "1"]);
     assert_valid(&report, exit);
 }
 
 #[test]
-fn a_cluster_grows_shrinks_and_moves_while_it_is_used() {
+fn a_cluster_grows_shrinks_and_moves_under_load() {
     let (report, exit) = lab(&["scale", "--seconds", "1", "--seed", "1"]);
     assert_valid(&report, exit);
     let timeline = report["timeline"].as_array().unwrap();
@@ -59,41 +59,42 @@ fn a_cluster_grows_shrinks_and_moves_while_it_is_used() {
 }
 
 #[test]
-fn a_run_in_which_nothing_happened_shows_nothing() {
+fn a_scenario_without_faults_has_an_unknown_verdict() {
     let (report, exit) = lab(&["leader-kill", "--kills", "0", "--seconds", "1", "--rate", "100"]);
     assert_eq!((report["verdict"].as_str(), exit), (Some("unknown"), Some(6)), "{report:#}");
 }
 
 #[test]
-fn a_rolling_restart_stops_one_node_after_the_other_and_waits_for_every_replica() {
+fn a_rolling_restart_restarts_every_node_and_waits_for_all_replicas() {
     harness::acquire_process_permit();
     let mut command = Command::new(DOHLE);
     command.arg("lab").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut lab = Running(command.spawn().unwrap());
-    let mut said = BufReader::new(lab.0.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let admin = said.find_map(|line| Some(line.strip_prefix("admin")?.trim().to_owned())).expect("it says where it is");
+    let mut lab = KillOnDrop(command.spawn().unwrap());
+    let mut stderr = BufReader::new(lab.0.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let admin =
+        stderr.find_map(|line| Some(line.strip_prefix("admin")?.trim().to_owned())).expect("no admin addresses");
     let admin: Vec<&str> = admin.split(',').collect();
 
     let restart = ["cluster", "restart", "--rolling", "-o", "json", "--admin", admin[0]];
     let output = Command::new(DOHLE).args(restart).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8(output.stdout).unwrap();
-    let told: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let nodes: BTreeSet<i64> = told.iter().map(|restarted| restarted["node"].as_i64().unwrap()).collect();
-    assert_eq!((told.len(), nodes), (3, BTreeSet::from([1, 2, 3])), "{lines}");
+    let restarts: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let nodes: BTreeSet<i64> = restarts.iter().map(|restarted| restarted["node"].as_i64().unwrap()).collect();
+    assert_eq!((restarts.len(), nodes), (3, BTreeSet::from([1, 2, 3])), "{lines}");
 
-    let witness = admin[usize::from(told[2]["node"] == 1)]; // whom the command has asked last
-    let status = ["cluster", "status", "--wait", "--timeout", "1", "-o", "json", "--admin", witness];
+    let observer = admin[usize::from(restarts[2]["node"] == 1)]; // the node that the restart command queried last
+    let status = ["cluster", "status", "--wait", "--timeout", "1", "-o", "json", "--admin", observer];
     let output = Command::new(DOHLE).args(status).output().unwrap();
-    assert!(output.status.success(), "nothing is left to wait for: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "the cluster should be healthy: {}", String::from_utf8_lossy(&output.stderr));
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(status["partitions"]["under_replicated"], 0, "{status:#}");
 }
 
-/// A process that ends with the test.
-struct Running(Child);
+/// A child process that is killed when dropped.
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());

@@ -1,7 +1,7 @@
-//! Tests from outside: real nodes, real sockets, one binary for all of them.
-#![allow(clippy::disallowed_methods, reason = "tests look at the node from the world outside")]
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "tests say why they skip or fail")]
-#![allow(clippy::unwrap_used, clippy::missing_assert_message, reason = "a failed test shows its line")]
+//! Integration tests that use real nodes and real sockets. They are all compiled into this one binary.
+#![allow(clippy::disallowed_methods, reason = "tests run outside a node, and use the real clock, disk and network")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "tests print the reason for a skip or failure")]
+#![allow(clippy::unwrap_used, clippy::missing_assert_message, reason = "a failed test reports its line")]
 
 mod accidents;
 mod admin;
@@ -29,5 +29,5 @@ mod wire_frames;
 mod wire_language;
 
 #[path = "../sim/world/mod.rs"]
-#[allow(dead_code, reason = "the simulator uses all of it")]
+#[allow(dead_code, reason = "only the simulator uses the entire module")]
 mod world;

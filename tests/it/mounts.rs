@@ -1,5 +1,6 @@
-//! File systems of a test's own, which need no privileges: the tests that want them run once more, in a process that
-//! sees mounts which nobody else does. They end with it.
+//! Private file system mounts for tests, without root privileges.
+//!
+//! A test that needs mounts is run again in a child process with its own mount namespace, which ends with that process.
 
 use std::io::Write;
 use std::path::Path;
@@ -9,14 +10,14 @@ use tempfile::TempDir;
 
 use crate::harness;
 
-/// Set for a process that may mount. Nodes take what begins with `DOHLE_` for a setting.
+/// The variable that marks the child process. It has no `DOHLE_` prefix, because nodes would read it as a setting.
 const MAY_MOUNT: &str = "TEST_MAY_MOUNT";
 
-/// How to become such a process: as root, or as somebody who is root among their own.
-const WAYS: [&[&str]; 2] = [&["--mount"], &["--mount", "--user", "--map-root-user"]];
+/// The `unshare` flags to try: a mount namespace as root, then one inside a user namespace.
+const UNSHARE_FLAGS: [&[&str]; 2] = [&["--mount"], &["--mount", "--user", "--map-root-user"]];
 
-/// Mounts what temporary files are put on, and goes on with the test.
-const PREPARE: &str = r#"set -e
+/// A shell script that mounts a file system on `$TMPDIR` and then runs the tests.
+const MOUNT_SCRIPT: &str = r#"set -e
 mount -t tmpfs tmpfs "$TMPDIR"
 if [ "$0" = overlay ]; then
     mkdir "$TMPDIR/lower" "$TMPDIR/upper" "$TMPDIR/work"
@@ -25,52 +26,52 @@ if [ "$0" = overlay ]; then
 fi
 exec "$@""#;
 
-/// Runs these tests of this program again, with `tmpfs` or `overlay` under their temporary files.
-pub fn run_again_on(file_system: &str, tests: &[&str]) {
-    let Some(way) = WAYS.into_iter().find(|way| can_mount(way)) else {
+/// Runs the named tests in a child process whose temporary directory is on `tmpfs` or `overlay`.
+pub fn rerun_on(file_system: &str, tests: &[&str]) {
+    let Some(flags) = UNSHARE_FLAGS.into_iter().find(|flags| can_mount(flags)) else {
         let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
         assert!(!is_ci, "CI needs `unshare --mount`, as root or with user namespaces allowed");
-        return println!("skipped: nothing can be mounted here, neither as root nor in a user namespace");
+        return println!("skipped: cannot mount file systems, either as root or in a user namespace");
     };
     harness::acquire_process_permit();
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let mut command = Command::new("unshare");
-    command.args(way).args(["sh", "-c", PREPARE, file_system]).arg(std::env::current_exe().unwrap());
-    command.arg("--exact").args(tests).env("TMPDIR", folder.path()).env(MAY_MOUNT, "1");
+    command.args(flags).args(["sh", "-c", MOUNT_SCRIPT, file_system]).arg(std::env::current_exe().unwrap());
+    command.arg("--exact").args(tests).env("TMPDIR", dir.path()).env(MAY_MOUNT, "1");
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        eprintln!("the tests on {file_system} ended with {}", output.status);
+        eprintln!("the tests on {file_system} failed with {}", output.status);
         text.lines().for_each(|line| eprintln!("  {line}"));
         // A second panic message would keep the runner from recognising a setup failure of the inner test.
         std::panic::resume_unwind(Box::new(()));
     }
-    assert!(text.contains(&format!("{} passed", tests.len())), "these are not the names of all of {tests:?}: {text}");
+    assert!(text.contains(&format!("{} passed", tests.len())), "some of the tests {tests:?} do not exist: {text}");
 }
 
-fn can_mount(way: &[&str]) -> bool {
-    let probe = Command::new("unshare").args(way).arg("true").stderr(Stdio::null()).status();
+fn can_mount(flags: &[&str]) -> bool {
+    let probe = Command::new("unshare").args(flags).arg("true").stderr(Stdio::null()).status();
     probe.is_ok_and(|status| status.success())
 }
 
-/// Whether this process may mount. If not, the test is run again by one that may, and there is nothing left to do here.
-pub fn are_possible(test: &str) -> bool {
+/// Returns whether this process can mount. If not, reruns `test` in a process that can, and the caller should return.
+pub fn enter_namespace(test: &str) -> bool {
     let may_mount = std::env::var_os(MAY_MOUNT).is_some();
     if !may_mount {
-        run_again_on("tmpfs", &[test]);
+        rerun_on("tmpfs", &[test]);
     }
     may_mount
 }
 
-/// Puts an empty file system of this size there, in memory.
-pub fn mount(folder: &Path, mebibytes: usize) {
-    std::fs::create_dir_all(folder).unwrap();
+/// Mounts an empty tmpfs of the given size at `dir`.
+pub fn mount(dir: &Path, mebibytes: usize) {
+    std::fs::create_dir_all(dir).unwrap();
     let size = format!("size={mebibytes}m");
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder).status();
-    assert!(mounted.unwrap().success(), "{} is not mounted", folder.display());
+    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir).status();
+    assert!(mounted.unwrap().success(), "failed to mount {}", dir.display());
 }
 
-/// Writes to a file until there is no room left.
+/// Writes to a file until its file system is full.
 pub fn fill(path: &Path) {
     let mut file = std::fs::File::create(path).unwrap();
     for bytes in [1 << 20, 4096, 1] {

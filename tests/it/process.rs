@@ -22,11 +22,11 @@ pub const DOHLE: &str = env!("CARGO_BIN_EXE_dohle");
 /// [`wait_for_count`] for work that takes many steps.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How long a wait for a state of the world goes without looking.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// The delay between two checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The first success of what may be refused for a while: by a broker that has not heard the news, a leader that is
-/// moving, a machine that is busy. The last refusal is shown if there is none.
+/// Retries `attempt` until it succeeds, for errors that are temporary, such as stale metadata or a leader change.
+/// Panics with the last error after [`TIMEOUT`].
 #[track_caller]
 pub fn eventually<T, E: Debug>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + TIMEOUT;
@@ -35,16 +35,16 @@ pub fn eventually<T, E: Debug>(what: &str, mut attempt: impl FnMut() -> Result<T
             Ok(value) => return value,
             Err(error) => assert!(Instant::now() < deadline, "timed out waiting until {what}: {error:?}"),
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// The first thing that is seen which is as it is wanted.
+/// Calls `poll` until its result satisfies `is_done`, and returns that result.
 #[track_caller]
-pub fn look_until<T: Debug>(what: &str, mut look: impl FnMut() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
+pub fn poll_until<T: Debug>(what: &str, mut poll: impl FnMut() -> T, is_done: impl Fn(&T) -> bool) -> T {
     eventually(what, || {
-        let seen = look();
-        if is_wanted(&seen) { Ok(seen) } else { Err(seen) }
+        let value = poll();
+        if is_done(&value) { Ok(value) } else { Err(value) }
     })
 }
 
@@ -69,7 +69,7 @@ fn wait_while_rising(target: usize, stall_timeout: Duration, mut count: impl FnM
             _ if is_overdue => return Err(highest),
             _ => {}
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -91,13 +91,13 @@ pub fn with_timeout(program: &str) -> Command {
     command
 }
 
-/// A running server, or what is left of it.
+/// A server process, which may have exited, and its log.
 pub struct Server {
     name: String,
     process: Child,
     log: Arc<Log>,
     /// How many lines of the log [`Server::event`] has read.
-    read: usize,
+    lines_read: usize,
     /// Set if the test has checked the exit code itself, so that a failure code is not reported as a crash.
     is_exit_checked: bool,
 }
@@ -107,76 +107,78 @@ impl Server {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let log = Log::capture(name, command.get_program() == DOHLE, process.stderr.take().unwrap());
-        Self { name: name.to_owned(), process, log, read: 0, is_exit_checked: false }
+        Self { name: name.to_owned(), process, log, lines_read: 0, is_exit_checked: false }
     }
 
-    /// Reads the log up to an event.
-    pub fn event(&mut self, name: &str) -> Value {
-        self.events_until(name).pop().expect("the last one is the event")
+    /// Waits for the next log event called `name`, and returns it.
+    pub fn wait_for_event(&mut self, name: &str) -> Value {
+        self.events_until(name).pop().expect("the list ends with the event")
     }
 
-    /// All that comes in the log up to an event.
+    /// Returns the unread log events, up to and including the next one called `name`.
     pub fn events_until(&mut self, name: &str) -> Vec<Value> {
         let deadline = Instant::now() + TIMEOUT;
         let mut events = Vec::<Value>::new();
         while events.last().is_none_or(|event| event["event"] != name) {
-            let Some(line) = self.log.line(self.read, deadline) else { panic!("no {name} from {}", self.name) };
-            self.read += 1;
+            let Some(line) = self.log.line(self.lines_read, deadline) else {
+                panic!("{name} was not logged by {}", self.name)
+            };
+            self.lines_read += 1;
             events.push(serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}")));
         }
         events
     }
 
-    /// Waits until `what` holds, for which the server has to run.
-    pub fn until(&mut self, what: &str, mut holds: impl FnMut() -> bool) {
+    /// Waits until `condition` returns true. Fails if the server exits first.
+    pub fn wait_until(&mut self, what: &str, mut condition: impl FnMut() -> bool) {
         eventually(what, || {
-            if holds() {
+            if condition() {
                 return Ok(());
             }
-            if let Some(status) = self.ended() {
+            if let Some(status) = self.exit_status() {
                 self.collect_log();
-                panic!("{} ended with {status} while the test waited until {what}", self.name);
+                panic!("{} exited with {status} while the test waited until {what}", self.name);
             }
             Err("not yet")
         });
     }
 
-    /// How the process has ended, if it has.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    /// Returns the exit status if the process has exited.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.try_wait().unwrap()
     }
 
     /// Waits for the process to exit by itself, and returns its exit code.
     pub fn wait_for_exit(&mut self) -> Option<i32> {
         self.is_exit_checked = true;
-        look_until("the process exits", || self.ended(), Option::is_some)?.code()
+        poll_until("the process exits", || self.exit_status(), Option::is_some)?.code()
     }
 
     pub fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// `kill -9`.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         harness::record_fault();
         self.process.kill().unwrap();
         self.process.wait().unwrap();
     }
 
-    /// Asks the process to stop and waits until it has.
+    /// Sends `signal` to the process, and waits until it has exited.
     pub fn stop(&mut self, signal: &str) -> ExitStatus {
         harness::record_fault();
         let id = self.process.id().to_string();
         assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
-        assert!(self.log.ends(Instant::now() + TIMEOUT), "{} does not stop", self.name);
+        assert!(self.log.wait_for_end(Instant::now() + TIMEOUT), "{} did not stop in time", self.name);
         self.process.wait().unwrap()
     }
 
     /// Records the exit status of a process that has ended, and waits for the rest of its log.
     fn collect_log(&mut self) {
-        self.log.written.lock().unwrap().status = self.process.wait().ok().filter(|_| !self.is_exit_checked);
+        self.log.state.lock().unwrap().status = self.process.wait().ok().filter(|_| !self.is_exit_checked);
         if self.log.is_node {
-            self.log.ends(Instant::now() + TIMEOUT);
+            self.log.wait_for_end(Instant::now() + TIMEOUT);
         }
     }
 }
@@ -197,12 +199,12 @@ impl Drop for Server {
 #[derive(Default)]
 pub struct Log {
     is_node: bool,
-    written: Mutex<Written>,
-    more: Condvar,
+    state: Mutex<LogState>,
+    changed: Condvar,
 }
 
 #[derive(Default)]
-struct Written {
+struct LogState {
     lines: Vec<String>,
     ended: bool,
     status: Option<ExitStatus>,
@@ -210,11 +212,11 @@ struct Written {
 
 impl ProcessLog for Log {
     fn lines(&self) -> Vec<String> {
-        self.written.lock().unwrap().lines.clone()
+        self.state.lock().unwrap().lines.clone()
     }
 
     fn crash(&self) -> Option<String> {
-        let Written { lines, status, .. } = &*self.written.lock().unwrap();
+        let LogState { lines, status, .. } = &*self.state.lock().unwrap();
         let panic = lines.iter().position(|line| line.contains(" panicked at "));
         let panic = panic.map(|at| lines[at..lines.len().min(at + 2)].join(" "));
         let sent_by_tests = [Signal::KILL, Signal::TERM, Signal::INT].map(Signal::as_raw);
@@ -233,33 +235,33 @@ impl Log {
         let log = Arc::new(Self { is_node, ..Self::default() });
         harness::register_log(name, log.clone());
         let writer = Arc::clone(&log);
-        std::thread::spawn(move || writer.fill(source));
+        std::thread::spawn(move || writer.read_from(source));
         log
     }
 
-    /// Reads to the end of the pipe, which is the end of the process.
-    fn fill(&self, pipe: impl Read) {
+    /// Appends lines from `pipe` until the process closes it by exiting.
+    fn read_from(&self, pipe: impl Read) {
         for line in BufReader::new(pipe).lines().map_while(Result::ok) {
-            self.written.lock().unwrap().lines.push(line);
-            self.more.notify_all();
+            self.state.lock().unwrap().lines.push(line);
+            self.changed.notify_all();
         }
-        self.written.lock().unwrap().ended = true;
-        self.more.notify_all();
+        self.state.lock().unwrap().ended = true;
+        self.changed.notify_all();
     }
 
-    /// A line by its number, as soon as it is there; nothing if the log ends before, or the time does.
+    /// Waits for the line at index `number`. Returns `None` if the log ends or the deadline passes first.
     fn line(&self, number: usize, deadline: Instant) -> Option<String> {
-        let written = self.written.lock().unwrap();
-        let left = deadline.saturating_duration_since(Instant::now());
-        let waits = |written: &mut Written| written.lines.len() <= number && !written.ended;
-        let (written, _) = self.more.wait_timeout_while(written, left, waits).unwrap();
-        written.lines.get(number).cloned()
+        let state = self.state.lock().unwrap();
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let is_pending = |state: &mut LogState| state.lines.len() <= number && !state.ended;
+        let (state, _) = self.changed.wait_timeout_while(state, remaining, is_pending).unwrap();
+        state.lines.get(number).cloned()
     }
 
-    fn ends(&self, deadline: Instant) -> bool {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let waits = |written: &mut Written| !written.ended;
-        self.more.wait_timeout_while(self.written.lock().unwrap(), left, waits).unwrap().0.ended
+    fn wait_for_end(&self, deadline: Instant) -> bool {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let is_pending = |state: &mut LogState| !state.ended;
+        self.changed.wait_timeout_while(self.state.lock().unwrap(), remaining, is_pending).unwrap().0.ended
     }
 }
 
@@ -267,8 +269,8 @@ impl Log {
 fn a_panic_or_an_error_exit_of_a_running_node_is_a_crash() {
     const STARTED: &str = r#"{"event":"node.started"}"#;
     let is_crash = |line: &str, status: ExitStatus| {
-        let written = Written { lines: vec![line.to_owned()], ended: true, status: Some(status) };
-        Log { is_node: true, written: Mutex::new(written), more: Condvar::new() }.crash().is_some()
+        let state = LogState { lines: vec![line.to_owned()], ended: true, status: Some(status) };
+        Log { is_node: true, state: Mutex::new(state), changed: Condvar::new() }.crash().is_some()
     };
     let [success, error, killed] = [0, 1 << 8, Signal::KILL.as_raw()].map(ExitStatus::from_raw);
     assert!(is_crash("thread 'reactor' panicked at src/lib.rs:1:1:", killed));
@@ -277,29 +279,29 @@ fn a_panic_or_an_error_exit_of_a_running_node_is_a_crash() {
     assert!(!is_crash("the admin port cannot listen", error));
 }
 
-/// The status and the JSON body that an admin port answers, if one answers.
+/// Sends a GET request to an admin port, and returns the status code and the JSON body.
 pub fn http_get(address: &str, path: &str) -> std::io::Result<(u16, Value)> {
     let (status, body) = http_text(address, path)?;
     Ok((status, serde_json::from_str(&body)?))
 }
 
-/// The same for an answer that is no JSON.
+/// Sends a GET request to an admin port, and returns the status code and the body as text.
 pub fn http_text(address: &str, path: &str) -> std::io::Result<(u16, String)> {
     http(address, &format!("GET {path}"), "")
 }
 
-/// Sends JSON, and says the status of the answer.
+/// Sends a PUT request with a JSON body, and returns the status code.
 pub fn http_put(address: &str, path: &str, body: &Value) -> std::io::Result<u16> {
     http(address, &format!("PUT {path}"), &body.to_string()).map(|(status, _)| status)
 }
 
-fn http(address: &str, what: &str, body: &str) -> std::io::Result<(u16, String)> {
+fn http(address: &str, request_line: &str, body: &str) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    let about = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
-    write!(stream, "{what} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{about}\r\n\r\n{body}")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
+    let headers = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+    write!(stream, "{request_line} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{headers}\r\n\r\n{body}")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
     Ok((head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned()))
 }

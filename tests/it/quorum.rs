@@ -1,6 +1,7 @@
-//! Three controllers on loopback sockets, with timers so slow that only evidence can elect in time.
+//! Tests of a three-controller quorum on loopback sockets.
 //!
-//! Each has a runtime of its own, so that dropping it is the death of a process: its sockets close, its port refuses.
+//! Most tests use election timeouts that never expire, so only failure detection can trigger an election. Each
+//! controller has its own runtime. Dropping it closes the controller's sockets, like a process crash.
 
 use std::future::Future;
 use std::io;
@@ -11,10 +12,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dohle::base::executor::BoxFuture;
 use dohle::base::ids::{ClusterIdentity, DirectoryId, MetadataIndex, NodeId, Uuid};
-use dohle::base::limits::HAND_OVER_MS_MAX;
+use dohle::base::limits::LEADER_TRANSFER_TIMEOUT_MS;
 use dohle::base::network::{Connection, Listener};
 use dohle::quorum::{
-    Encode, Facts, HardState, LeaderTerm, Machine, Member, ProposeError, Quorum, RaftLog, SetOnce, State, Tuning,
+    EncodedRecords, HardState, LeaderTerm, Member, ProposeError, Quorum, RaftLog, RaftTuning, ReplicatedState, SetOnce,
+    SnapshotEncoder, StateMachine,
 };
 use dohle::server::grpc;
 use dohle::server::peer::{PeerPort, PeerServices};
@@ -25,10 +27,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::transport::Server;
 
-use crate::process::{TIMEOUT, look_until};
+use crate::process::{TIMEOUT, poll_until};
 
 /// Election timeouts far beyond [`TIMEOUT`], so that no test can pass because one of them expired.
-const SLOW: Tuning = Tuning {
+const SLOW: RaftTuning = RaftTuning {
     heartbeat_ms: 60,
     election_ms: 2_400_000,
     request_ms: 1_000,
@@ -36,23 +38,23 @@ const SLOW: Tuning = Tuning {
     kept_entries: 200_000,
 };
 
-/// What is seen of a controller from outside.
+/// Counters of the connections that a controller has accepted and the entries that it has applied.
 #[derive(Default)]
-struct Seen {
+struct Counters {
     accepted: watch::Sender<usize>,
     applied: watch::Sender<usize>,
 }
 
-/// A state that only counts.
-struct Counted(Arc<Seen>);
+/// A state machine that only counts applied entries.
+struct CountingState(Arc<Counters>);
 
-impl State for Counted {
-    fn apply(&mut self, _: MetadataIndex, _: &Facts) -> io::Result<()> {
+impl ReplicatedState for CountingState {
+    fn apply(&mut self, _: MetadataIndex, _: &EncodedRecords) -> io::Result<()> {
         self.0.applied.send_modify(|applied| *applied += 1);
         Ok(())
     }
 
-    fn snapshot(&self) -> Encode {
+    fn snapshot(&self) -> SnapshotEncoder {
         Box::new(Bytes::new)
     }
 
@@ -61,10 +63,10 @@ impl State for Counted {
     }
 }
 
-/// A port that counts who comes.
-struct Counting(Box<dyn Listener>, Arc<Seen>);
+/// A listener that counts accepted connections.
+struct CountingListener(Box<dyn Listener>, Arc<Counters>);
 
-impl Listener for Counting {
+impl Listener for CountingListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async {
             let accepted = self.0.accept().await;
@@ -78,34 +80,34 @@ impl Listener for Counting {
     }
 }
 
-/// One controller's process. Dropping it kills it.
+/// A controller with its own runtime, which stands in for a process. Dropping it kills the controller.
 struct Process {
     quorum: Quorum,
-    seen: Arc<Seen>,
+    counters: Arc<Counters>,
     runtime: Option<Runtime>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Process {
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        let within = async { timeout(TIMEOUT, future).await.expect("done long before any timer") };
-        self.runtime.as_ref().expect("it is not dropped yet").block_on(within)
+        let with_timeout = async { timeout(TIMEOUT, future).await.expect("the operation timed out") };
+        self.runtime.as_ref().expect("the runtime exists until drop").block_on(with_timeout)
     }
 
-    fn leads(&self) -> bool {
-        self.quorum.leader_term().is_ours
+    fn is_leader(&self) -> bool {
+        self.quorum.leader_term().is_leader
     }
 
-    /// Waits until both others hold a connection to it, and it has applied something: a voter stands only against a
-    /// leader of whom it has an entry.
-    fn until_warm(&self) {
+    /// Waits until both peers have connected and an entry has been applied. A voter only starts an election to replace
+    /// a leader from which it has received an entry.
+    fn wait_until_connected(&self) {
         self.run(async {
-            self.seen.accepted.subscribe().wait_for(|accepted| *accepted >= 2).await.unwrap();
-            self.seen.applied.subscribe().wait_for(|applied| *applied >= 1).await.unwrap();
+            self.counters.accepted.subscribe().wait_for(|accepted| *accepted >= 2).await.unwrap();
+            self.counters.applied.subscribe().wait_for(|applied| *applied >= 1).await.unwrap();
         });
     }
 
-    /// Has something committed. A term that has just begun may not take it yet.
+    /// Commits an entry, retrying while the new leader does not accept proposals yet.
     fn propose(&self) {
         self.run(async {
             loop {
@@ -121,7 +123,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.runtime.take().expect("it is dropped once").shutdown_background();
+        self.runtime.take().expect("the runtime exists until drop").shutdown_background();
     }
 }
 
@@ -129,40 +131,46 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
 }
 
-async fn start(me: Member, listener: Box<dyn Listener>, folder: &TempDir, seen: &Arc<Seen>, tuning: Tuning) -> Quorum {
+async fn start(
+    me: Member,
+    listener: Box<dyn Listener>,
+    dir: &TempDir,
+    counters: &Arc<Counters>,
+    tuning: RaftTuning,
+) -> Quorum {
     let world = dohle::host::world();
-    let folder = folder.path().join("metadata");
-    let store = world.stores.open(&folder).unwrap();
+    let dir = dir.path().join("metadata");
+    let store = world.stores.open(&dir).unwrap();
     let worker = world.executor.worker("raft-log");
-    let floor = HardState::open(&*world.disk, &folder).unwrap();
-    let log = RaftLog::open(Arc::clone(&store), Arc::clone(&worker), floor).unwrap();
+    let hard_state = HardState::open(&*world.disk, &dir).unwrap();
+    let log = RaftLog::open(Arc::clone(&store), Arc::clone(&worker), hard_state).unwrap();
     let quorum = Quorum::start(
         &world,
         ClusterIdentity::default(),
         me,
         log,
-        Machine::new(store, worker, Counted(Arc::clone(seen))),
+        StateMachine::new(store, worker, CountingState(Arc::clone(counters))),
         tuning,
     )
     .await
     .unwrap();
     let control = Server::builder().add_service(grpc::raft::service(quorum.clone(), |_, _| {}));
-    let listener = Box::new(Counting(listener, Arc::clone(seen)));
-    // Both run for as long as the runtime does.
+    let listener = Box::new(CountingListener(listener, Arc::clone(counters)));
+    // Leak both handles, so that their tasks run until the runtime shuts down.
     let services =
-        PeerServices { control, leading: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
+        PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
     std::mem::forget(PeerPort::open(&world, listener, services));
-    std::mem::forget(quorum.hasten(&world));
+    std::mem::forget(quorum.spawn_crash_watcher(&world));
     quorum
 }
 
-/// Founds a quorum of three; the one that leads it comes first.
+/// Bootstraps a quorum of three controllers. The leader is the first element.
 fn quorum_of_three() -> Vec<Process> {
-    quorum_founded_by(1, SLOW)
+    bootstrap_quorum(1, SLOW)
 }
 
-/// The same, founded by so many of them at once.
-fn quorum_founded_by(founders: usize, tuning: Tuning) -> Vec<Process> {
+/// Bootstraps a quorum of three controllers, of which `initiators` start the bootstrap concurrently.
+fn bootstrap_quorum(initiators: usize, tuning: RaftTuning) -> Vec<Process> {
     let world = dohle::host::world();
     let mut members = Vec::new();
     let mut parts = Vec::new();
@@ -174,53 +182,53 @@ fn quorum_founded_by(founders: usize, tuning: Tuning) -> Vec<Process> {
         parts.push((runtime, listener));
     }
     let start_one = |((runtime, listener), me): ((Runtime, _), &Member)| {
-        let folder = TempDir::new().unwrap();
-        let seen = Arc::default();
-        let quorum = runtime.block_on(start(me.clone(), listener, &folder, &seen, tuning));
-        Process { quorum, seen, runtime: Some(runtime), _folder: folder }
+        let dir = TempDir::new().unwrap();
+        let counters = Arc::default();
+        let quorum = runtime.block_on(start(me.clone(), listener, &dir, &counters, tuning));
+        Process { quorum, counters, runtime: Some(runtime), _dir: dir }
     };
     let mut processes: Vec<Process> = parts.into_iter().zip(&members).map(start_one).collect();
-    let founding = processes.iter().take(founders).map(|process| process.quorum.found(members.clone()));
-    processes[0].run(try_join_all(founding)).unwrap();
-    let leader = until_led(&processes);
+    let bootstraps = processes.iter().take(initiators).map(|process| process.quorum.initialize(members.clone()));
+    processes[0].run(try_join_all(bootstraps)).unwrap();
+    let leader = wait_for_leader(&processes);
     processes.swap(0, leader);
     processes[0].propose();
-    processes.iter().for_each(Process::until_warm);
+    processes.iter().for_each(Process::wait_until_connected);
     processes
 }
 
-/// Waits until all of them know the same leader, who is one of them, and says which.
-fn until_led(processes: &[Process]) -> usize {
+/// Waits until all controllers agree on a leader among them, and returns its index.
+fn wait_for_leader(processes: &[Process]) -> usize {
     let agreed = || {
-        let leader = processes.iter().position(Process::leads)?;
-        let known = |process: &Process| LeaderTerm { is_ours: false, ..process.quorum.leader_term() };
+        let leader = processes.iter().position(Process::is_leader)?;
+        let known = |process: &Process| LeaderTerm { is_leader: false, ..process.quorum.leader_term() };
         processes.iter().all(|process| known(process) == known(&processes[leader])).then_some(leader)
     };
-    look_until("all know one leader", agreed, Option::is_some).unwrap()
+    poll_until("all controllers agree on a leader", agreed, Option::is_some).unwrap()
 }
 
 #[test]
-fn a_leader_that_dies_is_replaced_by_evidence_long_before_any_timer() {
+fn a_dead_leader_is_replaced_before_the_election_timeout() {
     let mut processes = quorum_of_three();
     let killed = Instant::now();
     drop(processes.remove(0));
-    let leader = until_led(&processes);
+    let leader = wait_for_leader(&processes);
     processes[leader].propose();
-    println!("accepted again {} ms after the kill", killed.elapsed().as_millis());
+    println!("committed an entry {} ms after the kill", killed.elapsed().as_millis());
 }
 
 #[test]
-fn a_quorum_that_all_members_found_at_once_is_one() {
-    // Their first votes may split; time solves that, and then the leader stays.
-    let patient = Tuning { election_ms: 2_000, ..Tuning::default() };
+fn concurrent_bootstraps_form_a_single_quorum() {
+    // The first vote may split. An election timeout resolves that, and the leader is stable afterwards.
+    let tuning = RaftTuning { election_ms: 2_000, ..RaftTuning::default() };
     for _ in 0..3 {
-        // They agree on a leader, and all apply what it has committed.
-        drop(quorum_founded_by(3, patient));
+        // The helper checks that the controllers agree on a leader and apply a committed entry.
+        drop(bootstrap_quorum(3, tuning));
     }
 }
 
 #[test]
-fn a_follower_that_dies_unseats_nobody() {
+fn a_dead_follower_does_not_cause_an_election() {
     let mut processes = quorum_of_three();
     let leader_term = processes[0].quorum.leader_term();
     drop(processes.remove(2));
@@ -229,35 +237,35 @@ fn a_follower_that_dies_unseats_nobody() {
 }
 
 #[test]
-fn a_follower_that_answers_late_keeps_its_connection() {
+fn a_slow_follower_keeps_its_connection() {
     let processes = quorum_of_three();
     let slow = &processes[1];
-    let dialled_anew = || {
-        let before = (*slow.seen.accepted.borrow(), *slow.seen.applied.borrow());
-        // Its only worker stands still for some heartbeats.
+    let count_reconnects = || {
+        let before = (*slow.counters.accepted.borrow(), *slow.counters.applied.borrow());
+        // Block the follower's only worker thread for several heartbeats.
         let stall = async { std::thread::sleep(Duration::from_millis(4 * SLOW.heartbeat_ms)) };
         slow.run(async { tokio::spawn(stall).await.unwrap() });
         processes[0].propose();
-        slow.run(async { drop(slow.seen.applied.subscribe().wait_for(|applied| *applied > before.1).await) });
-        *slow.seen.accepted.borrow() - before.0
+        slow.run(async { drop(slow.counters.applied.subscribe().wait_for(|applied| *applied > before.1).await) });
+        *slow.counters.accepted.borrow() - before.0
     };
-    look_until("the connection outlasts three stalls", || [(); 3].map(|()| dialled_anew()), |new| *new == [0; 3]);
+    poll_until("the connection outlasts three stalls", || [(); 3].map(|()| count_reconnects()), |new| *new == [0; 3]);
 }
 
 #[test]
-fn a_leader_that_stops_lets_another_lead_first() {
+fn a_stopping_leader_transfers_leadership() {
     let processes = quorum_of_three();
     let before = processes[0].quorum.leader_term();
-    let asked = Instant::now();
-    processes[0].run(processes[0].quorum.hand_over());
-    // It does not wait long for an heir whose disk is slow, who takes over all the same.
-    assert!(!processes[0].leads() || asked.elapsed() >= Duration::from_millis(HAND_OVER_MS_MAX));
+    let started = Instant::now();
+    processes[0].run(processes[0].quorum.transfer_leadership());
+    // The leader stops waiting for a transfer target with a slow disk, but the target still takes over.
+    assert!(!processes[0].is_leader() || started.elapsed() >= Duration::from_millis(LEADER_TRANSFER_TIMEOUT_MS));
     let quorum = &processes[1].quorum;
     processes[1].run(async {
-        // It may not have heard of the other's term yet.
+        // This follower may not have seen the new term yet.
         let mut leader_term = quorum.leader_term();
         while leader_term.leader.is_none() || leader_term.leader == before.leader {
-            assert!(quorum.leader_term_changed(leader_term).await, "Raft runs on");
+            assert!(quorum.leader_term_changed(leader_term).await, "Raft stopped unexpectedly");
             leader_term = quorum.leader_term();
         }
     });
@@ -267,7 +275,7 @@ fn a_leader_that_stops_lets_another_lead_first() {
 
 #[test]
 fn a_leader_that_cannot_reach_a_quorum_steps_down() {
-    let mut processes = quorum_founded_by(1, Tuning::default());
+    let mut processes = bootstrap_quorum(1, RaftTuning::default());
     processes.truncate(1);
-    look_until("no leader is left", || processes[0].quorum.leader_term().leader, Option::is_none);
+    poll_until("the leader steps down", || processes[0].quorum.leader_term().leader, Option::is_none);
 }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::cluster::Cluster;
 use crate::harness;
-use crate::process::look_until;
+use crate::process::poll_until;
 
 /// Set in the child process to the file that counts the attempts.
 const ATTEMPTS_FILE: &str = "TEST_ATTEMPTS_FILE";
@@ -122,12 +122,12 @@ fn a_setup_failure_does_not_hide_a_failure_on_another_thread() {
 
 /// Aborts a node, and returns when the process has ended.
 fn abort_node(cluster: &Cluster) {
-    let process = cluster.process(1);
+    let process = cluster.pid(1);
     // Disable the core dump, which would be left in the working directory.
     let script = format!("prlimit --core=0 --pid {process} && kill -ABRT {process}");
     assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
     let state = || fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
-    look_until("the node is a zombie", state, |state| state.contains(") Z "));
+    poll_until("the node is a zombie", state, |state| state.contains(") Z "));
 }
 
 #[test]

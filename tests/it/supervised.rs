@@ -1,4 +1,4 @@
-//! A node as whoever supervises it sees it: a service manager, a health check, a library that starts it for a test.
+//! Tests of the signals that supervisors rely on: systemd notifications, `dohle health` and startup log lines.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
@@ -9,8 +9,8 @@ use crate::cluster::free_address;
 use crate::process::{DOHLE, Server, TIMEOUT};
 use crate::server::server;
 
-/// What a service manager hears of a node: a socket, and the server that was told of it.
-fn supervised(data: &TempDir) -> (UnixDatagram, Server) {
+/// Starts a server with `NOTIFY_SOCKET` set, and returns the socket and the server.
+fn start_supervised(data: &TempDir) -> (UnixDatagram, Server) {
     let path = data.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -18,53 +18,53 @@ fn supervised(data: &TempDir) -> (UnixDatagram, Server) {
     (socket, server)
 }
 
-fn heard(socket: &UnixDatagram) -> String {
+fn receive_state(socket: &UnixDatagram) -> String {
     let mut state = [0; 256];
     let length = socket.recv(&mut state).unwrap();
     String::from_utf8(state[..length].to_vec()).unwrap()
 }
 
 #[test]
-fn a_service_manager_hears_when_the_node_is_ready_and_when_it_stops() {
+fn the_service_manager_is_notified_of_readiness_and_shutdown() {
     let data = TempDir::new().unwrap();
-    let (socket, mut server) = supervised(&data);
-    assert_eq!(heard(&socket), "READY=1");
-    let admin = server.event("node.started")["admin"].clone();
+    let (socket, mut server) = start_supervised(&data);
+    assert_eq!(receive_state(&socket), "READY=1");
+    let admin = server.wait_for_event("node.started")["admin"].clone();
     let health = || Command::new(DOHLE).args(["health", "--admin", admin.as_str().unwrap()]).output().unwrap();
     assert_eq!((health().status.code(), health().stdout), (Some(0), b"ready\n".to_vec()));
-    // What libraries wait for that start Kafka for a test.
-    let ready = server.event("node.ready")["message"].clone();
-    for sentence in ["Transitioning from RECOVERY to RUNNING", "Kafka Server started"] {
-        assert!(ready.as_str().unwrap().contains(sentence), "{ready}");
+    // Libraries that start Kafka for tests wait for these log lines.
+    let ready = server.wait_for_event("node.ready")["message"].clone();
+    for marker in ["Transitioning from RECOVERY to RUNNING", "Kafka Server started"] {
+        assert!(ready.as_str().unwrap().contains(marker), "{ready}");
     }
     server.stop("-TERM");
-    assert_eq!(heard(&socket), "STOPPING=1");
+    assert_eq!(receive_state(&socket), "STOPPING=1");
     assert_eq!(health().status.code(), Some(3));
 }
 
 #[test]
-fn a_node_that_waits_for_its_cluster_is_not_healthy_and_says_why() {
+fn health_lists_the_unmet_conditions_of_a_node_without_a_cluster() {
     let data = TempDir::new().unwrap();
-    let (nobody, admin) = (free_address(), free_address());
+    let (dead_seed, admin) = (free_address(), free_address());
     let mut command = Command::new(DOHLE);
     command.args(["server", "--log", "json", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]);
-    command.args(["--seeds", &nobody, "--admin-listen", &admin, "--data-dir"]).arg(data.path());
+    command.args(["--seeds", &dead_seed, "--admin-listen", &admin, "--data-dir"]).arg(data.path());
     let mut server = Server::start("the server", &mut command);
-    // Like a health check in a container, it finds the port in the environment that started the node.
+    // As in a container health check, the command reads the admin address from the server's environment variable.
     let health = || Command::new(DOHLE).arg("health").env("DOHLE_ADMIN_LISTEN", &admin).output().unwrap();
-    server.until("the admin port answers", || health().status.code() == Some(1));
-    let said = String::from_utf8(health().stderr).unwrap();
-    assert!(said.starts_with("dohle: the node is not ready: it waits for «cluster found», «"), "{said}");
+    server.wait_until("the admin port responds", || health().status.code() == Some(1));
+    let stderr = String::from_utf8(health().stderr).unwrap();
+    assert!(stderr.starts_with("error: node is not ready; unmet conditions: cluster found, "), "{stderr}");
 }
 
 #[test]
-fn a_node_whose_seed_is_a_port_for_kafka_clients_says_so_at_once() {
+fn a_seed_that_is_a_kafka_port_is_reported_immediately() {
     let (data, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let mut running = Server::start("the other", &mut server(&other));
-    let kafka = running.event("node.started")["kafka"].clone();
+    let kafka = running.wait_for_event("node.started")["kafka"].clone();
     let mut command = server(&data);
     let mut waiting = Server::start("the server", command.args(["--seeds", kafka.as_str().unwrap()]));
-    let missing = waiting.event("bootstrap.waiting")["missing"].clone();
+    let missing = waiting.wait_for_event("bootstrap.waiting")["missing"].clone();
     assert!(missing.as_str().unwrap().ends_with(" is a port for Kafka clients: seeds are peer ports"), "{missing}");
 }
 

@@ -1,21 +1,21 @@
-//! Writes random messages, straight from the schemas: a second encoder, independent of the generated one.
+//! Generates random Kafka messages directly from the schemas, independently of the generated encoder.
 //!
-//! Invariants: what it writes is how Kafka would write it. So known tagged fields with their default are left out,
-//! tags ascend, and numbers of variable length are as short as possible.
+//! The encoding is the one Kafka would produce: known tagged fields with default values are omitted, tags are in
+//! ascending order, and varints are as short as possible.
 
-#![allow(clippy::disallowed_methods, reason = "it reads this repository, on a real disk")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::disallowed_methods, reason = "reads the schemas from the repository")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::sync::LazyLock;
 
 use crate::wire_language::compiler::schema::{Api, Field, Kind, Scope};
 use crate::wire_language::compiler::{self, Source};
 
-/// The schemas, read once.
+/// Returns the parsed schemas, reading them on first use.
 pub fn schemas() -> &'static [Api] {
     static SCHEMAS: LazyLock<Vec<Api>> = LazyLock::new(|| {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/proto/kafka");
-        let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/proto/kafka");
+        let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
         let wires = files.filter(|path| path.extension().is_some_and(|extension| extension == "wire"));
         let sources: Vec<Source> = wires
             .map(|path| Source { path: path.display().to_string(), text: std::fs::read_to_string(path).unwrap() })
@@ -25,7 +25,7 @@ pub fn schemas() -> &'static [Api] {
     &SCHEMAS
 }
 
-/// A small generator (xorshift64*): the same numbers for the same seed, everywhere.
+/// A small, portable and deterministic random number generator (xorshift64*).
 pub struct Random(u64);
 
 impl Random {
@@ -49,7 +49,7 @@ impl Random {
     }
 }
 
-/// Writes one message of one version, sometimes with tagged fields that its schema does not know.
+/// A generator for one random message of one version, which sometimes includes unknown tagged fields.
 pub struct Filler<'a> {
     scope: &'a Scope,
     version: i16,
@@ -69,7 +69,7 @@ impl<'a> Filler<'a> {
 
     fn fields(&mut self, fields: &[Field]) {
         let version = self.version;
-        let present = |field: &&Field| field.versions.contain(version);
+        let present = |field: &&Field| field.versions.contains(version);
         for field in fields.iter().filter(present).filter(|field| field.tag.is_none()) {
             self.field(field, false);
         }
@@ -87,103 +87,103 @@ impl<'a> Filler<'a> {
         for field in known {
             let before = std::mem::take(&mut self.bytes);
             self.field(field, true);
-            let inside = std::mem::replace(&mut self.bytes, before);
-            self.tagged_field(field.tag.unwrap(), &inside);
+            let payload = std::mem::replace(&mut self.bytes, before);
+            self.tagged_field(field.tag.unwrap(), &payload);
         }
         let mut tag = 100;
         for _ in 0..unknown {
             tag += 1 + self.random.below(1000) as u32;
-            let inside: Vec<u8> = (0..self.random.below(300)).map(|_| self.random.next() as u8).collect();
-            self.tagged_field(tag, &inside);
+            let payload: Vec<u8> = (0..self.random.below(300)).map(|_| self.random.next() as u8).collect();
+            self.tagged_field(tag, &payload);
         }
     }
 
-    fn tagged_field(&mut self, tag: u32, inside: &[u8]) {
+    fn tagged_field(&mut self, tag: u32, payload: &[u8]) {
         self.unsigned_varint(tag);
-        self.unsigned_varint(inside.len() as u32);
-        self.bytes.extend(inside);
+        self.unsigned_varint(payload.len() as u32);
+        self.bytes.extend(payload);
     }
 
-    /// `other` asks for a value that is not the field's default.
-    fn field(&mut self, field: &Field, other: bool) {
-        let can_be_null = field.nullable.is_some_and(|versions| versions.contain(self.version));
-        let null = can_be_null && !other && self.random.one_in(4);
+    /// Writes a random value for `field`. If `non_default` is set, the value differs from the field's default.
+    fn field(&mut self, field: &Field, non_default: bool) {
+        let can_be_null = field.nullable.is_some_and(|versions| versions.contains(self.version));
+        let null = can_be_null && !non_default && self.random.one_in(4);
         match &field.kind {
             Kind::Struct(name) => {
                 if can_be_null {
                     self.bytes.push(if null { 0xff } else { 1 });
                 }
                 if !null {
-                    self.structure(name, other);
+                    self.structure(name, non_default);
                 }
             }
             kind if null => self.length(None, kind),
-            kind => self.value(kind, other),
+            kind => self.value(kind, non_default),
         }
     }
 
-    fn value(&mut self, kind: &Kind, other: bool) {
+    fn value(&mut self, kind: &Kind, non_default: bool) {
         match kind {
             Kind::Bool => {
-                let value = other || self.random.one_in(2); // no tagged bool is true by default
+                let value = non_default || self.random.one_in(2); // no tagged bool is true by default
                 self.bytes.push(value.into());
             }
-            Kind::Int8 => self.number(1, other),
-            Kind::Int16 | Kind::Uint16 => self.number(2, other),
-            Kind::Int32 => self.number(4, other),
-            Kind::Int64 | Kind::Float64 => self.number(8, other),
-            Kind::Uuid => self.number(16, other),
+            Kind::Int8 => self.number(1, non_default),
+            Kind::Int16 | Kind::Uint16 => self.number(2, non_default),
+            Kind::Int32 => self.number(4, non_default),
+            Kind::Int64 | Kind::Float64 => self.number(8, non_default),
+            Kind::Uuid => self.number(16, non_default),
             Kind::Error => {
-                let code = self.random.below(if other { 133 } else { 134 }) as i16 + i16::from(other);
+                let code = self.random.below(if non_default { 133 } else { 134 }) as i16 + i16::from(non_default);
                 self.bytes.extend(code.to_be_bytes());
             }
             Kind::String => {
                 let text: String =
-                    (0..self.count(other)).map(|_| ['a', 'Z', '-', 'ü', '字'][self.random.below(5)]).collect();
+                    (0..self.count(non_default)).map(|_| ['a', 'Z', '-', 'ü', '字'][self.random.below(5)]).collect();
                 self.length(Some(text.len()), kind);
                 self.bytes.extend(text.as_bytes());
             }
             Kind::Bytes | Kind::Records => {
-                let size = if self.random.one_in(50) { 5000 } else { self.count(other) };
+                let size = if self.random.one_in(50) { 5000 } else { self.count(non_default) };
                 self.length(Some(size), kind);
                 let bytes: Vec<u8> = (0..size).map(|_| self.random.next() as u8).collect();
                 self.bytes.extend(bytes);
             }
             Kind::Array(element) => {
-                let count = self.count(other).min(3);
+                let count = self.count(non_default).min(3);
                 self.length(Some(count), kind);
                 for _ in 0..count {
                     self.value(element, false);
                 }
             }
-            Kind::Struct(name) => self.structure(name, other),
+            Kind::Struct(name) => self.structure(name, non_default),
         }
     }
 
-    fn structure(&mut self, name: &str, other: bool) {
+    fn structure(&mut self, name: &str, non_default: bool) {
         let fields = &self.scope.find(name).unwrap().fields;
         let before = self.bytes.len();
         self.fields(fields);
-        let said = &self.bytes[before..];
-        let all_default = said.iter().all(|byte| matches!(byte, 0 | 0xff));
-        if other && all_default {
+        let written = &self.bytes[before..];
+        let all_default = written.iter().all(|byte| matches!(byte, 0 | 0xff));
+        if non_default && all_default {
             self.bytes.truncate(before);
-            self.structure(name, other);
+            self.structure(name, non_default);
         }
     }
 
-    /// Bytes from 1 to 120: never zero, -1, or a bound. Or, where a default may be written, sometimes zero.
-    fn number(&mut self, size: usize, other: bool) {
-        let zero = !other && self.random.one_in(4);
+    /// Writes bytes from 1 to 120, so the number is never 0, -1 or a limit. Sometimes writes 0 if defaults are allowed.
+    fn number(&mut self, size: usize, non_default: bool) {
+        let zero = !non_default && self.random.one_in(4);
         for _ in 0..size {
             let byte = if zero { 0 } else { 1 + self.random.below(120) as u8 };
             self.bytes.push(byte);
         }
     }
 
-    fn count(&mut self, other: bool) -> usize {
+    fn count(&mut self, non_default: bool) -> usize {
         let long = if self.random.one_in(20) { 200 } else { 4 };
-        self.random.below(long) + usize::from(other)
+        self.random.below(long) + usize::from(non_default)
     }
 
     fn length(&mut self, length: Option<usize>, kind: &Kind) {

@@ -1,13 +1,13 @@
-//! Kafka's messages: recorded frames, random messages, a second implementation, and bytes that are no message.
+//! Tests of the Kafka message codecs.
 //!
-//! - Every frame that real clients and Apache Kafka exchanged decodes completely and encodes to the same bytes.
+//! - Every frame recorded between real clients and Apache Kafka decodes completely and encodes to the same bytes.
 //! - So does every random message that the schemas allow, in every version.
-//! - The `kafka-protocol` crate, for the versions it knows, reads the same from them and writes the same.
-//! - No mutation of any of them makes our decoder panic, or allocate more than a small multiple of its input.
+//! - The `kafka-protocol` crate round-trips the same messages, in the versions that it supports.
+//! - No mutated message makes the decoder panic, or allocate more than a small multiple of its input.
 
-#![allow(clippy::disallowed_methods, reason = "it reads this repository, on a real disk")]
-#![allow(clippy::print_stdout, reason = "a seed is printed, so that a failure can be repeated")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::disallowed_methods, reason = "reads recorded frames from the repository")]
+#![allow(clippy::print_stdout, reason = "seeds are printed so that a failure can be reproduced")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,15 +21,15 @@ use kafka_protocol::messages::{RequestKind, ResponseKind};
 use crate::allocations::allocated_by;
 use crate::wire_filler::{Filler, Random, schemas};
 
-/// An API's decoders and encoders behind one signature.
+/// The type-erased decoders and encoders of one API.
 struct Codec {
     api: ApiKey,
     request: fn(Bytes) -> Result<Bytes, String>,
     response: fn(&RequestHeader, Bytes) -> Result<Bytes, String>,
-    /// A whole response frame in words.
-    told: fn(&RequestHeader, Bytes) -> String,
-    /// Decodes a request's and a response's body and drops it.
-    try_both: fn(i16, &Bytes),
+    /// Decodes a response frame, and formats it with `Debug`.
+    format_response: fn(&RequestHeader, Bytes) -> String,
+    /// Decodes a body as both a request and a response, and discards the results.
+    decode_both: fn(i16, &Bytes),
 }
 
 macro_rules! apis {
@@ -40,17 +40,17 @@ macro_rules! apis {
     )*) => {
         const CODECS: &[Codec] = &[$(Codec {
             api: ApiKey::$name,
-            request: request_again::<messages::$module::$request>,
-            response: response_again::<messages::$module::$request>,
-            told: response_told::<messages::$module::$request>,
-            try_both: try_both::<messages::$module::$request>,
+            request: round_trip_request::<messages::$module::$request>,
+            response: round_trip_response::<messages::$module::$request>,
+            format_response: debug_response::<messages::$module::$request>,
+            decode_both: decode_both::<messages::$module::$request>,
         },)*];
     };
 }
 include!(concat!(env!("OUT_DIR"), "/kafka/apis.rs"));
 
-/// Decodes a whole request frame and encodes it again.
-fn request_again<R: Request>(frame: Bytes) -> Result<Bytes, String> {
+/// Decodes a request frame and encodes it again.
+fn round_trip_request<R: Request>(frame: Bytes) -> Result<Bytes, String> {
     let (header, body) = RequestHeader::decode(frame).map_err(|error| error.to_string())?;
     let (request, rest) = R::decode_with_rest(header.version, body).map_err(|error| error.to_string())?;
     if !rest.is_empty() {
@@ -59,8 +59,8 @@ fn request_again<R: Request>(frame: Bytes) -> Result<Bytes, String> {
     Ok(Frame::request(&mut Writer::new(), &header, &request).map_err(|error| error.to_string())?.body())
 }
 
-/// Decodes a whole response frame and encodes it again.
-fn response_again<R: Request>(to: &RequestHeader, frame: Bytes) -> Result<Bytes, String> {
+/// Decodes a response frame and encodes it again.
+fn round_trip_response<R: Request>(to: &RequestHeader, frame: Bytes) -> Result<Bytes, String> {
     let (header, body) = ResponseHeader::decode(to.api, to.version, frame).map_err(|error| error.to_string())?;
     let (response, rest) = R::Response::decode_with_rest(to.version, body).map_err(|error| error.to_string())?;
     if !rest.is_empty() {
@@ -70,17 +70,17 @@ fn response_again<R: Request>(to: &RequestHeader, frame: Bytes) -> Result<Bytes,
     Ok(Frame::response(&mut Writer::new(), &to, &response).map_err(|error| error.to_string())?.body())
 }
 
-fn response_told<R: Request>(to: &RequestHeader, frame: Bytes) -> String {
+fn debug_response<R: Request>(to: &RequestHeader, frame: Bytes) -> String {
     let (_, body) = ResponseHeader::decode(to.api, to.version, frame).unwrap();
     format!("{:?}", R::Response::decode(to.version, body).unwrap())
 }
 
-/// The response in a frame, in words.
-pub fn told(to: &RequestHeader, frame: Bytes) -> String {
-    (codec(to.api).told)(to, frame)
+/// Decodes a response frame, and formats it with `Debug`.
+pub fn format_response(to: &RequestHeader, frame: Bytes) -> String {
+    (codec(to.api).format_response)(to, frame)
 }
 
-fn try_both<R: Request>(version: i16, body: &Bytes) {
+fn decode_both<R: Request>(version: i16, body: &Bytes) {
     let _ = R::decode(version, body.clone());
     let _ = R::Response::decode(version, body.clone());
 }
@@ -94,8 +94,8 @@ fn header(api: ApiKey, version: i16) -> RequestHeader {
     RequestHeader { api, version, correlation_id: 7, client_id, tagged_fields: Default::default() }
 }
 
-/// A recorded frame, and what its file's name says about it.
-struct Recorded {
+/// A recorded frame, with the API, version and direction from its file name.
+struct RecordedFrame {
     name: String,
     api: ApiKey,
     version: i16,
@@ -103,31 +103,33 @@ struct Recorded {
     bytes: Bytes,
 }
 
-fn recorded() -> Vec<Recorded> {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frames");
+fn recorded() -> Vec<RecordedFrame> {
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frames");
     let mut frames = Vec::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
         let Some((stem, direction)) = name.split_once('.').filter(|(_, direction)| *direction != "md") else {
             continue;
         };
-        let [key, version, _] = stem.split('-').collect::<Vec<_>>()[..] else { panic!("{name} is no frame's name") };
+        let [key, version, _] = stem.split('-').collect::<Vec<_>>()[..] else {
+            panic!("invalid frame file name: {name}")
+        };
         let api = ApiKey::from_number(key.parse().unwrap()).unwrap_or_else(|| panic!("{name}: no schema"));
         let version = version.strip_prefix('v').unwrap().parse().unwrap();
         let (bytes, is_request) = (std::fs::read(&path).unwrap().into(), direction == "request");
-        frames.push(Recorded { name, api, version, is_request, bytes });
+        frames.push(RecordedFrame { name, api, version, is_request, bytes });
     }
     frames.sort_by(|one, other| one.name.cmp(&other.name));
     frames
 }
 
-/// The frames in which clients asked.
+/// Returns all recorded request frames.
 pub fn recorded_requests() -> Vec<Bytes> {
     recorded().into_iter().filter(|frame| frame.is_request).map(|frame| frame.bytes).collect()
 }
 
-/// A frame by the name of its recording, as a `request` or a `response`.
+/// Returns the recorded frame called `name`. `direction` is `request` or `response`.
 pub fn recorded_frame(name: &str, direction: &str) -> Bytes {
     let path = format!("{}/tests/frames/{name}.{direction}", env!("CARGO_MANIFEST_DIR"));
     std::fs::read(&path).unwrap_or_else(|error| panic!("{path}: {error}")).into()
@@ -137,39 +139,39 @@ pub fn recorded_frame(name: &str, direction: &str) -> Bytes {
 fn recorded_frames_decode_completely_and_encode_to_the_same_bytes() {
     let mut differ = BTreeSet::new();
     let mut same = 0;
-    for Recorded { name, api, version, is_request, bytes } in recorded() {
+    for RecordedFrame { name, api, version, is_request, bytes } in recorded() {
         if api == ApiKey::ApiVersions && version > api.entry().versions.last {
-            continue; // see the test about ApiVersions
+            continue; // covered by the ApiVersions test below
         }
         let codec = codec(api);
-        let again = if is_request {
+        let encoded = if is_request {
             (codec.request)(bytes.clone())
         } else {
             (codec.response)(&header(api, version), bytes.clone())
         };
-        match again {
-            Ok(again) if again == bytes => same += 1,
-            Ok(again) => drop(differ.insert(format!("{name}: {bytes:?}\n  became {again:?}"))),
+        match encoded {
+            Ok(encoded) if encoded == bytes => same += 1,
+            Ok(encoded) => drop(differ.insert(format!("{name}: {bytes:?}\n  became {encoded:?}"))),
             Err(error) => drop(differ.insert(format!("{name}: {error}"))),
         }
     }
     assert!(differ.is_empty(), "{} frames differ:\n{}", differ.len(), Vec::from_iter(differ).join("\n"));
-    assert!(same > 600, "only {same} frames were looked at");
+    assert!(same > 600, "only {same} frames were checked");
 }
 
-/// KIP-511: whoever asks in a version we do not know is answered in version 0, whose header has no tagged fields.
+/// KIP-511: an unsupported ApiVersions request gets a version 0 response, whose header has no tagged fields.
 #[test]
-fn api_versions_in_a_version_we_do_not_know_is_answered_in_version_0() {
+fn an_unsupported_api_versions_request_gets_a_version_0_response() {
     let [request, response] = ["request", "response"].map(|direction| recorded_frame("18-v5-1", direction));
     let error = RequestHeader::decode(request).unwrap_err();
     let HeaderError::UnsupportedVersion { api, version, correlation_id } = error else { panic!("{error}") };
     assert_eq!((api, version), (ApiKey::ApiVersions, 5));
 
-    let again = (codec(api).response)(&RequestHeader { correlation_id, ..header(api, 0) }, response.clone());
-    assert_eq!(again, Ok(response));
+    let encoded = (codec(api).response)(&RequestHeader { correlation_id, ..header(api, 0) }, response.clone());
+    assert_eq!(encoded, Ok(response));
 }
 
-/// Random bodies of every API, version and direction.
+/// Calls `check` with random bodies for every API, version and direction.
 fn each_random_body(seed: u64, rounds: usize, mut check: impl FnMut(ApiKey, i16, bool, Bytes)) {
     println!("seed {seed}");
     let mut random = Random::new(seed);
@@ -186,7 +188,7 @@ fn each_random_body(seed: u64, rounds: usize, mut check: impl FnMut(ApiKey, i16,
     }
 }
 
-/// A body with its header in front.
+/// Prepends a request or response header to `body`.
 fn framed(api: ApiKey, version: i16, is_request: bool, body: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     if is_request {
@@ -209,17 +211,17 @@ fn random_messages_of_every_version_encode_to_the_same_bytes() {
     each_random_body(20_260_901, 40, |api, version, is_request, body| {
         let frame = framed(api, version, is_request, &body);
         let codec = codec(api);
-        let again = match is_request {
+        let encoded = match is_request {
             true => (codec.request)(frame.clone()),
             false => (codec.response)(&header(api, version), frame.clone()),
         };
-        assert_eq!(again, Ok(frame), "{api} v{version}, request: {is_request}");
+        assert_eq!(encoded, Ok(frame), "{api} v{version}, request: {is_request}");
     });
 }
 
-/// The second implementation is of Kafka 4.1.
-fn oracle_knows(api: ApiKey, version: i16) -> bool {
-    // It says that it knows version 10 of these requests, and refuses to read it.
+/// Returns whether the `kafka-protocol` crate, which implements Kafka 4.1, supports this version.
+fn oracle_supports(api: ApiKey, version: i16) -> bool {
+    // The crate lists version 10 of these requests as valid, but fails to decode it.
     if matches!(api, ApiKey::OffsetCommit | ApiKey::OffsetFetch) && version == 10 {
         return false;
     }
@@ -229,16 +231,16 @@ fn oracle_knows(api: ApiKey, version: i16) -> bool {
 }
 
 #[test]
-fn a_second_implementation_reads_and_writes_the_same() {
+fn the_kafka_protocol_crate_produces_the_same_bytes() {
     let mut compared = BTreeSet::new();
     let mut disagree = BTreeSet::new();
     let mut compare = |api, version, is_request, body: Bytes| {
-        if !oracle_knows(api, version) {
+        if !oracle_supports(api, version) {
             return;
         }
-        match by_the_oracle(api, version, is_request, &body) {
+        match oracle_round_trip(api, version, is_request, &body) {
             Ok(theirs) if theirs == body => drop(compared.insert((api, version, is_request))),
-            Ok(_) => drop(disagree.insert(format!("{api} v{version} request: {is_request}: other bytes"))),
+            Ok(_) => drop(disagree.insert(format!("{api} v{version} request: {is_request}: the bytes differ"))),
             Err(error) => drop(disagree.insert(format!("{api} v{version} request: {is_request}: {error}"))),
         }
     };
@@ -253,30 +255,31 @@ fn a_second_implementation_reads_and_writes_the_same() {
     assert!(compared.len() > 400, "only {} messages compared", compared.len());
 }
 
-fn by_the_oracle(api: ApiKey, version: i16, is_request: bool, body: &Bytes) -> Result<Bytes, String> {
+fn oracle_round_trip(api: ApiKey, version: i16, is_request: bool, body: &Bytes) -> Result<Bytes, String> {
     let theirs = kafka_protocol::messages::ApiKey::try_from(api.number()).unwrap();
     let mut rest = body.clone();
-    let mut again = BytesMut::new();
+    let mut encoded = BytesMut::new();
     if is_request {
         let read = RequestKind::decode(theirs, &mut rest, version).map_err(|error| error.to_string())?;
-        read.encode(&mut again, version).map_err(|error| error.to_string())?;
+        read.encode(&mut encoded, version).map_err(|error| error.to_string())?;
     } else {
         let read = ResponseKind::decode(theirs, &mut rest, version).map_err(|error| error.to_string())?;
-        read.encode(&mut again, version).map_err(|error| error.to_string())?;
+        read.encode(&mut encoded, version).map_err(|error| error.to_string())?;
     }
-    if rest.is_empty() { Ok(again.freeze()) } else { Err(format!("{} bytes left", rest.len())) }
+    if rest.is_empty() { Ok(encoded.freeze()) } else { Err(format!("{} bytes left", rest.len())) }
 }
 
-/// How many bytes of memory a byte of input may cost: an empty string is one byte on the wire, and 32 as a `Text`; a
-/// group without topics is three, and 88. A list that grows has been half as long before, and that counts as well.
+/// The allocation limit per input byte. An empty string takes 1 byte on the wire and 32 as a `Text`, and a group
+/// without topics takes 3 and 88. The earlier, half-size allocations of a growing list count too.
 const MEMORY_PER_BYTE: usize = 128;
 
-/// `DOHLE_FUZZ_SECONDS=600 cargo test --test it no_bytes_make_the_decoder` searches on; `DOHLE_SEED` begins elsewhere.
+/// To fuzz for longer, run `DOHLE_FUZZ_SECONDS=600 cargo test --test it decoder_never_panics`. `DOHLE_SEED` sets the
+/// seed.
 #[test]
-fn no_bytes_make_the_decoder_panic_or_allocate_without_measure() {
-    let asked = |name| std::env::var(name).ok().map(|value: String| value.parse::<u64>().unwrap());
-    let seed = asked("DOHLE_SEED").unwrap_or(20_260_903);
-    let end = asked("DOHLE_FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
+fn decoder_never_panics_or_overallocates() {
+    let env_number = |name| std::env::var(name).ok().map(|value: String| value.parse::<u64>().unwrap());
+    let seed = env_number("DOHLE_SEED").unwrap_or(20_260_903);
+    let end = env_number("DOHLE_FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
     println!("seed {seed}");
     let mut random = Random::new(seed);
     let mut bodies: Vec<(ApiKey, i16, Bytes)> = recorded().into_iter().filter_map(body).collect();
@@ -284,7 +287,7 @@ fn no_bytes_make_the_decoder_panic_or_allocate_without_measure() {
 
     loop {
         for (api, version, body) in &bodies {
-            (0..50).for_each(|_| spoil_and_decode(*api, *version, body, &mut random));
+            (0..50).for_each(|_| mutate_and_decode(*api, *version, body, &mut random));
         }
         if end.is_none_or(|end| Instant::now() >= end) {
             return;
@@ -292,18 +295,18 @@ fn no_bytes_make_the_decoder_panic_or_allocate_without_measure() {
     }
 }
 
-fn spoil_and_decode(api: ApiKey, version: i16, body: &Bytes, random: &mut Random) {
+fn mutate_and_decode(api: ApiKey, version: i16, body: &Bytes, random: &mut Random) {
     let mutated = mutate(body, random);
-    let try_both = || (codec(api).try_both)(version, &mutated);
-    let (result, allocated) = allocated_by(|| catch_unwind(AssertUnwindSafe(try_both)));
+    let decode_both = || (codec(api).decode_both)(version, &mutated);
+    let (result, allocated) = allocated_by(|| catch_unwind(AssertUnwindSafe(decode_both)));
     assert!(result.is_ok(), "{api} v{version} panics at {mutated:?}");
     let bound = 1024 + MEMORY_PER_BYTE * mutated.len();
     assert!(allocated <= bound, "{api} v{version} allocates {allocated} bytes for {mutated:?}");
 }
 
-/// The body behind a recorded frame's header, if it has a version we know.
-fn body(frame: Recorded) -> Option<(ApiKey, i16, Bytes)> {
-    let Recorded { api, version, is_request, bytes, .. } = frame;
+/// Returns the body of a recorded frame, if its version is supported.
+fn body(frame: RecordedFrame) -> Option<(ApiKey, i16, Bytes)> {
+    let RecordedFrame { api, version, is_request, bytes, .. } = frame;
     let body = match is_request {
         true => RequestHeader::decode(bytes).ok()?.1,
         false => ResponseHeader::decode(api, version, bytes).ok()?.1,
@@ -311,7 +314,7 @@ fn body(frame: Recorded) -> Option<(ApiKey, i16, Bytes)> {
     Some((api, version, body))
 }
 
-/// Spoils bytes in one to three places.
+/// Applies one to three random mutations to `body`.
 pub fn mutate(body: &Bytes, random: &mut Random) -> Bytes {
     let mut bytes = body.to_vec();
     for _ in 0..=random.below(3) {

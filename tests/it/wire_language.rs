@@ -1,6 +1,6 @@
-//! The compiler of `proto/kafka/*.wire`: what it makes of a small schema, and what it says to mistakes.
+//! Tests of the compiler for `proto/kafka/*.wire`: the code that it generates and the errors that it reports.
 
-#[allow(dead_code, reason = "a test does not need the names of the files that a build writes")]
+#[allow(dead_code, reason = "only the build script uses the output file names")]
 #[path = "../../proto/kafka/compiler/mod.rs"]
 pub mod compiler;
 
@@ -22,12 +22,12 @@ response
 
 fn compile(text: &str) -> Result<String, String> {
     let source = Source { path: "proto/kafka/greet.wire".to_owned(), text: text.to_owned() };
-    let apis = compiler::read(&[source]).map_err(|mistake| mistake.to_string())?;
+    let apis = compiler::read(&[source]).map_err(|error| error.to_string())?;
     Ok(compiler::write(&apis).into_iter().map(|output| output.text).collect())
 }
 
 #[test]
-fn a_field_becomes_a_member_a_read_and_a_write() {
+fn a_field_generates_a_struct_member_a_decoder_and_an_encoder() {
     let rust = compile(SMALL).unwrap();
     for line in [
         "    /// whom",
@@ -45,37 +45,37 @@ fn a_field_becomes_a_member_a_read_and_a_write() {
     }
 }
 
-/// Each line of the small schema, replaced by something wrong, and what is said about it.
+/// Each case replaces part of the small schema with something invalid, and checks the error message.
 #[test]
-fn a_mistake_is_named_with_its_line_and_what_is_allowed() {
-    for (right, wrong, says) in [
-        ("versions 0-3", "versions 3-0", "2: the versions are no range: expected `api KEY NAME versions A-B"),
-        ("by broker", "by zookeeper", "2: nobody has that name: expected"),
-        ("api 99", "api many", "2: the key is no number"),
-        ("Greet   v", "Wave   v", "2: Wave belongs into a file named wave.wire"),
+fn a_schema_error_includes_its_line_and_the_allowed_syntax() {
+    for (valid, invalid, expected) in [
+        ("versions 0-3", "versions 3-0", "2: invalid version range: expected `api KEY NAME versions A-B"),
+        ("by broker", "by zookeeper", "2: unknown `answered by` role: expected"),
+        ("api 99", "api many", "2: invalid API key"),
+        ("Greet   v", "Wave   v", "2: Wave must be defined in wave.wire"),
         ("request", "question", "4: expected the line `request`"),
         ("  names ", "   names ", "5: indent by multiples of 2 spaces"),
         ("int32 ", "int31 ", "8: unknown type `int31`: expected one of bool int8"),
-        ("loudness  int32       3   tag 0  = -1", "others  [Name]\n    first  string", "8: Name is spelled out twice"),
-        ("1+      must", "7+      must", "5: `7+` is no range of versions"),
-        ("1+      must", "1+    must  must", "5: `must` is not expected there: expected `NAME TYPE [VERSIONS]"),
-        ("1+      must", "must", "5: `must` says nothing: every version has this field"),
-        ("greeting  string ", "greeting  string  1+  must\n  more  string ", "11: `must` is for requests"),
-        ("    first   string", "    first   Missing", "6: this structure is spelled out nowhere"),
+        ("loudness  int32       3   tag 0  = -1", "others  [Name]\n    first  string", "8: Name is defined twice"),
+        ("1+      must", "7+      must", "5: invalid version range `7+`"),
+        ("1+      must", "1+    must  must", "5: unexpected `must`: expected `NAME TYPE [VERSIONS]"),
+        ("1+      must", "must", "5: `must` is redundant: every version has this field"),
+        ("greeting  string ", "greeting  string  1+  must\n  more  string ", "11: `must` is only allowed in requests"),
+        ("    first   string", "    first   Missing", "6: this struct is not defined"),
         ("    first   string", "    first   Name", "5: Name contains itself"),
-        ("    first   string", "    first   string = empty", "6: `empty` is no default here: allowed are"),
-        ("    first   string", "    last   string", "7: there is a field `last` already"),
-        ("    first   string", "    First   string", "6: `First` is no field name"),
-        ("2-3", "2-9", "7: there are versions 0-3 only"),
-        ("tag 0", "tag 32", "8: tags go up to 31"),
+        ("    first   string", "    first   string = empty", "6: invalid default `empty`: expected a number"),
+        ("    first   string", "    last   string", "7: duplicate field `last`"),
+        ("    first   string", "    First   string", "6: invalid field name `First`"),
+        ("2-3", "2-9", "7: only versions 0-3 are supported"),
+        ("tag 0", "tag 32", "8: the maximum tag is 31"),
         ("3   tag 0", "1+   tag 0", "8: only flexible versions have tagged fields"),
-        ("= -1", "= loud", "8: `loud` is no default here"),
-        ("string   nullable 1+", "int32?", "11: only strings, bytes, records, arrays and structures can be null"),
-        ("response\n", "response\n    deep int8\n", "11: indented below a field that is no structure"),
+        ("= -1", "= loud", "8: invalid default `loud`"),
+        ("string   nullable 1+", "int32?", "11: only strings, bytes, records, arrays and structs can be null"),
+        ("response\n", "response\n    deep int8\n", "11: unexpected indentation: only the fields of a struct"),
     ] {
-        assert!(SMALL.contains(right), "{right} is not in the schema");
-        let error = compile(&SMALL.replacen(right, wrong, 1)).expect_err(wrong);
-        assert!(error.starts_with(&format!("proto/kafka/greet.wire:{says}")), "{wrong}: {error}");
+        assert!(SMALL.contains(valid), "{valid} is not in the schema");
+        let error = compile(&SMALL.replacen(valid, invalid, 1)).expect_err(invalid);
+        assert!(error.starts_with(&format!("proto/kafka/greet.wire:{expected}")), "{invalid}: {error}");
     }
 }
 
@@ -95,7 +95,7 @@ value
 
 fn compile_record(text: &str) -> Result<String, String> {
     let source = Source { path: "proto/kafka/trees/nest.wire".to_owned(), text: text.to_owned() };
-    let types = compiler::read_record_types(&[source]).map_err(|mistake| mistake.to_string())?;
+    let types = compiler::read_record_types(&[source]).map_err(|error| error.to_string())?;
     Ok(compiler::write_record_types("trees", "TreeRecord", &types).text)
 }
 
@@ -117,18 +117,18 @@ fn record_type_becomes_a_key_a_value_and_an_entry() {
 }
 
 #[test]
-fn a_mistake_in_a_record_type_is_named() {
-    for (right, wrong, says) in [
-        ("record 7-8", "api 7", "2: this is no `record` line: expected `record KEY NAME versions A-B"),
-        ("written 1", "written 3", "2: there is no version 3 to be written"),
-        ("Nest   v", "Hole   v", "2: Hole belongs into a file named hole.wire"),
+fn errors_in_a_record_type_are_reported() {
+    for (valid, invalid, expected) in [
+        ("record 7-8", "api 7", "2: invalid `record` line: expected `record KEY NAME versions A-B"),
+        ("written 1", "written 3", "2: the written version 3 is not supported"),
+        ("Nest   v", "Hole   v", "2: Hole must be defined in hole.wire"),
         ("key\n", "value\n", "4: expected the line `key`"),
-        ("Mate\n", "Mate?   2  tag 0\n", "10: a nullable structure with a tag is in all versions"),
+        ("Mate\n", "Mate?   2  tag 0\n", "10: a nullable tagged struct must exist in all versions"),
         ("Mate\n", "Mate?   tag 0\n", "10: only flexible versions have tagged fields"),
-        ("Mate\n", "NestValue\n", "10: NestValue is the message's own name"),
+        ("Mate\n", "NestValue\n", "10: NestValue conflicts with the message name"),
     ] {
-        assert!(SMALL_RECORD.contains(right), "{right} is not in the schema");
-        let error = compile_record(&SMALL_RECORD.replacen(right, wrong, 1)).expect_err(wrong);
-        assert!(error.starts_with(&format!("proto/kafka/trees/nest.wire:{says}")), "{wrong}: {error}");
+        assert!(SMALL_RECORD.contains(valid), "{valid} is not in the schema");
+        let error = compile_record(&SMALL_RECORD.replacen(valid, invalid, 1)).expect_err(invalid);
+        assert!(error.starts_with(&format!("proto/kafka/trees/nest.wire:{expected}")), "{invalid}: {error}");
     }
 }

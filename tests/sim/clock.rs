@@ -14,7 +14,7 @@ use std::time::Instant;
 const CLOCK_MONOTONIC: c_int = 1;
 const RTLD_NEXT: isize = -1;
 
-/// Far enough from zero that a duration can be subtracted from an `Instant`.
+/// The frozen clock's value. It is large enough that subtracting a duration from an `Instant` does not underflow.
 const FROZEN_SECONDS: c_long = 100_000;
 
 /// Seconds and nanoseconds, as in `struct timespec` on 64-bit Linux.

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 /// Limits that keep the report of one failure at about 30 lines.
-const NODE_LINES_MAX: usize = 4;
-const OTHER_LINES_MAX: usize = 1;
-const VIOLATION_LINES_MAX: usize = 4;
-const LINE_CHARS_MAX: usize = 200;
+const MAX_NODE_LINES: usize = 4;
+const MAX_OTHER_LINES: usize = 1;
+const MAX_VIOLATION_LINES: usize = 4;
+const MAX_LINE_CHARS: usize = 200;
 
 /// The number of failures that are reported in full.
-const REPORTS_MAX: usize = 3;
+const MAX_REPORTS: usize = 3;
 
 /// Prefixes of routine disk and network events, which would crowd out everything else.
 const ROUTINE_EVENTS: [&str; 3] = ["write ", "sync ", "connect "];
 
 /// A failed seed, or a failed check of a whole set of seeds.
 pub struct Failure {
-    /// The subject, such as `Cluster seed 7`.
+    /// The name of the failed seed or check, such as `Cluster seed 7`.
     pub name: String,
     pub violations: String,
     /// An excerpt of the trace; see [`trace_excerpt`].
@@ -33,11 +33,11 @@ impl Failure {
     }
 
     fn print(&self) {
-        // Name the command that reuses this build. Only `cargo sim` enables the feature.
+        // Suggest the command that reuses this build. Only `cargo sim` enables the `mutants` feature.
         let command = if cfg!(feature = "mutants") { "cargo sim" } else { "cargo test --test sim --" };
         println!("\nsim: ---- {} ----", self.name);
         self.trace.iter().for_each(|line| print_truncated(line));
-        for line in self.violations.lines().take(VIOLATION_LINES_MAX) {
+        for line in self.violations.lines().take(MAX_VIOLATION_LINES) {
             print_truncated(&format!("violation: {line}"));
         }
         println!("sim: {} FAILED; rerun with: {command} {}", self.name, self.arguments);
@@ -49,7 +49,7 @@ pub fn report(failures: &[Failure]) -> ExitCode {
     if failures.is_empty() {
         return ExitCode::SUCCESS;
     }
-    failures.iter().take(REPORTS_MAX).for_each(Failure::print);
+    failures.iter().take(MAX_REPORTS).for_each(Failure::print);
     let names: Vec<_> = failures.iter().map(|failure| failure.name.as_str()).collect();
     print_truncated(&format!("sim: {} FAILED: {}", failures.len(), names.join(", ")));
     ExitCode::FAILURE
@@ -68,9 +68,9 @@ pub fn trace_excerpt(trace: &[u8]) -> Vec<String> {
     let mut excerpt = Vec::new();
     for (source, event, line) in events.into_iter().rev() {
         let is_node = source.strip_prefix('n').is_some_and(|number| number.parse::<u8>().is_ok());
-        let lines_max = if is_node || source == "faults" { NODE_LINES_MAX } else { OTHER_LINES_MAX };
+        let max_lines = if is_node || source == "faults" { MAX_NODE_LINES } else { MAX_OTHER_LINES };
         let count = counts.entry(source).or_default();
-        if *count < lines_max && !source.is_empty() && !ROUTINE_EVENTS.iter().any(|it| event.starts_with(it)) {
+        if *count < max_lines && !source.is_empty() && !ROUTINE_EVENTS.iter().any(|it| event.starts_with(it)) {
             *count += 1;
             excerpt.push(line.to_owned());
         }
@@ -80,5 +80,5 @@ pub fn trace_excerpt(trace: &[u8]) -> Vec<String> {
 }
 
 fn print_truncated(line: &str) {
-    println!("{line:.LINE_CHARS_MAX$}");
+    println!("{line:.MAX_LINE_CHARS$}");
 }

@@ -1,21 +1,21 @@
-//! The simulator: whole clusters in one thread, from one seed, and the proof that a seed decides everything.
+//! A deterministic simulator that runs whole clusters on one thread, driven by a seed.
 //!
-//! Every run is a process of its own, because runs inside one process were seen to influence each other. Two runs of a
-//! seed must write the same trace, byte by byte. A set of runs counts only if enough happened in it.
+//! Each run gets its own process, because runs in the same process were seen to affect each other. Two runs of a seed
+//! must write byte-identical traces. A set of runs passes only if it meets its coverage requirements.
 //!
-//!     cargo test --test sim            two dozen clusters and a few quorums, as part of `cargo test`
-//!     cargo sim --seeds 1000           more of them, in an optimised build; the first ten run twice
-//!     cargo sim --once …, --twice …    run every seed once, or every seed twice
-//!     cargo sim --from 7               one seed again
-//!     cargo sim --trace 7              the event trace of one seed
-//!     cargo sim --transactions …       the same of clusters whose clients process records in transactions
-//!     cargo sim --quorum …             the same of the quorum alone
-//!     cargo sim --founding …           the same of nodes that become a cluster, a story for each seed
-//!     cargo sim --accidents …          the same of lost majorities, restores, power loss and slow hardware
-//!     cargo sim --mutants              whether each bug of `src/base/mutants.rs` is found, by which seed and check
-//!     cargo sim --mutants --mutant X   the same of one of them
-//!     cargo sim --mutant X …           any run or trace above, with that bug planted
-#![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr, reason = "it is the world outside")]
+//!     cargo test --test sim            Run 24 cluster seeds and some of each other suite (part of `cargo test`)
+//!     cargo sim --seeds 1000           Run more seeds in an optimised build; the first ten run twice
+//!     cargo sim --once …, --twice …    Run every seed once, or every seed twice
+//!     cargo sim --from 7               Rerun one seed
+//!     cargo sim --trace 7              Print the event trace of one seed
+//!     cargo sim --transactions …       Simulate clusters with transactional clients
+//!     cargo sim --quorum …             Simulate only the metadata quorum
+//!     cargo sim --founding …           Simulate cluster bootstrap, one scenario per seed
+//!     cargo sim --accidents …          Simulate lost majorities, restores, power loss and slow hardware
+//!     cargo sim --mutants              Report which seed and check detects each bug in `src/base/mutants.rs`
+//!     cargo sim --mutants --mutant X   Do the same for one mutant
+//!     cargo sim --mutant X …           Enable that mutant in any of the runs or traces above
+#![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr, reason = "the runner does real I/O")]
 
 mod accidents;
 mod clock;

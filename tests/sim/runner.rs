@@ -1,4 +1,4 @@
-//! Runs seeds, each in a process of its own, two at a time, and sums up.
+//! The simulator's command line. Runs each seed in a child process, one per core, and summarises the results.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,80 +14,82 @@ use dohle::base::mutants::Mutant;
 
 use crate::cluster::Workload;
 use crate::failure::{self, Failure, trace_excerpt};
-use crate::quorum::Plant;
+use crate::quorum::Nondeterminism;
 use crate::world::trace::Trace;
 use crate::{accidents, clock, cluster, founding, quorum};
 
-/// How many seeds a planted bug may stay hidden for.
-const MUTANT_SEEDS_MAX: u64 = 500;
+/// The default number of seeds within which a mutant must be detected.
+const MAX_MUTANT_SEEDS: u64 = 500;
 
 /// The number of seeds in a set that run twice by default, to check that they replay exactly.
 const REPEATED_SEEDS: u64 = 10;
 
-/// What is simulated.
+/// A kind of simulation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Scene {
-    /// Whole nodes, and clients of Kafka's protocol.
+enum Suite {
+    /// Complete nodes with Kafka clients.
     Cluster,
-    /// The same, with clients that process records in transactions.
+    /// Complete nodes with clients that process records in transactions.
     Transactions,
-    /// The quorum alone, with a shorter log and harder faults.
+    /// The Raft quorum alone, with a shorter log and harsher faults.
     Quorum,
-    /// Nodes that become one cluster; each seed is a story of its own.
-    Founding,
+    /// Cluster bootstrap, with one scenario per seed.
+    Bootstrap,
     /// Operator accidents, disasters and their recovery, and slow hardware.
     Accidents,
 }
 
-/// What a run came to.
+/// The result of one run.
 pub struct Report {
-    /// How much of what happened.
-    pub figures: Figures,
-    /// What was violated; nothing when all is well.
+    pub stats: Stats,
+    /// The violated checks. Empty if the run passed.
     pub violations: Vec<String>,
 }
 
-/// Counts, by what was counted.
-pub type Figures = BTreeMap<String, u64>;
+/// Event counts by name.
+pub type Stats = BTreeMap<String, u64>;
 
-/// When runs say anything: one in which little happened proves nothing.
-pub struct Worth {
-    /// In every run, at least so much.
-    pub each: &'static [(&'static str, u64)],
-    /// In a set of runs, at least once.
-    pub somewhere: &'static [&'static str],
+/// The minimum activity that a suite requires, because a run in which little happened proves nothing.
+pub struct Coverage {
+    /// The minimum count of each event in every run.
+    pub min_per_run: &'static [(&'static str, u64)],
+    /// The events that must occur at least once in a set of runs.
+    pub required_in_set: &'static [&'static str],
 }
 
-/// Describes the first figure that is below its minimum, if there is one.
-pub fn shortfall<'a>(minimums: impl IntoIterator<Item = &'a (&'static str, u64)>, figures: &Figures) -> Option<String> {
+/// Describes the first count that is below its minimum, if there is one.
+pub fn find_shortfall<'a>(
+    minimums: impl IntoIterator<Item = &'a (&'static str, u64)>,
+    stats: &Stats,
+) -> Option<String> {
     minimums.into_iter().find_map(|(name, minimum)| {
-        let count = figures.get(*name).copied().unwrap_or(0);
+        let count = stats.get(*name).copied().unwrap_or(0);
         (count < *minimum).then(|| format!("only {count} {name}, at least {minimum} are required"))
     })
 }
 
-impl Scene {
+impl Suite {
     /// Runs one seed in this process. A panic counts as a violation, so that the trace leading up to it is kept.
-    fn run(self, seed: u64, plant: Option<Plant>, trace: Trace) -> Report {
+    fn run(self, seed: u64, defect: Option<Nondeterminism>, trace: Trace) -> Report {
         clock::freeze();
         let run = AssertUnwindSafe(|| match self {
             Self::Cluster => cluster::run(seed, Workload::Records, trace),
             Self::Transactions => cluster::run(seed, Workload::Transactions, trace),
-            Self::Quorum => quorum::run(seed, plant, trace),
-            Self::Founding => founding::run(seed, trace),
+            Self::Quorum => quorum::run(seed, defect, trace),
+            Self::Bootstrap => founding::run(seed, trace),
             Self::Accidents => accidents::run(seed, trace),
         });
         catch_unwind(run)
-            .unwrap_or_else(|_| Report { figures: Figures::new(), violations: vec!["the run panicked".to_owned()] })
+            .unwrap_or_else(|_| Report { stats: Stats::new(), violations: vec!["the run panicked".to_owned()] })
     }
 
-    fn worth(self) -> Worth {
+    fn coverage(self) -> Coverage {
         match self {
-            Self::Cluster => cluster::WORTH,
-            Self::Transactions => cluster::WORTH_OF_TRANSACTIONS,
-            Self::Quorum => quorum::WORTH,
-            Self::Founding => founding::WORTH,
-            Self::Accidents => accidents::WORTH,
+            Self::Cluster => cluster::COVERAGE,
+            Self::Transactions => cluster::TXN_COVERAGE,
+            Self::Quorum => quorum::COVERAGE,
+            Self::Bootstrap => founding::COVERAGE,
+            Self::Accidents => accidents::COVERAGE,
         }
     }
 
@@ -96,83 +98,83 @@ impl Scene {
             Self::Cluster => "--cluster",
             Self::Transactions => "--transactions",
             Self::Quorum => "--quorum",
-            Self::Founding => "--founding",
+            Self::Bootstrap => "--founding",
             Self::Accidents => "--accidents",
         }
     }
 }
 
 pub fn main(arguments: &[String]) -> ExitCode {
-    match Order::read(arguments) {
-        Ok(Order::Everything) => failure::report(&everything()),
-        Ok(Order::Seeds(set)) => failure::report(&set.run()),
-        Ok(Order::Trace { scene, seed, mutant }) => {
+    match Action::parse(arguments) {
+        Ok(Action::DefaultSets) => failure::report(&run_default_sets()),
+        Ok(Action::Seeds(set)) => failure::report(&set.run()),
+        Ok(Action::Trace { suite, seed, mutant }) => {
             mutant.into_iter().for_each(plant_mutant);
             let trace = Trace::default();
-            scene.run(seed, None, trace.clone());
+            suite.run(seed, None, trace.clone());
             print!("{}", trace.text());
             ExitCode::SUCCESS
         }
-        Ok(Order::One { scene, seed, plant, mutant, trace }) => {
+        Ok(Action::Child { suite, seed, defect, mutant, trace }) => {
             mutant.into_iter().for_each(plant_mutant);
-            one(scene, seed, plant, &trace)
+            run_as_child(suite, seed, defect, &trace)
         }
-        Ok(Order::Hunt(hunt)) => failure::report(&hunt.run()),
-        Ok(Order::Nothing) => ExitCode::SUCCESS,
+        Ok(Action::MutantSearch(search)) => failure::report(&search.run()),
+        Ok(Action::Nothing) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("sim: {error}; see the head of tests/sim/main.rs");
+            eprintln!("sim: {error}\nhint: the options are listed at the top of tests/sim/main.rs");
             ExitCode::from(2)
         }
     }
 }
 
-/// What the command line asks for.
-enum Order {
-    /// What `cargo test` runs.
-    Everything,
-    Seeds(Set),
+/// The action selected on the command line.
+enum Action {
+    /// Run the default seed sets, as `cargo test` does.
+    DefaultSets,
+    Seeds(SeedSet),
     Trace {
-        scene: Scene,
+        suite: Suite,
         seed: u64,
         mutant: Option<Mutant>,
     },
-    /// Which of the planted bugs are found, each within so many seeds?
-    Hunt(Hunt),
-    /// A child: one run, its trace to a file, its figures on standard output.
-    One {
-        scene: Scene,
+    /// Check that each mutant is detected within a given number of seeds.
+    MutantSearch(MutantSearch),
+    /// Run one seed as a child process, writing the trace to a file and the statistics to standard output.
+    Child {
+        suite: Suite,
         seed: u64,
-        plant: Option<Plant>,
+        defect: Option<Nondeterminism>,
         mutant: Option<Mutant>,
         trace: PathBuf,
     },
-    /// `cargo test` passes on filters and flags of the usual harness; a filter that does not name us runs nothing.
+    /// Run nothing. `cargo test` forwarded `--list`, or a test filter that does not match `sim`.
     Nothing,
 }
 
-impl Order {
-    fn read(arguments: &[String]) -> Result<Self, String> {
-        let (mut from, mut count, mut one, mut plant, mut trace) = (None, None, None, None, None);
-        let (mut scene, mut twice, mut mutant, mut mutants) = (Scene::Cluster, REPEATED_SEEDS, None, false);
+impl Action {
+    fn parse(arguments: &[String]) -> Result<Self, String> {
+        let (mut from, mut count, mut child_seed, mut defect, mut trace) = (None, None, None, None, None);
+        let (mut suite, mut twice, mut mutant, mut mutants) = (Suite::Cluster, REPEATED_SEEDS, None, false);
         let mut traced_seed = None;
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let mut value = || rest.next().ok_or_else(|| format!("{argument} needs a value"));
             match argument.as_str() {
-                "--cluster" => scene = Scene::Cluster,
-                "--transactions" => scene = Scene::Transactions,
-                "--quorum" => scene = Scene::Quorum,
-                "--founding" => scene = Scene::Founding,
-                "--accidents" => scene = Scene::Accidents,
+                "--cluster" => suite = Suite::Cluster,
+                "--transactions" => suite = Suite::Transactions,
+                "--quorum" => suite = Suite::Quorum,
+                "--founding" => suite = Suite::Bootstrap,
+                "--accidents" => suite = Suite::Accidents,
                 "--once" => twice = 0,
                 "--twice" => twice = u64::MAX,
-                "--from" => from = Some(number(value()?)?),
-                "--seeds" => count = Some(number(value()?)?),
-                "--trace" => traced_seed = Some(number(value()?)?),
-                "--one" => one = Some(number(value()?)?),
+                "--from" => from = Some(parse_number(value()?)?),
+                "--seeds" => count = Some(parse_number(value()?)?),
+                "--trace" => traced_seed = Some(parse_number(value()?)?),
+                "--one" => child_seed = Some(parse_number(value()?)?),
                 "--mutants" => mutants = true,
-                "--mutant" => mutant = Some(mutant_of(value()?)?),
-                "--plant" => plant = Some(plant_of(value()?)?),
+                "--mutant" => mutant = Some(parse_mutant(value()?)?),
+                "--plant" => defect = Some(parse_defect(value()?)?),
                 "--trace-file" => trace = Some(PathBuf::from(value()?)),
                 "--list" => return Ok(Self::Nothing),
                 flag if flag.starts_with('-') => return Err(format!("unknown option {flag}")),
@@ -181,74 +183,75 @@ impl Order {
             }
         }
         if let Some(seed) = traced_seed {
-            return Ok(Self::Trace { scene, seed, mutant });
+            return Ok(Self::Trace { suite, seed, mutant });
         }
-        Ok(match (one, trace, from, count) {
-            (Some(seed), Some(trace), ..) => Self::One { scene, seed, plant, mutant, trace },
-            _ if mutants => Self::Hunt(Hunt {
+        Ok(match (child_seed, trace, from, count) {
+            (Some(seed), Some(trace), ..) => Self::Child { suite, seed, defect, mutant, trace },
+            _ if mutants => Self::MutantSearch(MutantSearch {
                 mutants: mutant.map_or(Mutant::ALL.to_vec(), |only| vec![only]),
                 from: from.unwrap_or(1),
-                most: count.unwrap_or(MUTANT_SEEDS_MAX),
+                max_seeds: count.unwrap_or(MAX_MUTANT_SEEDS),
             }),
-            (_, _, None, None) if arguments.is_empty() => Self::Everything,
-            _ => Self::Seeds(Set { scene, from: from.unwrap_or(1), count: count.unwrap_or(1), twice, mutant }),
+            (_, _, None, None) if arguments.is_empty() => Self::DefaultSets,
+            _ => Self::Seeds(SeedSet { suite, from: from.unwrap_or(1), count: count.unwrap_or(1), twice, mutant }),
         })
     }
 }
 
-fn number(text: &str) -> Result<u64, String> {
+fn parse_number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("{text:?} is not a number"))
 }
 
-fn mutant_of(text: &str) -> Result<Mutant, String> {
+fn parse_mutant(text: &str) -> Result<Mutant, String> {
     let found = Mutant::ALL.into_iter().find(|mutant| format!("{mutant:?}") == text);
-    found.ok_or_else(|| format!("no mutant is called {text:?}"))
+    found.ok_or_else(|| format!("unknown mutant {text:?}"))
 }
 
-fn plant_of(text: &str) -> Result<Plant, String> {
-    [Plant::HashOrder, Plant::RealClock]
+fn parse_defect(text: &str) -> Result<Nondeterminism, String> {
+    [Nondeterminism::HashOrder, Nondeterminism::RealClock]
         .into_iter()
-        .find(|plant| format!("{plant:?}") == text)
-        .ok_or_else(|| format!("no defect is called {text:?}"))
+        .find(|defect| format!("{defect:?}") == text)
+        .ok_or_else(|| format!("unknown source of nondeterminism {text:?}"))
 }
 
-/// One run in this process: the trace goes to a file, the figures to standard output, a line for each, and violations
-/// to standard error.
-fn one(scene: Scene, seed: u64, plant: Option<Plant>, path: &PathBuf) -> ExitCode {
+/// Runs one seed in this process. Writes the trace to `path`, the statistics to standard output (one per line), and the
+/// violations to standard error.
+fn run_as_child(suite: Suite, seed: u64, defect: Option<Nondeterminism>, path: &PathBuf) -> ExitCode {
     let trace = Trace::default();
-    let report = scene.run(seed, plant, trace.clone());
-    fs::write(path, trace.text()).expect("the trace can be written");
-    report.figures.iter().for_each(|(name, count)| println!("{count} {name}"));
+    let report = suite.run(seed, defect, trace.clone());
+    fs::write(path, trace.text()).expect("failed to write the trace file");
+    report.stats.iter().for_each(|(name, count)| println!("{count} {name}"));
     report.violations.iter().for_each(|violation| eprintln!("{violation}"));
     if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What a child came to.
-struct Run {
+/// The output of a child process that ran one seed.
+struct ChildResult {
     trace: Vec<u8>,
-    figures: Figures,
-    complaints: String,
+    stats: Stats,
+    stderr: String,
     ok: bool,
 }
 
-fn child(scene: Scene, seed: u64, planted: &[String]) -> Run {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let trace = folder.path().join("trace");
-    let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
-    command.args([scene.flag(), "--one", &seed.to_string(), "--trace-file"]).arg(&trace).stdin(Stdio::null());
-    command.args(planted);
-    let output = command.output().expect("this program can be started again");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let figure =
+fn run_child(suite: Suite, seed: u64, extra_args: &[String]) -> ChildResult {
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    let trace = dir.path().join("trace");
+    let mut command =
+        Command::new(std::env::current_exe().expect("failed to get the path of the simulator executable"));
+    command.args([suite.flag(), "--one", &seed.to_string(), "--trace-file"]).arg(&trace).stdin(Stdio::null());
+    command.args(extra_args);
+    let output = command.output().expect("failed to start a simulator child process");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let parse_stat =
         |line: &str| line.split_once(' ').and_then(|(count, name)| Some((name.to_owned(), count.parse().ok()?)));
-    let mut complaints = String::from_utf8_lossy(&output.stderr).into_owned();
+    let mut stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     if output.status.code().is_none() {
-        complaints += &format!("the process was terminated by {}", output.status);
+        stderr += &format!("the process was terminated by {}", output.status);
     }
-    Run {
+    ChildResult {
         trace: fs::read(&trace).unwrap_or_default(),
-        figures: said.lines().filter_map(figure).collect(),
-        complaints,
+        stats: stdout.lines().filter_map(parse_stat).collect(),
+        stderr,
         ok: output.status.success(),
     }
 }
@@ -257,28 +260,28 @@ fn mutant_arguments(mutant: Option<Mutant>) -> Vec<String> {
     mutant.into_iter().flat_map(|mutant| ["--mutant".to_owned(), format!("{mutant:?}")]).collect()
 }
 
-/// Seeds to run.
+/// A range of seeds to run in one suite.
 #[derive(Clone, Copy)]
-struct Set {
-    scene: Scene,
+struct SeedSet {
+    suite: Suite,
     from: u64,
     count: u64,
-    /// How many of them are run twice; the first ones.
+    /// The number of seeds, from the start of the range, that run twice.
     twice: u64,
     mutant: Option<Mutant>,
 }
 
-impl Set {
-    /// Creates a set that starts at seed 1 and has no planted bug.
-    fn first(scene: Scene, count: u64, twice: u64) -> Self {
-        Self { scene, from: 1, count, twice, mutant: None }
+impl SeedSet {
+    /// Creates a set that starts at seed 1 and has no mutant.
+    fn first(suite: Suite, count: u64, twice: u64) -> Self {
+        Self { suite, from: 1, count, twice, mutant: None }
     }
 
     /// Runs all seeds and returns the failures, ordered by seed.
     fn run(self) -> Vec<Failure> {
-        let Self { scene, from, count, twice, .. } = self;
+        let Self { suite, from, count, twice, .. } = self;
         let started = Instant::now();
-        println!("sim: {scene:?}, seeds {from} to {}, {} of them twice", from + count - 1, twice.min(count));
+        println!("sim: {suite:?}: running seeds {from} to {}, {} of them twice", from + count - 1, twice.min(count));
         let next = AtomicU64::new(from);
         let results = Mutex::new(BTreeMap::new());
         let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -290,68 +293,72 @@ impl Set {
                         if seed >= from + count {
                             return;
                         }
-                        let (failure, figures) = self.seed(seed);
+                        let (failure, stats) = self.run_seed(seed);
                         if let Some(failure) = &failure {
                             println!("sim: seed {seed} FAILED\n{}", failure.violations.trim_end());
                         }
-                        let mut results = results.lock().expect("no seed panics here");
-                        results.insert(seed, (failure, figures));
+                        let mut results = results.lock().expect("lock poisoned");
+                        results.insert(seed, (failure, stats));
                         if results.len() % 20 == 0 {
-                            println!("sim: {} of {count} after {} s", results.len(), started.elapsed().as_secs());
+                            println!(
+                                "sim: finished {} of {count} seeds in {} s",
+                                results.len(),
+                                started.elapsed().as_secs()
+                            );
                         }
                     }
                 });
             }
         });
-        let results = results.into_inner().expect("no seed panics here");
-        let (failures, figures): (Vec<_>, Vec<_>) = results.into_values().unzip();
-        let failures: Vec<_> = failures.into_iter().flatten().chain(self.check_coverage(&figures)).collect();
-        println!("sim: {scene:?}: {} failed, {:.0} s", failures.len(), started.elapsed().as_secs_f64());
+        let results = results.into_inner().expect("lock poisoned");
+        let (failures, stats): (Vec<_>, Vec<_>) = results.into_values().unzip();
+        let failures: Vec<_> = failures.into_iter().flatten().chain(self.check_coverage(&stats)).collect();
+        println!("sim: {suite:?}: {} failed, {:.0} s", failures.len(), started.elapsed().as_secs_f64());
         failures
     }
 
-    /// Runs one seed and returns its failure, if any, and its figures.
-    fn seed(self, seed: u64) -> (Option<Failure>, Figures) {
-        let run = || child(self.scene, seed, &mutant_arguments(self.mutant));
+    /// Runs one seed and returns its failure, if any, and its statistics.
+    fn run_seed(self, seed: u64) -> (Option<Failure>, Stats) {
+        let run = || run_child(self.suite, seed, &mutant_arguments(self.mutant));
         let first = run();
         let violations = if !first.ok {
-            Some(first.complaints)
-        } else if let Some(shortfall) = shortfall(self.scene.worth().each, &first.figures) {
+            Some(first.stderr)
+        } else if let Some(shortfall) = find_shortfall(self.suite.coverage().min_per_run, &first.stats) {
             Some(format!("too little happened in this run: {shortfall}"))
         } else if seed < self.from.saturating_add(self.twice) {
             let second = run();
-            (first.trace != second.trace).then(|| difference(&first.trace, &second.trace))
+            (first.trace != second.trace).then(|| describe_difference(&first.trace, &second.trace))
         } else {
             None
         };
         let failure = violations.map(|violations| Failure {
-            name: format!("{:?} seed {seed}", self.scene),
+            name: format!("{:?} seed {seed}", self.suite),
             violations,
             trace: trace_excerpt(&first.trace),
             arguments: self.arguments(&format!("--from {seed}")),
         });
-        (failure, first.figures)
+        (failure, first.stats)
     }
 
-    /// Returns the command-line arguments that run `seeds` with the scene and planted bug of this set.
+    /// Returns the command-line arguments that run `seeds` with the suite and mutant of this set.
     fn arguments(self, seeds: &str) -> String {
-        [vec![self.scene.flag().to_owned(), seeds.to_owned()], mutant_arguments(self.mutant)].concat().join(" ")
+        [vec![self.suite.flag().to_owned(), seeds.to_owned()], mutant_arguments(self.mutant)].concat().join(" ")
     }
 
-    /// Prints the summed figures, and fails if a required kind of event occurred in none of the runs. A single seed is
-    /// exempt, because no seed contains every kind.
-    fn check_coverage(self, figures: &[Figures]) -> Option<Failure> {
-        let mut sums = Figures::new();
-        for (name, count) in figures.iter().flatten() {
+    /// Prints the summed statistics, and fails if a required kind of event occurred in none of the runs. A single seed
+    /// is exempt, because no seed contains every kind.
+    fn check_coverage(self, stats: &[Stats]) -> Option<Failure> {
+        let mut sums = Stats::new();
+        for (name, count) in stats.iter().flatten() {
             *sums.entry(name.clone()).or_default() += count;
         }
-        let said: Vec<_> = sums.iter().map(|(name, count)| format!("{count} {name}")).collect();
-        println!("sim: {}", said.join(", "));
-        let nowhere = |name: &&&str| sums.get(**name).is_none_or(|count| *count == 0);
-        let missing: Vec<_> = self.scene.worth().somewhere.iter().filter(nowhere).collect();
+        let totals: Vec<_> = sums.iter().map(|(name, count)| format!("{count} {name}")).collect();
+        println!("sim: {}", totals.join(", "));
+        let is_missing = |name: &&&str| sums.get(**name).is_none_or(|count| *count == 0);
+        let missing: Vec<_> = self.suite.coverage().required_in_set.iter().filter(is_missing).collect();
         (self.count > 1 && !missing.is_empty()).then(|| {
             Failure::new(
-                format!("{:?} coverage", self.scene),
+                format!("{:?} coverage", self.suite),
                 format!("no run had any {missing:?}; use more seeds"),
                 self.arguments(&format!("--from {} --seeds {}", self.from, self.count)),
             )
@@ -359,58 +366,66 @@ impl Set {
     }
 }
 
-fn difference(first: &[u8], second: &[u8]) -> String {
+fn describe_difference(first: &[u8], second: &[u8]) -> String {
     let (first, second) = (String::from_utf8_lossy(first), String::from_utf8_lossy(second));
-    let place = first.lines().zip(second.lines()).position(|(one, other)| one != other);
-    let line = |text: &str| text.lines().nth(place.unwrap_or(0)).unwrap_or_default().to_owned();
-    format!("two runs differ, first at line {place:?}:\n  {}\n  {}", line(&first), line(&second))
+    let position = first.lines().zip(second.lines()).position(|(one, other)| one != other);
+    let line = |text: &str| text.lines().nth(position.unwrap_or(0)).unwrap_or_default().to_owned();
+    format!(
+        "two runs of the same seed wrote different traces, starting at line {position:?}:\n  {}\n  {}",
+        line(&first),
+        line(&second)
+    )
 }
 
-/// Runs enough seeds of each scene to cover every kind of fault, and checks that seeds replay exactly.
-fn everything() -> Vec<Failure> {
+/// Runs enough seeds of each suite to cover every kind of fault, and checks that seeds replay exactly.
+fn run_default_sets() -> Vec<Failure> {
     let sets = [
-        Set::first(Scene::Cluster, 24, 2),
-        Set::first(Scene::Transactions, 4, 1),
-        Set::first(Scene::Quorum, 2, 2),
-        Set::first(Scene::Founding, founding::COUNT, 1),
-        Set::first(Scene::Accidents, 2 * accidents::COUNT, 1),
+        SeedSet::first(Suite::Cluster, 24, 2),
+        SeedSet::first(Suite::Transactions, 4, 1),
+        SeedSet::first(Suite::Quorum, 2, 2),
+        SeedSet::first(Suite::Bootstrap, founding::COUNT, 1),
+        SeedSet::first(Suite::Accidents, 2 * accidents::COUNT, 1),
     ];
-    let mut failures: Vec<_> = sets.into_iter().flat_map(Set::run).collect();
-    for plant in [Plant::HashOrder, Plant::RealClock].into_iter().filter(|plant| !is_caught(*plant)) {
-        let violation = "two runs wrote the same trace despite the planted nondeterminism".to_owned();
-        failures.push(Failure::new(format!("{plant:?}"), violation, String::new()));
+    let mut failures: Vec<_> = sets.into_iter().flat_map(SeedSet::run).collect();
+    for defect in
+        [Nondeterminism::HashOrder, Nondeterminism::RealClock].into_iter().filter(|defect| !is_detected(*defect))
+    {
+        let violation = "two runs wrote the same trace despite the injected nondeterminism".to_owned();
+        failures.push(Failure::new(format!("{defect:?}"), violation, String::new()));
     }
     failures
 }
 
-/// A planted source of chaos must make two runs differ; otherwise comparing traces proves nothing.
-fn is_caught(plant: Plant) -> bool {
-    let run = || child(Scene::Quorum, 1, &["--plant".to_owned(), format!("{plant:?}")]).trace;
-    let runs = thread::scope(|scope| [scope.spawn(run), scope.spawn(run)].map(|it| it.join().expect("none panics")));
-    let caught = runs[0] != runs[1];
-    println!("sim: planted {plant:?}: {}", if caught { "caught" } else { "NOT CAUGHT" });
-    caught
+/// Returns whether injected nondeterminism makes two traces differ. If not, comparing traces proves nothing.
+fn is_detected(defect: Nondeterminism) -> bool {
+    let run = || run_child(Suite::Quorum, 1, &["--plant".to_owned(), format!("{defect:?}")]).trace;
+    let runs = thread::scope(|scope| {
+        [scope.spawn(run), scope.spawn(run)].map(|it| it.join().expect("a runner thread panicked"))
+    });
+    let detected = runs[0] != runs[1];
+    println!("sim: injected nondeterminism {defect:?}: {}", if detected { "detected" } else { "NOT DETECTED" });
+    detected
 }
 
 #[cfg(feature = "mutants")]
 fn plant_mutant(mutant: Mutant) {
-    mutant.plant();
+    mutant.enable();
 }
 
 #[cfg(not(feature = "mutants"))]
 fn plant_mutant(mutant: Mutant) {
-    panic!("{mutant:?} is not in this build: cargo sim --mutants");
+    panic!("cannot enable {mutant:?} without the `mutants` feature; run `cargo sim --mutants`");
 }
 
-/// Looks for planted bugs, each with one seed after another, until something is violated.
-struct Hunt {
+/// A search that runs each mutant with successive seeds until a check fails.
+struct MutantSearch {
     mutants: Vec<Mutant>,
     from: u64,
-    /// How many seeds each may stay hidden for.
-    most: u64,
+    /// The number of seeds to try for each mutant.
+    max_seeds: u64,
 }
 
-impl Hunt {
+impl MutantSearch {
     fn run(&self) -> Vec<Failure> {
         let started = Instant::now();
         let next = AtomicU64::new(0);
@@ -423,53 +438,58 @@ impl Hunt {
                             Ok(detection) => println!("sim: {mutant:?} {detection}"),
                             Err(failure) => {
                                 println!("sim: {mutant:?} FAILED\n{}", failure.violations.trim_end());
-                                failures.lock().expect("no thread panics").push(failure);
+                                failures.lock().expect("lock poisoned").push(failure);
                             }
                         }
                     }
                 });
             }
         });
-        let failures = failures.into_inner().expect("no thread panics");
-        let (hidden, seconds) = (failures.len(), started.elapsed().as_secs());
-        println!("sim: {hidden} of {} mutants not found by {} seeds each, {seconds} s", self.mutants.len(), self.most);
+        let failures = failures.into_inner().expect("lock poisoned");
+        let (undetected, seconds) = (failures.len(), started.elapsed().as_secs());
+        println!(
+            "sim: {undetected} of {} mutants were not detected within {} seeds each, {seconds} s",
+            self.mutants.len(),
+            self.max_seeds
+        );
         failures
     }
 
-    /// Which seed finds it, after how many, and by what; or that none does.
+    /// Describes the first seed and check that detect `mutant`. Fails if none does, or if that seed also fails without
+    /// it.
     fn find(&self, mutant: Mutant) -> Result<String, Failure> {
-        let scene = scene_of(mutant);
-        let planted = mutant_arguments(Some(mutant));
-        for (tried, seed) in (self.from..self.from + self.most).enumerate() {
-            let run = child(scene, seed, &planted);
+        let suite = suite_for(mutant);
+        let extra_args = mutant_arguments(Some(mutant));
+        for (tried, seed) in (self.from..self.from + self.max_seeds).enumerate() {
+            let run = run_child(suite, seed, &extra_args);
             if run.ok {
                 continue;
             }
-            let healthy = child(scene, seed, &[]);
-            if !healthy.ok {
+            let baseline = run_child(suite, seed, &[]);
+            if !baseline.ok {
                 return Err(Failure {
-                    name: format!("{scene:?} seed {seed} without {mutant:?}"),
-                    violations: healthy.complaints,
-                    trace: trace_excerpt(&healthy.trace),
-                    arguments: format!("{} --from {seed}", scene.flag()),
+                    name: format!("{suite:?} seed {seed} without {mutant:?}"),
+                    violations: baseline.stderr,
+                    trace: trace_excerpt(&baseline.trace),
+                    arguments: format!("{} --from {seed}", suite.flag()),
                 });
             }
-            let how = run.complaints.lines().next().unwrap_or("it died without a word");
-            return Ok(format!("found by seed {seed} after {} seeds: {how}", tried + 1));
+            let violation = run.stderr.lines().next().unwrap_or("the process exited without an error message");
+            return Ok(format!("detected by seed {seed} after {} seeds: {violation}", tried + 1));
         }
         Err(Failure::new(
             format!("{mutant:?}"),
-            format!("seeds {} to {} did not detect the planted bug", self.from, self.from + self.most - 1),
-            format!("--mutants --mutant {mutant:?} --from {} --seeds {}", self.from, self.most),
+            format!("seeds {} to {} did not detect the mutant", self.from, self.from + self.max_seeds - 1),
+            format!("--mutants --mutant {mutant:?} --from {} --seeds {}", self.from, self.max_seeds),
         ))
     }
 }
 
-/// Where a bug shows: what only a controller does shows sooner where there is nothing else, and what is about
-/// transactions only where there are some.
-fn scene_of(mutant: Mutant) -> Scene {
+/// Returns the suite that is best at detecting `mutant`. Raft bugs surface sooner in the quorum suite, and transaction
+/// bugs need transactional clients.
+fn suite_for(mutant: Mutant) -> Suite {
     match mutant {
-        Mutant::VoteNotSynced | Mutant::HalfSnapshotKept => Scene::Quorum,
+        Mutant::VoteNotSynced | Mutant::HalfSnapshotKept => Suite::Quorum,
         Mutant::TransactionTimeoutIgnored
         | Mutant::MarkersTriedOnce
         | Mutant::MarkersBeforeDecision
@@ -479,13 +499,13 @@ fn scene_of(mutant: Mutant) -> Scene {
         | Mutant::AbortedInOneSegment
         | Mutant::PendingOffsetsIgnored
         | Mutant::PendingOffsetsForgotten
-        | Mutant::AbortedRecordsCompacted => Scene::Transactions,
+        | Mutant::AbortedRecordsCompacted => Suite::Transactions,
         Mutant::UnknownTopicDeleted
         | Mutant::BootstrapIdOmitted
         | Mutant::LastLeaderElected
         | Mutant::FixedRaftTimeouts
         | Mutant::StaleLeaderOutOfRange
-        | Mutant::RolledBackMoveDeleted => Scene::Accidents,
-        _ => Scene::Cluster,
+        | Mutant::RolledBackMoveDeleted => Suite::Accidents,
+        _ => Suite::Cluster,
     }
 }

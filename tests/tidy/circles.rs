@@ -1,80 +1,82 @@
-//! A rule about circles: files that need one another can only be read and changed together, so a few at most do.
+//! Limits the size of dependency cycles between files, because files in a cycle must be read and changed together.
 //!
-//! A file needs another one when it names something that is defined there, whoever passes it on: a re-export does not
-//! hide a need. Test code may need what it likes.
+//! A file depends on another if it refers to an item defined there, even through a re-export. Test code is exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Report;
-use super::law::CIRCLE_FILES_MAX;
-use super::paths::{Named, Place, module_of};
+use super::law::MAX_CYCLE_FILES;
+use super::paths::{PathKind, PathRef, module_path};
 use super::source::{Source, is_word};
 
-pub fn check(files: &[(Source<'_>, Vec<Named>)], report: &mut Report) {
+pub fn check(files: &[(Source<'_>, Vec<PathRef>)], report: &mut Report) {
     let modules = Modules::read(files);
-    let needs = modules.needs(files);
-    let reached: Vec<BTreeSet<usize>> = (0..files.len()).map(|file| reachable(&needs, file)).collect();
+    let dependencies = modules.dependencies(files);
+    let reached: Vec<BTreeSet<usize>> = (0..files.len()).map(|file| reachable(&dependencies, file)).collect();
     let mut seen = BTreeSet::new();
     for file in 0..files.len() {
-        let circle: Vec<usize> =
-            reached[file].iter().copied().filter(|other| reached[*other].contains(&file)).collect();
-        if circle.len() > CIRCLE_FILES_MAX && seen.insert(circle.clone()) {
-            let names: Vec<&str> = circle.iter().map(|file| files[*file].0.path).collect();
-            let what = format!("{} files need one another: {}", circle.len(), names.join(", "));
-            let fix = format!("move what they share below them: {CIRCLE_FILES_MAX} may");
-            report.add(names[0], 1, what, fix);
+        let cycle: Vec<usize> = reached[file].iter().copied().filter(|other| reached[*other].contains(&file)).collect();
+        if cycle.len() > MAX_CYCLE_FILES && seen.insert(cycle.clone()) {
+            let names: Vec<&str> = cycle.iter().map(|file| files[*file].0.path).collect();
+            let problem = format!("dependency cycle of {} files: {}", cycle.len(), names.join(", "));
+            let fix = format!(
+                "move the shared items into a separate file (a cycle may have at most {MAX_CYCLE_FILES} files)"
+            );
+            report.add(names[0], 1, problem, fix);
         }
     }
 }
 
-/// Every file that one leads to, itself only when it does.
-fn reachable(needs: &[BTreeSet<usize>], file: usize) -> BTreeSet<usize> {
+/// Returns all files reachable from `file`. The result includes `file` itself only if it is part of a cycle.
+fn reachable(dependencies: &[BTreeSet<usize>], file: usize) -> BTreeSet<usize> {
     let mut reached = BTreeSet::new();
-    let mut waiting = vec![file];
-    while let Some(next) = waiting.pop() {
-        waiting.extend(needs[next].iter().filter(|needed| reached.insert(**needed)));
+    let mut pending = vec![file];
+    while let Some(next) = pending.pop() {
+        pending.extend(dependencies[next].iter().filter(|dependency| reached.insert(**dependency)));
     }
     reached
 }
 
-/// The files of `src/` as modules: what each defines, and what it takes in from elsewhere.
+/// The modules of `src/`, with the names that each defines and the paths that each imports.
 struct Modules {
     files: BTreeMap<Vec<String>, usize>,
     defined: Vec<BTreeSet<String>>,
-    taken: Vec<Vec<Vec<String>>>,
+    imported: Vec<Vec<Vec<String>>>,
 }
 
 impl Modules {
-    fn read(files: &[(Source<'_>, Vec<Named>)]) -> Self {
+    fn read(files: &[(Source<'_>, Vec<PathRef>)]) -> Self {
         let is_module = |path: &str| path.starts_with("src/") && path != "src/main.rs";
-        let places = files.iter().enumerate().filter(|(_, (source, _))| is_module(source.path));
-        let taken = |paths: &[Named]| {
-            let imports = paths.iter().filter(|named| named.place != Place::Inline);
-            imports.map(|named| named.path.clone()).collect()
+        let module_files = files.iter().enumerate().filter(|(_, (source, _))| is_module(source.path));
+        let imported = |paths: &[PathRef]| {
+            let imports = paths.iter().filter(|path_ref| path_ref.kind != PathKind::Inline);
+            imports.map(|path_ref| path_ref.path.clone()).collect()
         };
         Self {
-            files: places.map(|(file, (source, _))| (module_of(source.path), file)).collect(),
-            defined: files.iter().map(|(source, _)| defined(source)).collect(),
-            taken: files.iter().map(|(_, paths)| taken(paths)).collect(),
+            files: module_files.map(|(file, (source, _))| (module_path(source.path), file)).collect(),
+            defined: files.iter().map(|(source, _)| defined_names(source)).collect(),
+            imported: files.iter().map(|(_, paths)| imported(paths)).collect(),
         }
     }
 
-    /// For each file, those in which something is defined that it names.
-    fn needs(&self, files: &[(Source<'_>, Vec<Named>)]) -> Vec<BTreeSet<usize>> {
-        let mut needs = vec![BTreeSet::new(); files.len()];
+    /// Returns, for each file, the files that define the items it refers to.
+    fn dependencies(&self, files: &[(Source<'_>, Vec<PathRef>)]) -> Vec<BTreeSet<usize>> {
+        let mut dependencies = vec![BTreeSet::new(); files.len()];
         for (module, file) in &self.files {
             let (source, paths) = &files[*file];
-            let counts = |named: &&Named| named.place != Place::PubUse && !source.is_test(source.line(named.token));
-            let homes = paths.iter().filter(counts).filter_map(|named| self.home(module, &named.path, 0));
-            needs[*file] = homes.filter(|home| home != file && !files[*home].0.is_test(1)).collect();
+            let is_dependency =
+                |path_ref: &&PathRef| path_ref.kind != PathKind::PubUse && !source.is_test(source.line(path_ref.token));
+            let targets =
+                paths.iter().filter(is_dependency).filter_map(|path_ref| self.defining_file(module, &path_ref.path, 0));
+            dependencies[*file] = targets.filter(|target| target != file && !files[*target].0.is_test(1)).collect();
         }
-        needs
+        dependencies
     }
 
-    /// The file in which the thing is defined that a path means in a module.
-    fn home(&self, module: &[String], path: &[String], steps: usize) -> Option<usize> {
-        const STEPS_MAX: usize = 12; // imports may name themselves through a glob
-        let (mut at, mut rest) = match path.split_first()? {
+    /// Resolves `path` from within `module`, and returns the file that defines the item.
+    fn defining_file(&self, module: &[String], path: &[String], steps: usize) -> Option<usize> {
+        const MAX_STEPS: usize = 12; // glob imports can form a loop
+        let (mut current, mut rest) = match path.split_first()? {
             (first, rest) if first == "crate" => (Vec::new(), rest),
             (first, _) if self.files.contains_key(&[module, std::slice::from_ref(first)].concat()) => {
                 (module.to_vec(), path)
@@ -82,36 +84,36 @@ impl Modules {
             _ => return None,
         };
         while let Some((name, deeper)) = rest.split_first() {
-            let inner = [at.as_slice(), std::slice::from_ref(name)].concat();
+            let inner = [current.as_slice(), std::slice::from_ref(name)].concat();
             if !self.files.contains_key(&inner) {
                 break;
             }
-            (at, rest) = (inner, deeper);
+            (current, rest) = (inner, deeper);
         }
-        let (name, file) = (rest.first()?, *self.files.get(&at)?);
-        if name == "*" || self.defined[file].contains(name) || steps == STEPS_MAX {
+        let (name, file) = (rest.first()?, *self.files.get(&current)?);
+        if name == "*" || self.defined[file].contains(name) || steps == MAX_STEPS {
             return Some(file);
         }
-        let passed_on = self.taken[file].iter().find_map(|taken| match taken.split_last()? {
-            (last, _) if last == name => self.home(&at, taken, steps + 1),
+        let reexported = self.imported[file].iter().find_map(|imported| match imported.split_last()? {
+            (last, _) if last == name => self.defining_file(&current, imported, steps + 1),
             (last, before) if last == "*" => {
-                let home = self.home(&at, &[before, std::slice::from_ref(name)].concat(), steps + 1)?;
-                self.defined[home].contains(name).then_some(home)
+                let target = self.defining_file(&current, &[before, std::slice::from_ref(name)].concat(), steps + 1)?;
+                self.defined[target].contains(name).then_some(target)
             }
             _ => None,
         });
-        Some(passed_on.unwrap_or(file))
+        Some(reexported.unwrap_or(file))
     }
 }
 
-/// The names that a file defines for others, which stand outside of all brackets.
-fn defined(source: &Source<'_>) -> BTreeSet<String> {
+/// Returns the names of the top-level items that a file defines.
+fn defined_names(source: &Source<'_>) -> BTreeSet<String> {
     const KINDS: &[&str] = &["struct", "enum", "trait", "fn", "type", "const", "static", "union", "macro_rules"];
     let mut names = BTreeSet::new();
     let mut token = 0;
     while token < source.len() {
         match source.word(token) {
-            "(" | "[" | "{" => token = source.close_of(token),
+            "(" | "[" | "{" => token = source.closing_bracket(token),
             kind if KINDS.contains(&kind) => {
                 let name = if source.word(token + 1) == "!" { token + 2 } else { token + 1 };
                 if is_word(source.word(name)) {

@@ -1,15 +1,15 @@
-//! The rules of this project as data: who may import whom, which words are banned where, how large things may grow.
+//! Settings for the tidy checks: allowed imports, banned paths and size limits.
 //!
-//! To change the law, change a line here and say why in the commit. To be excused from it, add an [`Excuse`] with its
+//! To change a rule, edit it here and explain why in the commit message. To exempt a path, add an [`Exemption`] with a
 //! reason.
 
-/// The modules of `src/`, from the lowest layer up. A module imports only modules that stand above it in this table.
+/// The modules of `src/`, lowest layer first. A module may import only modules listed before it.
 ///
-/// - `..5` stands for every module up to layer 5, `-host` takes one out of it.
-/// - `async`: may await and log; touches the world outside only through the seams of `base`.
-/// - `pure`: besides, no async, no IO, no clock, no randomness, no logging.
-/// - `core`: besides, no hash maps: the order in which they are walked would become behaviour.
-/// - `world`: the outside itself; the only module that opens files and sockets, starts threads, reads clocks and dice.
+/// In the last column, `..5` means every module up to layer 5, and `-host` excludes `host`. The module kinds are:
+/// - `async`: may await and log, but does I/O only through the traits in `base`.
+/// - `pure`: no async code, I/O, clocks, randomness or logging.
+/// - `core`: like `pure`, and also no hash maps, because their iteration order would affect behaviour.
+/// - `world`: the only module that may open files and sockets, start threads, and use real clocks and randomness.
 const MODULES: &str = "
     layer  module       nature  may import
     0      base         async
@@ -36,8 +36,8 @@ const MODULES: &str = "
     10     main         async   cli
 ";
 
-/// The outside world. A path that begins like one of these is for `host` alone.
-pub const OUTSIDE: &[&str] = &[
+/// Path prefixes that access the operating system. Only `host` may use them.
+pub const HOST_ONLY_PATHS: &[&str] = &[
     "std::env",
     "std::fs",
     "std::net",
@@ -59,8 +59,8 @@ pub const OUTSIDE: &[&str] = &[
     "rustix",
 ];
 
-/// What of it is only a value, and fine everywhere.
-pub const VALUES: &[&str] = &[
+/// Plain value types under [`HOST_ONLY_PATHS`] that every module may use.
+pub const ALLOWED_VALUE_TYPES: &[&str] = &[
     "std::net::AddrParseError",
     "std::net::IpAddr",
     "std::net::Ipv4Addr",
@@ -70,10 +70,10 @@ pub const VALUES: &[&str] = &[
     "std::net::SocketAddrV6",
 ];
 
-/// What a pure module may not name either.
-pub const IMPURE: &[&str] = &["openraft", "tokio", "tonic", "tracing"];
+/// Crates that pure modules must not use, in addition to [`HOST_ONLY_PATHS`].
+pub const IMPURE_CRATES: &[&str] = &["openraft", "tokio", "tonic", "tracing"];
 
-/// What a file begins with, by the end of its name; a line `#!` may come before it.
+/// The required header comment for each file name suffix. A `#!` line may precede the header.
 pub const HEADERS: &[(&str, &str)] = &[
     (".rs", "//! "),
     (".proto", "// "),
@@ -85,16 +85,16 @@ pub const HEADERS: &[(&str, &str)] = &[
     ("Dockerfile", "# "),
 ];
 
-/// Where lines have a limit.
-pub const NARROW: &[&str] = &[".rs", ".proto", ".wire", ".sh"];
+/// The file name suffixes to which the line width limit applies.
+pub const WIDTH_LIMITED: &[&str] = &[".rs", ".proto", ".wire", ".sh"];
 
-pub const FILE_LINES_MAX: usize = 800;
-pub const LINE_COLUMNS_MAX: usize = 120;
-/// How many files may need one another.
-pub const CIRCLE_FILES_MAX: usize = 3;
-pub const FILE_BYTES_MAX: usize = 256 * 1024;
+pub const MAX_FILE_LINES: usize = 800;
+pub const MAX_LINE_COLUMNS: usize = 120;
+/// The maximum number of files in a dependency cycle.
+pub const MAX_CYCLE_FILES: usize = 3;
+pub const MAX_FILE_BYTES: usize = 256 * 1024;
 
-/// What may stand at the top of the repository, besides dotfiles.
+/// The entries allowed at the top level of the repository, in addition to dotfiles.
 pub const TOP_LEVEL: &[&str] = &[
     "Cargo.toml",
     "Cargo.lock",
@@ -110,99 +110,104 @@ pub const TOP_LEVEL: &[&str] = &[
     "tests",
 ];
 
-/// Permission to use one banned word under one path, and why.
-pub struct Excuse {
-    /// A file, or a folder with a slash at its end.
+/// Permission to use one banned word under one path.
+pub struct Exemption {
+    /// A file, or a directory with a trailing slash.
     pub path: &'static str,
-    /// The word as the report names it.
+    /// The banned word, spelled as in the violation message.
     pub word: &'static str,
-    #[expect(dead_code, reason = "it is for the reader")]
-    pub why: &'static str,
+    #[expect(dead_code, reason = "the field only documents the exemption")]
+    pub reason: &'static str,
 }
 
-const EXCUSES: &[Excuse] = &[
-    Excuse { path: "tests/sim/", word: "sleep(", why: "simulated time: the clock is paused, and moves by events" },
-    Excuse { path: "tests/it/process.rs", word: "sleep(", why: "the pause between two looks at a condition" },
-    Excuse { path: "tests/it/clients/load.rs", word: "sleep(", why: "a producer's pace; librdkafka's poll would spin" },
-    Excuse { path: "tests/it/quorum.rs", word: "sleep(", why: "the fault itself: a thread that stands still" },
-    Excuse { path: "src/log/model.rs", word: "std::env", why: "a test: DOHLE_SEED replays one seed" },
+const EXEMPTIONS: &[Exemption] = &[
+    Exemption { path: "tests/sim/", word: "sleep(", reason: "the clock is simulated, so sleeping takes no real time" },
+    Exemption { path: "tests/it/process.rs", word: "sleep(", reason: "the interval between polls of a condition" },
+    Exemption {
+        path: "tests/it/clients/load.rs",
+        word: "sleep(",
+        reason: "paces a producer; librdkafka's poll would spin",
+    },
+    Exemption { path: "tests/it/quorum.rs", word: "sleep(", reason: "the injected fault is a stalled thread" },
+    Exemption { path: "src/log/model.rs", word: "std::env", reason: "test code; DOHLE_SEED replays one seed" },
 ];
 
-/// What a module may touch.
+/// The restrictions that apply to a module; see [`MODULES`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Nature {
+pub enum ModuleKind {
     Async,
     Pure,
     Core,
     World,
 }
 
-/// A folder of `src/`.
+/// A top-level module of `src/`.
 pub struct Module {
     pub name: &'static str,
     pub layer: usize,
-    pub nature: Nature,
+    pub kind: ModuleKind,
     pub imports: Vec<&'static str>,
 }
 
-/// All that can be changed about the rules without changing their code.
-pub struct Law {
+/// The configurable part of the tidy checks.
+pub struct Rules {
     pub modules: Vec<Module>,
-    pub excuses: &'static [Excuse],
+    pub exemptions: &'static [Exemption],
 }
 
-impl Law {
-    pub fn of_the_project() -> Self {
+impl Rules {
+    pub fn for_project() -> Self {
         let mut modules: Vec<Module> = Vec::new();
         for line in MODULES.trim().lines().skip(1) {
-            modules.push(module(line, &modules));
+            modules.push(parse_module(line, &modules));
         }
-        Self { modules, excuses: EXCUSES }
+        Self { modules, exemptions: EXEMPTIONS }
     }
 
     pub fn module(&self, name: &str) -> Option<&Module> {
         self.modules.iter().find(|module| module.name == name)
     }
 
-    pub fn excuses(&self, path: &str, word: &str) -> bool {
-        let is_meant = |excuse: &Excuse| {
-            excuse.word == word && (excuse.path == path || excuse.path.ends_with('/') && path.starts_with(excuse.path))
+    pub fn is_exempt(&self, path: &str, word: &str) -> bool {
+        let applies = |exemption: &Exemption| {
+            exemption.word == word
+                && (exemption.path == path || exemption.path.ends_with('/') && path.starts_with(exemption.path))
         };
-        self.excuses.iter().any(is_meant)
+        self.exemptions.iter().any(applies)
     }
 }
 
-/// Reads a line of the table; `above` is what stands over it.
-fn module(line: &'static str, above: &[Module]) -> Module {
+/// Parses one row of [`MODULES`]. `earlier` holds the preceding rows.
+fn parse_module(line: &'static str, earlier: &[Module]) -> Module {
     let mut words = line.split_whitespace();
-    let mut next = || words.next().unwrap_or_else(|| panic!("a module needs a layer, a name and a nature: {line}"));
-    let (layer, name, nature) = (next(), next(), next());
+    let mut next = || words.next().unwrap_or_else(|| panic!("a MODULES row needs a layer, a name and a kind: {line}"));
+    let (layer, name, kind) = (next(), next(), next());
     let mut imports = Vec::new();
     for word in words {
         if let Some(top) = word.strip_prefix("..") {
-            let top: usize = top.parse().expect("`..` is followed by a layer");
-            imports.extend(above.iter().filter(|module| module.layer <= top).map(|module| module.name));
-        } else if let Some(not) = word.strip_prefix('-') {
-            imports.retain(|name| *name != not);
+            let top: usize = top.parse().expect("`..` must be followed by a layer number");
+            imports.extend(earlier.iter().filter(|module| module.layer <= top).map(|module| module.name));
+        } else if let Some(excluded) = word.strip_prefix('-') {
+            imports.retain(|name| *name != excluded);
         } else {
             imports.push(word);
         }
     }
     for import in &imports {
         assert!(
-            above.iter().any(|module| module.name == *import),
-            "{name} may only import modules above it, not {import}"
+            earlier.iter().any(|module| module.name == *import),
+            "{name} may import only modules listed before it, not {import}"
         );
     }
-    Module { name, layer: layer.parse().expect("a layer is a number"), nature: nature_of(nature), imports }
+    Module { name, layer: layer.parse().expect("the layer must be a number"), kind: parse_kind(kind), imports }
 }
 
-fn nature_of(word: &str) -> Nature {
+fn parse_kind(word: &str) -> ModuleKind {
     match word {
-        "async" => Nature::Async,
-        "pure" => Nature::Pure,
-        "core" => Nature::Core,
-        "world" => Nature::World,
-        _ => panic!("{word} is no nature of a module"),
+        "async" => ModuleKind::Async,
+        "pure" => ModuleKind::Pure,
+        "core" => ModuleKind::Core,
+        "world" => ModuleKind::World,
+        _ => panic!("unknown module kind {word}"),
     }
 }

@@ -1,104 +1,106 @@
-//! Rules about modules: who imports whom, which modules are pure, and that only one touches the world outside.
+//! Checks the module layering: imports follow the layer table, pure modules stay pure, and only `host` does real I/O.
 
 use super::Report;
-use super::law::{IMPURE, Law, Module, Nature, OUTSIDE, VALUES};
-use super::paths::Named;
+use super::law::{ALLOWED_VALUE_TYPES, HOST_ONLY_PATHS, IMPURE_CRATES, Module, ModuleKind, Rules};
+use super::paths::PathRef;
 use super::source::Source;
 
-pub fn check(source: &Source<'_>, paths: &[Named], law: &Law, report: &mut Report) {
+pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut Report) {
     check_super(source, paths, report);
     let Some(name) = module_name(source.path) else { return };
-    let Some(module) = law.module(name) else {
+    let Some(module) = rules.module(name) else {
         report.add(
             source.path,
             1,
-            format!("module `{name}` is not in the law"),
+            format!("module `{name}` is missing from the layer table"),
             "add it to MODULES in tests/tidy/law.rs",
         );
         return;
     };
-    for named in paths {
-        check_import(source, named, module, law, report);
-        check_outside(source, named, module, law, report);
+    for path_ref in paths {
+        check_import(source, path_ref, module, rules, report);
+        check_host_only(source, path_ref, module, rules, report);
     }
-    check_words(source, module, law, report);
+    check_words(source, module, rules, report);
 }
 
-/// The module a file stands in: `src/log/index.rs` in `log`. The crate's root is the map of the project and in no
-/// module.
+/// Returns the top-level module of a file, such as `log` for `src/log/index.rs`. The crate root belongs to none.
 fn module_name(path: &str) -> Option<&str> {
     let inside = path.strip_prefix("src/")?;
     let first = inside.split('/').next()?;
     Some(first.trim_end_matches(".rs")).filter(|name| *name != "lib")
 }
 
-fn check_super(source: &Source<'_>, paths: &[Named], report: &mut Report) {
-    for named in paths.iter().filter(|named| named.written.windows(2).any(|two| two == ["super", "super"])) {
-        let line = source.line(named.token);
-        report.add(source.path, line, "`super::super` hides which module is meant", "write `crate::<module>::…`");
+fn check_super(source: &Source<'_>, paths: &[PathRef], report: &mut Report) {
+    for path_ref in paths.iter().filter(|path_ref| path_ref.written.windows(2).any(|pair| pair == ["super", "super"])) {
+        let line = source.line(path_ref.token);
+        report.add(source.path, line, "`super::super` obscures which module is imported", "write `crate::<module>::…`");
     }
 }
 
-fn check_import(source: &Source<'_>, named: &Named, module: &Module, law: &Law, report: &mut Report) {
-    if named.path[0] != "crate" {
+fn check_import(source: &Source<'_>, path_ref: &PathRef, module: &Module, rules: &Rules, report: &mut Report) {
+    if path_ref.path[0] != "crate" {
         return;
     }
-    let line = source.line(named.token);
-    let imported = named.path.get(1).map_or("", String::as_str);
-    if law.module(imported).is_none() {
-        let what = format!("`crate::{imported}` is no module of the law");
-        report.add(source.path, line, what, "name the module: `crate::<module>::…`");
+    let line = source.line(path_ref.token);
+    let imported = path_ref.path.get(1).map_or("", String::as_str);
+    if rules.module(imported).is_none() {
+        let problem = format!("`crate::{imported}` is not a module in the layer table");
+        report.add(source.path, line, problem, "import through a listed module: `crate::<module>::…`");
     } else if imported != module.name && !module.imports.contains(&imported) {
-        let what = format!("{} may not import {imported}", module.name);
+        let problem = format!("{} may not import {imported}", module.name);
         let fix = match module.imports.is_empty() {
-            true => "it may import nothing".to_owned(),
-            false => format!("it may import {}; see MODULES in tests/tidy/law.rs", module.imports.join(", ")),
+            true => "this module may not import any other module".to_owned(),
+            false => format!("the allowed imports are {}; see MODULES in tests/tidy/law.rs", module.imports.join(", ")),
         };
-        report.add(source.path, line, what, fix);
+        report.add(source.path, line, problem, fix);
     }
 }
 
-/// Test code may read its scripts and start its threads.
-fn check_outside(source: &Source<'_>, named: &Named, module: &Module, law: &Law, report: &mut Report) {
-    let line = source.line(named.token);
-    if module.nature == Nature::World || source.is_test(line) || VALUES.iter().any(|value| begins(&named.path, value)) {
+/// Reports I/O outside `host` and impure crates in pure modules. Test code is exempt.
+fn check_host_only(source: &Source<'_>, path_ref: &PathRef, module: &Module, rules: &Rules, report: &mut Report) {
+    let line = source.line(path_ref.token);
+    if module.kind == ModuleKind::World
+        || source.is_test(line)
+        || ALLOWED_VALUE_TYPES.iter().any(|value| has_prefix(&path_ref.path, value))
+    {
         return;
     }
-    let is_pure = module.nature != Nature::Async;
-    let impure = IMPURE.iter().filter(|_| is_pure);
-    let is_banned = |banned: &&&str| begins(&named.path, banned) && !law.excuses(source.path, banned);
-    match OUTSIDE.iter().chain(impure).find(is_banned) {
+    let is_pure = module.kind != ModuleKind::Async;
+    let impure = IMPURE_CRATES.iter().filter(|_| is_pure);
+    let is_banned = |banned: &&&str| has_prefix(&path_ref.path, banned) && !rules.is_exempt(source.path, banned);
+    match HOST_ONLY_PATHS.iter().chain(impure).find(is_banned) {
         Some(banned) if is_pure => report.add(source.path, line, format!("`{banned}` in a pure module"), PURE_FIX),
-        Some(banned) => report.add(source.path, line, format!("`{banned}` outside of host"), SEAM_FIX),
+        Some(banned) => report.add(source.path, line, format!("`{banned}` is used outside of `host`"), IO_FIX),
         None => {}
     }
 }
 
-const PURE_FIX: &str = "let the body do it and pass in what came out";
-const ORDER_FIX: &str = "use a BTreeMap or BTreeSet: order is behaviour";
-const SEAM_FIX: &str = "use a seam of `crate::base`";
+const PURE_FIX: &str = "do this in the caller and pass in the result";
+const ORDER_FIX: &str = "use a BTreeMap or BTreeSet, whose iteration order is deterministic";
+const IO_FIX: &str = "use one of the traits in `crate::base`";
 
-/// What makes a pure module impure without a path.
-fn check_words(source: &Source<'_>, module: &Module, law: &Law, report: &mut Report) {
+/// Reports `async` and `.await` in pure modules, and also hash maps in `core` modules.
+fn check_words(source: &Source<'_>, module: &Module, rules: &Rules, report: &mut Report) {
     const ASYNC: &[(&str, &str)] = &[("async", PURE_FIX), (". await", PURE_FIX)];
     const UNORDERED: &[(&str, &str)] = &[("HashMap", ORDER_FIX), ("HashSet", ORDER_FIX)];
-    let (words, maps): (&[_], &[_]) = match module.nature {
-        Nature::Async | Nature::World => (&[], &[]),
-        Nature::Pure => (ASYNC, &[]),
-        Nature::Core => (ASYNC, UNORDERED),
+    let (words, maps): (&[_], &[_]) = match module.kind {
+        ModuleKind::Async | ModuleKind::World => (&[], &[]),
+        ModuleKind::Pure => (ASYNC, &[]),
+        ModuleKind::Core => (ASYNC, UNORDERED),
     };
     for (pattern, fix) in words.iter().chain(maps) {
         let word = pattern.replace(' ', "");
         for line in source.find(pattern).into_iter().map(|token| source.line(token)) {
-            if !source.is_test(line) && !law.excuses(source.path, &word) {
+            if !source.is_test(line) && !rules.is_exempt(source.path, &word) {
                 report.add(source.path, line, format!("`{word}` in a pure module"), *fix);
             }
         }
     }
 }
 
-/// Whether a path leads into what is banned; a glob leads everywhere below it.
-fn begins(path: &[String], banned: &str) -> bool {
+/// Returns whether `path` starts with `banned`. A glob matches everything below it.
+fn has_prefix(path: &[String], banned: &str) -> bool {
     let mut path = path.iter();
     for part in banned.split("::") {
         match path.next().map(String::as_str) {

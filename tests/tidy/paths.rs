@@ -1,70 +1,70 @@
-//! Every path a file names, resolved as far as the file itself tells: nested `use`, aliases, `self` and `super`.
+//! Extracts the Rust paths that a file uses, resolving nested `use` trees, aliases, `self` and `super`.
 //!
-//! `use std::{fs as files, thread};` names `std::fs` and `std::thread`; `files::read` further down names
-//! `std::fs::read`. In `src/log/mod.rs`, `super::base::ids` names `crate::base::ids`.
+//! For example, `use std::{fs as files, thread};` yields `std::fs` and `std::thread`, and a later `files::read` yields
+//! `std::fs::read`. In `src/log/mod.rs`, `super::base::ids` yields `crate::base::ids`.
 //!
-//! Absent on purpose: names that come through a glob (the rules look at the glob itself), an import made out of another
-//! import, paths inside strings (`#[serde(default = "…")]`).
+//! The following are not resolved: names imported by a glob (the checks examine the glob itself), imports that build on
+//! another import, and paths inside strings (`#[serde(default = "…")]`).
 
 use std::ops::Range;
 
 use super::source::{Source, is_word};
 
-/// A path at a place.
-pub struct Named {
+/// One occurrence of a path in a file.
+pub struct PathRef {
     pub token: usize,
-    /// As written, with nested braces unfolded.
+    /// The path as written, with nested braces expanded.
     pub written: Vec<String>,
-    /// With `crate`, an external crate or an unknown name in front.
+    /// The resolved path, which starts with `crate`, an external crate or an unknown name.
     pub path: Vec<String>,
-    pub place: Place,
+    pub kind: PathKind,
 }
 
-/// Where a path stands.
+/// The syntactic context in which a path occurs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum PathKind {
     Inline,
     Use,
-    /// It passes on what it names.
+    /// A re-export.
     PubUse,
 }
 
-/// What a `use` brings into its block.
+/// A name that a `use` declaration brings into scope.
 struct Import {
     token: usize,
     path: Vec<String>,
     name: String,
-    place: Place,
+    kind: PathKind,
     scope: Range<usize>,
 }
 
-pub fn paths(source: &Source<'_>) -> Vec<Named> {
-    let (imports, inline) = read(source);
-    let home = module_of(source.path);
+pub fn extract(source: &Source<'_>) -> Vec<PathRef> {
+    let (imports, inline) = scan(source);
+    let file_module = module_path(source.path);
     let modules = source.inline_modules();
     let absolute = |token: usize, path: &[String]| {
         let inner = modules.iter().filter(|(_, tokens)| tokens.contains(&token)).map(|(name, _)| name.to_string());
-        absolute(path, home.iter().cloned().chain(inner).collect())
+        to_absolute(path, file_module.iter().cloned().chain(inner).collect())
     };
 
-    let mut named = Vec::new();
+    let mut path_refs = Vec::new();
     for import in &imports {
         let path = absolute(import.token, &import.path);
-        named.push(Named { token: import.token, written: import.path.clone(), path, place: import.place });
+        path_refs.push(PathRef { token: import.token, written: import.path.clone(), path, kind: import.kind });
     }
     for (token, written) in inline {
-        let reaches = |import: &&Import| import.name == written[0] && import.scope.contains(&token);
-        let path = match imports.iter().filter(reaches).max_by_key(|import| import.scope.start) {
+        let is_in_scope = |import: &&Import| import.name == written[0] && import.scope.contains(&token);
+        let path = match imports.iter().filter(is_in_scope).max_by_key(|import| import.scope.start) {
             Some(import) => [absolute(import.token, &import.path), written[1..].to_vec()].concat(),
             None => absolute(token, &written),
         };
-        named.push(Named { token, written, path, place: Place::Inline });
+        path_refs.push(PathRef { token, written, path, kind: PathKind::Inline });
     }
-    named
+    path_refs
 }
 
-/// Reads a file once: what is imported, and the paths that stand elsewhere.
-fn read(source: &Source<'_>) -> (Vec<Import>, Vec<(usize, Vec<String>)>) {
+/// Returns the file's imports, and the paths that occur outside `use` declarations.
+fn scan(source: &Source<'_>) -> (Vec<Import>, Vec<(usize, Vec<String>)>) {
     let mut imports = Vec::new();
     let mut inline = Vec::new();
     let mut open_braces = Vec::new();
@@ -72,10 +72,10 @@ fn read(source: &Source<'_>) -> (Vec<Import>, Vec<(usize, Vec<String>)>) {
     while token < source.len() {
         match source.word(token) {
             "use" if source.word(token + 1) != "<" => {
-                let scope = open_braces.last().map_or(0..source.len(), |open| *open..source.close_of(*open));
-                let is_passed_on = token > 0 && matches!(source.word(token - 1), "pub" | ")");
-                let place = if is_passed_on { Place::PubUse } else { Place::Use };
-                token = read_use(source, token + 1, Vec::new(), (place, &scope), &mut imports);
+                let scope = open_braces.last().map_or(0..source.len(), |open| *open..source.closing_bracket(*open));
+                let is_reexport = token > 0 && matches!(source.word(token - 1), "pub" | ")");
+                let kind = if is_reexport { PathKind::PubUse } else { PathKind::Use };
+                token = read_use(source, token + 1, Vec::new(), (kind, &scope), &mut imports);
                 continue;
             }
             "{" => open_braces.push(token),
@@ -94,7 +94,7 @@ fn read(source: &Source<'_>) -> (Vec<Import>, Vec<(usize, Vec<String>)>) {
     (imports, inline)
 }
 
-/// `a::b::c`, up to the last word.
+/// Reads a path such as `a::b::c` that starts at token `first`.
 fn read_path(source: &Source<'_>, first: usize) -> Vec<String> {
     let mut path = vec![source.word(first).to_owned()];
     let mut token = first + 1;
@@ -105,12 +105,12 @@ fn read_path(source: &Source<'_>, first: usize) -> Vec<String> {
     path
 }
 
-/// One branch of a `use`; returns the token after it.
+/// Reads one branch of a `use` tree, and returns the token that follows it.
 fn read_use(
     source: &Source<'_>,
     mut token: usize,
     mut path: Vec<String>,
-    (place, scope): (Place, &Range<usize>),
+    (kind, scope): (PathKind, &Range<usize>),
     imports: &mut Vec<Import>,
 ) -> usize {
     let first = token;
@@ -118,9 +118,9 @@ fn read_use(
     loop {
         match source.word(token) {
             "{" => {
-                let close = source.close_of(token);
+                let close = source.closing_bracket(token);
                 while token < close && matches!(source.word(token), "{" | ",") {
-                    token = read_use(source, token + 1, path.clone(), (place, scope), imports);
+                    token = read_use(source, token + 1, path.clone(), (kind, scope), imports);
                 }
                 return close + 1;
             }
@@ -140,19 +140,19 @@ fn read_use(
         path.pop();
     }
     if let Some(name) = alias.or_else(|| path.last().cloned()).filter(|_| token > first) {
-        imports.push(Import { token: first, path, name, place, scope: scope.clone() });
+        imports.push(Import { token: first, path, name, kind, scope: scope.clone() });
     }
     token
 }
 
-/// The module a file of `src/` is: `src/log/mod.rs` is `log`, `src/log/index.rs` is `log::index`.
-pub fn module_of(path: &str) -> Vec<String> {
+/// Returns a file's module path: `log` for `src/log/mod.rs`, and `log::index` for `src/log/index.rs`.
+pub fn module_path(path: &str) -> Vec<String> {
     let module = path.trim_start_matches("src/").trim_end_matches(".rs");
     module.split('/').filter(|part| !matches!(*part, "mod" | "lib" | "main")).map(str::to_owned).collect()
 }
 
-/// A path as the crate's root would write it, seen from `module`.
-fn absolute(path: &[String], mut module: Vec<String>) -> Vec<String> {
+/// Converts a path written in `module` to an absolute path.
+fn to_absolute(path: &[String], mut module: Vec<String>) -> Vec<String> {
     let mut rest = path;
     match path[0].as_str() {
         "dohle" => return [vec!["crate".to_owned()], path[1..].to_vec()].concat(),
@@ -168,52 +168,51 @@ fn absolute(path: &[String], mut module: Vec<String>) -> Vec<String> {
     [vec!["crate".to_owned()], module, rest.to_vec()].concat()
 }
 
-/// What is found where, shown on small files.
 mod tests {
     use super::*;
 
-    fn found(path: &str, text: &str) -> Vec<String> {
-        paths(&Source::read(path, text)).iter().map(|named| named.path.join("::")).collect()
+    fn resolved(path: &str, text: &str) -> Vec<String> {
+        extract(&Source::read(path, text)).iter().map(|path_ref| path_ref.path.join("::")).collect()
     }
 
     #[test]
-    fn nested_braces_are_unfolded() {
+    fn expands_nested_use_trees() {
         let text = "pub use crate::{base::{self, ids::{A, B as C},}, wire::*};";
         let all = ["crate::base", "crate::base::ids::A", "crate::base::ids::B", "crate::wire::*"];
-        assert_eq!(found("src/log/index.rs", text), all);
+        assert_eq!(resolved("src/log/index.rs", text), all);
     }
 
     #[test]
-    fn paths_inside_code_are_found() {
+    fn finds_paths_in_code() {
         let text =
             "pub(in crate::log) fn f<T: crate::base::A>(x: ::tokio::B) { $crate::wire::c::<crate::d::E>(); x.e() }";
         let all = ["crate::log", "crate::base::A", "tokio::B", "crate::wire::c", "crate::d::E"];
-        assert_eq!(found("src/log/index.rs", text), all);
+        assert_eq!(resolved("src/log/index.rs", text), all);
     }
 
     #[test]
-    fn what_was_imported_is_followed() {
+    fn resolves_imported_names() {
         let text = "use std::fs as files; use tokio::task::{self}; fn f() { files::read(); task::spawn(); own::g() }";
         let all = ["std::fs", "tokio::task", "std::fs::read", "tokio::task::spawn", "own::g"];
-        assert_eq!(found("src/log/index.rs", text), all);
+        assert_eq!(resolved("src/log/index.rs", text), all);
     }
 
     #[test]
-    fn the_nearest_import_counts() {
+    fn innermost_import_wins() {
         let text = "use std::time::Instant; mod tests { use tokio::time::Instant; fn f() { Instant::now() } }
                     fn g() { Instant::now() }";
         let all =
             ["std::time::Instant", "tokio::time::Instant", "tokio::time::Instant::now", "std::time::Instant::now"];
-        assert_eq!(found("src/log/index.rs", text), all);
+        assert_eq!(resolved("src/log/index.rs", text), all);
     }
 
     #[test]
-    fn relative_paths_are_seen_from_the_root() {
-        assert_eq!(found("src/log/index.rs", "use super::reader::A; use self::b::B;"), {
+    fn makes_relative_paths_absolute() {
+        assert_eq!(resolved("src/log/index.rs", "use super::reader::A; use self::b::B;"), {
             ["crate::log::reader::A", "crate::log::index::b::B"]
         });
-        assert_eq!(found("src/log/mod.rs", "use super::wire::A;"), ["crate::wire::A"]);
-        assert_eq!(found("src/log/mod.rs", "mod tests { use super::*; }"), ["crate::log::*"]);
-        assert_eq!(found("src/main.rs", "use dohle::cli;"), ["crate::cli"]);
+        assert_eq!(resolved("src/log/mod.rs", "use super::wire::A;"), ["crate::wire::A"]);
+        assert_eq!(resolved("src/log/mod.rs", "mod tests { use super::*; }"), ["crate::log::*"]);
+        assert_eq!(resolved("src/main.rs", "use dohle::cli;"), ["crate::cli"]);
     }
 }

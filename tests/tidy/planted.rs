@@ -1,40 +1,47 @@
-//! Shows that every rule bites: a violation is planted into a small project, and exactly its line must be reported.
+//! Tests each tidy rule by planting a violation in a small project and checking that exactly that line is reported.
 //!
-//! In a planted file the lines that break the law end with `//~`. Without those lines the same file must be tidy.
+//! Lines that violate a rule end with `//~`. The same file must pass all checks once those lines are removed.
 
-use super::law::{Excuse, FILE_LINES_MAX, LINE_COLUMNS_MAX, Law};
+use super::law::{Exemption, MAX_FILE_LINES, MAX_LINE_COLUMNS, Rules};
 use super::{Tree, check};
 
-/// Breaks the law exactly where it says so.
-fn planted(path: &str, body: &str) {
+/// Asserts that exactly the lines marked with `//~` are reported, and that the file is tidy without them.
+fn assert_marked_lines(path: &str, body: &str) {
     let text = format!("//! A file.{body}");
     let marked: Vec<usize> =
         text.lines().enumerate().filter(|(_, line)| line.ends_with("//~")).map(|(index, _)| index + 1).collect();
-    assert!(!marked.is_empty(), "nothing is planted in {path}");
-    assert_eq!(lines(path, &text), marked, "reported and planted lines of {path}");
+    assert!(!marked.is_empty(), "no line of {path} is marked as a violation");
+    assert_eq!(reported_lines(path, &text), marked, "the reported lines of {path} differ from the marked lines");
 
-    let twin: String = text.lines().filter(|line| !line.ends_with("//~")).map(|line| format!("{line}\n")).collect();
-    clean(path, &twin);
+    let unmarked: String = text.lines().filter(|line| !line.ends_with("//~")).map(|line| format!("{line}\n")).collect();
+    assert_tidy(path, &unmarked);
 }
 
-fn clean(path: &str, text: &str) {
-    assert_eq!(report(&project(path, text), &Law::of_the_project()), [] as [String; 0], "{path} is tidy");
+fn assert_tidy(path: &str, text: &str) {
+    assert_eq!(
+        report(&project(path, text), &Rules::for_project()),
+        [] as [String; 0],
+        "{path} should have no violations"
+    );
 }
 
-/// The lines reported when a file stands in an otherwise tidy project.
-fn lines(path: &str, text: &str) -> Vec<usize> {
-    let violations = check(&project(path, text), &Law::of_the_project());
-    assert!(violations.iter().all(|violation| violation.path == path), "only {path} is untidy: {violations:?}");
+/// Returns the line numbers that are reported for a file in an otherwise tidy project.
+fn reported_lines(path: &str, text: &str) -> Vec<usize> {
+    let violations = check(&project(path, text), &Rules::for_project());
+    assert!(
+        violations.iter().all(|violation| violation.path == path),
+        "only {path} should have violations: {violations:?}"
+    );
     let mut lines: Vec<usize> = violations.iter().map(|violation| violation.line).collect();
     lines.dedup();
     lines
 }
 
-fn report(tree: &Tree, law: &Law) -> Vec<String> {
-    check(tree, law).iter().map(ToString::to_string).collect()
+fn report(tree: &Tree, rules: &Rules) -> Vec<String> {
+    check(tree, rules).iter().map(ToString::to_string).collect()
 }
 
-/// A project with one file of interest, in which everything around it is tidy.
+/// Builds a project that contains the given file and is otherwise tidy.
 fn project(path: &str, text: &str) -> Tree {
     let mut tree = Tree::default();
     let mut add = |path: &str, text: &str| tree.0.insert(path.to_owned(), text.as_bytes().to_vec());
@@ -42,10 +49,10 @@ fn project(path: &str, text: &str) -> Tree {
     match parts.as_slice() {
         ["src", module, .., _] => {
             add("src/lib.rs", &format!("//! The map.\nmod {module};\n"));
-            for (place, inner) in parts.iter().enumerate().skip(2) {
-                let folder = parts[..place].join("/");
+            for (depth, inner) in parts.iter().enumerate().skip(2) {
+                let dir = parts[..depth].join("/");
                 let module = format!("//! A module.\nmod {};\n", inner.trim_end_matches(".rs"));
-                add(&format!("{folder}/mod.rs"), &module);
+                add(&format!("{dir}/mod.rs"), &module);
             }
         }
         ["tests", "it", file] => {
@@ -59,8 +66,8 @@ fn project(path: &str, text: &str) -> Tree {
 }
 
 #[test]
-fn a_module_imports_what_it_may() {
-    planted(
+fn reports_forbidden_imports() {
+    assert_marked_lines(
         "src/log/index.rs",
         "
         use super::reader::Reader;
@@ -92,26 +99,26 @@ fn a_module_imports_what_it_may() {
 }
 
 #[test]
-fn a_folder_leads_out_of_its_module_by_one_super() {
+fn super_in_mod_rs_refers_to_the_crate_root() {
     let text = "//! A module.\nuse super::base::World;\nuse super::wire::Frame;\n";
-    assert_eq!(lines("src/log/mod.rs", text), [3]);
+    assert_eq!(reported_lines("src/log/mod.rs", text), [3]);
 }
 
 #[test]
-fn a_module_without_a_law_is_reported() {
-    assert_eq!(lines("src/cellar/mod.rs", "//! A file.\n"), [1]);
+fn reports_modules_missing_from_the_layer_table() {
+    assert_eq!(reported_lines("src/cellar/mod.rs", "//! A file.\n"), [1]);
 }
 
 #[test]
-fn only_the_command_line_builds_the_world() {
-    planted("src/node/roles.rs", "\nuse crate::host::World; //~\nuse crate::server::Door;\n");
-    planted("src/server/door.rs", "\nuse crate::client::Client; //~\nuse crate::broker::Broker;\n");
-    clean("src/cli/serve.rs", "//! A file.\nuse crate::host::World;\n");
+fn only_the_cli_may_import_host_and_client() {
+    assert_marked_lines("src/node/roles.rs", "\nuse crate::host::World; //~\nuse crate::server::Door;\n");
+    assert_marked_lines("src/server/door.rs", "\nuse crate::client::Client; //~\nuse crate::broker::Broker;\n");
+    assert_tidy("src/cli/serve.rs", "//! A file.\nuse crate::host::World;\n");
 }
 
 #[test]
-fn pure_modules_are_pure() {
-    planted(
+fn reports_impure_code_in_pure_modules() {
+    assert_marked_lines(
         "src/controller/topics.rs",
         "
         use std::collections::{BTreeMap, HashMap}; //~
@@ -129,12 +136,15 @@ fn pure_modules_are_pure() {
         mod tests { fn script() { std::fs::read(); } }
         ",
     );
-    planted("src/wire/frame.rs", "\nuse std::collections::HashMap;\nuse std::io::Read;\nuse std::fs::File; //~\n");
+    assert_marked_lines(
+        "src/wire/frame.rs",
+        "\nuse std::collections::HashMap;\nuse std::io::Read;\nuse std::fs::File; //~\n",
+    );
 }
 
 #[test]
-fn only_the_host_touches_the_outside() {
-    planted(
+fn reports_io_outside_host() {
+    assert_marked_lines(
         "src/broker/table.rs",
         "
         use std::net::SocketAddr;
@@ -151,35 +161,38 @@ fn only_the_host_touches_the_outside() {
         fn g() { ::getrandom::fill() } //~
         ",
     );
-    clean("src/host/disk.rs", "//! A file.\nuse std::fs;\nuse std::thread;\nfn a() { rustix::fs::fallocate() }\n");
+    assert_tidy(
+        "src/host/disk.rs",
+        "//! A file.\nuse std::fs;\nuse std::thread;\nfn a() { rustix::fs::fallocate() }\n",
+    );
 }
 
 #[test]
-fn a_file_says_what_it_is() {
-    assert_eq!(lines("src/wire/frame.rs", "use crate::base;\n//! Late.\n"), [1]);
-    assert_eq!(lines("src/wire/frame.rs", "//! \n"), [1]);
-    assert_eq!(lines("proto/raft.proto", "syntax = \"proto3\";\n"), [1]);
-    assert_eq!(lines("proto/kafka/fetch.wire", "api 1 Fetch\n"), [1]);
-    assert_eq!(lines("deploy/up.sh", "#!/bin/sh\nset -e\n"), [2]);
-    clean("proto/raft.proto", "// Raft.\nsyntax = \"proto3\";\n");
-    clean("proto/kafka/fetch.wire", "# Fetch.\napi 1 Fetch\n");
-    clean("deploy/up.sh", "#!/bin/sh\n# Starts three nodes.\nset -e\n");
+fn reports_missing_file_headers() {
+    assert_eq!(reported_lines("src/wire/frame.rs", "use crate::base;\n//! Late.\n"), [1]);
+    assert_eq!(reported_lines("src/wire/frame.rs", "//! \n"), [1]);
+    assert_eq!(reported_lines("proto/raft.proto", "syntax = \"proto3\";\n"), [1]);
+    assert_eq!(reported_lines("proto/kafka/fetch.wire", "api 1 Fetch\n"), [1]);
+    assert_eq!(reported_lines("deploy/up.sh", "#!/bin/sh\nset -e\n"), [2]);
+    assert_tidy("proto/raft.proto", "// Raft.\nsyntax = \"proto3\";\n");
+    assert_tidy("proto/kafka/fetch.wire", "# Fetch.\napi 1 Fetch\n");
+    assert_tidy("deploy/up.sh", "#!/bin/sh\n# Starts three nodes.\nset -e\n");
 }
 
 #[test]
-fn nothing_is_too_large() {
+fn reports_long_files_and_lines() {
     let file = |lines: usize| format!("//! A file.\n{}", "\n".repeat(lines - 1));
-    clean("src/wire/frame.rs", &file(FILE_LINES_MAX));
-    assert_eq!(lines("src/wire/frame.rs", &file(FILE_LINES_MAX + 1)), [1]);
+    assert_tidy("src/wire/frame.rs", &file(MAX_FILE_LINES));
+    assert_eq!(reported_lines("src/wire/frame.rs", &file(MAX_FILE_LINES + 1)), [1]);
 
     let line = |columns: usize| format!("//! A file.\n//{}\n", "ü".repeat(columns - 2));
-    clean("src/wire/frame.rs", &line(LINE_COLUMNS_MAX));
-    assert_eq!(lines("src/wire/frame.rs", &line(LINE_COLUMNS_MAX + 1)), [2]);
+    assert_tidy("src/wire/frame.rs", &line(MAX_LINE_COLUMNS));
+    assert_eq!(reported_lines("src/wire/frame.rs", &line(MAX_LINE_COLUMNS + 1)), [2]);
 }
 
 #[test]
-fn finished_code_has_no_marks_of_work() {
-    planted(
+fn reports_unfinished_work_markers() {
+    assert_marked_lines(
         "src/log/index.rs",
         "
         // FIXME //~
@@ -192,8 +205,8 @@ fn finished_code_has_no_marks_of_work() {
 }
 
 #[test]
-fn queues_have_bounds() {
-    planted(
+fn reports_unbounded_queues() {
+    assert_marked_lines(
         "src/log/index.rs",
         "
         use std::ops::Bound::Unbounded;
@@ -203,12 +216,12 @@ fn queues_have_bounds() {
         fn b() { mpsc::sync_channel(1) } // nothing is unbounded here
         ",
     );
-    planted("tests/it/topics.rs", "\nuse futures::channel::mpsc::unbounded; //~\nfn a() {}\n");
+    assert_marked_lines("tests/it/topics.rs", "\nuse futures::channel::mpsc::unbounded; //~\nfn a() {}\n");
 }
 
 #[test]
-fn tests_run_and_do_not_sleep() {
-    planted(
+fn reports_ignore_should_panic_and_sleep_in_tests() {
+    assert_marked_lines(
         "tests/it/topics.rs",
         "
         #[ignore = \"slow\"] //~
@@ -217,63 +230,64 @@ fn tests_run_and_do_not_sleep() {
         async fn c() { tokio::time::sleep(d).await } //~
         ",
     );
-    clean("src/log/index.rs", "//! A file.\nasync fn a() { tokio::time::sleep(b).await }\n");
+    assert_tidy("src/log/index.rs", "//! A file.\nasync fn a() { tokio::time::sleep(b).await }\n");
 }
 
 #[test]
-fn an_excuse_counts_where_it_is_given() {
-    const EXCUSES: &[Excuse] = &[Excuse { path: "tests/it/", word: "sleep(", why: "the rule's own test" }];
-    let law = Law { excuses: EXCUSES, ..Law::of_the_project() };
+fn exemption_applies_only_to_its_path() {
+    const EXEMPTIONS: &[Exemption] =
+        &[Exemption { path: "tests/it/", word: "sleep(", reason: "tests the exemption mechanism" }];
+    let rules = Rules { exemptions: EXEMPTIONS, ..Rules::for_project() };
     let text = "//! A file.\nfn a() { sleep(b) }\n";
-    assert_eq!(report(&project("tests/it/topics.rs", text), &law), [] as [&str; 0]);
+    assert_eq!(report(&project("tests/it/topics.rs", text), &rules), [] as [&str; 0]);
     let elsewhere = "//! A file.\n#[cfg(test)]\nfn a() { sleep(b) }\n";
-    assert_eq!(report(&project("src/log/index.rs", elsewhere), &law).len(), 1);
+    assert_eq!(report(&project("src/log/index.rs", elsewhere), &rules).len(), 1);
 }
 
 #[test]
-fn every_file_is_compiled() {
+fn reports_files_that_are_not_compiled() {
     let mut tree =
         project("src/log/index.rs", "//! A file.\nmod inner { mod deep; }\n#[path = \"odd.rs\"]\nmod even;\n");
     for path in ["src/log/index/inner/deep.rs", "src/log/odd.rs", "src/log/lost.rs", "tests/lost.rs"] {
         tree.0.insert(path.to_owned(), b"//! A file.\n".to_vec());
     }
-    let fix = "a file that is not compiled; name it in a `mod` line, or its target in Cargo.toml";
-    let lost = [format!("src/log/lost.rs:1: {fix}"), format!("tests/lost.rs:1: {fix}")];
-    assert_eq!(report(&tree, &Law::of_the_project()), lost);
+    let fix = "this file is not compiled; declare it with `mod`, or add its target to Cargo.toml";
+    let expected = [format!("src/log/lost.rs:1: {fix}"), format!("tests/lost.rs:1: {fix}")];
+    assert_eq!(report(&tree, &Rules::for_project()), expected);
 }
 
 #[test]
-fn every_script_is_read() {
+fn reports_unused_scripts() {
     let mut tree = project("tests/it/topics.rs", "//! A file.\nconst FOLDER: &str = \"tests/scripts/replica\";\n");
     for path in ["tests/scripts/replica/lead.txt", "tests/scripts/share/take.txt"] {
         tree.0.insert(path.to_owned(), b"lead\n".to_vec());
     }
-    let lost =
-        "tests/scripts/share/take.txt:1: a script that no test reads; read `scripts/share` in a test, or remove it";
-    assert_eq!(report(&tree, &Law::of_the_project()), [lost]);
+    let expected = "tests/scripts/share/take.txt:1: no test reads this script; read `scripts/share` in a test, or \
+         remove the script";
+    assert_eq!(report(&tree, &Rules::for_project()), [expected]);
 }
 
 #[test]
-fn the_top_level_is_short() {
-    assert_eq!(lines("scripts/up", ""), [1]);
-    assert_eq!(lines("notes.txt", ""), [1]);
-    clean(".github/workflows/test.yml", "# Runs the tests.\n");
-    clean("deploy/grafana.json", "{}");
-    clean("docs/install.md", "# Install\n");
+fn reports_unknown_top_level_entries() {
+    assert_eq!(reported_lines("scripts/up", ""), [1]);
+    assert_eq!(reported_lines("notes.txt", ""), [1]);
+    assert_tidy(".github/workflows/test.yml", "# Runs the tests.\n");
+    assert_tidy("deploy/grafana.json", "{}");
+    assert_tidy("docs/install.md", "# Install\n");
 }
 
 #[test]
-fn dependencies_have_reasons() {
+fn reports_dependencies_without_a_reason() {
     let manifest = "[package]\nname = \"dohle\"\n\n[dependencies]\nbytes = \"1\" # buffers\ntoml = \"1\"\n\
                     openraft = { version = \"=0.10\" } # Raft\nopenraft-rt = \"0.10\" # Raft's runtime\n\n\
                     [dev-dependencies]\ntempfile = \"3\" #\n[dependencies.http]\nversion = \"1\" # the URI type\n\n\
                     [profile.dev]\nlto = true\n";
-    assert_eq!(lines("Cargo.toml", manifest), [6, 8, 11, 12]);
+    assert_eq!(reported_lines("Cargo.toml", manifest), [6, 8, 11, 12]);
 }
 
 #[test]
-fn log_lines_carry_an_event_id() {
-    planted(
+fn reports_log_lines_without_an_event_id() {
+    assert_marked_lines(
         "src/broker/table.rs",
         "
         fn a() { tracing::info!(event = \"partition.led\", %partition, \"leads\") }
@@ -287,28 +301,28 @@ fn log_lines_carry_an_event_id() {
 }
 
 #[test]
-fn pages_have_one_title() {
-    assert_eq!(lines("README.md", "# Dohle\n## Start\n# Again\n"), [3]);
-    assert_eq!(lines("README.md", "Dohle\n"), [1]);
-    clean("README.md", "# Dohle\n```sh\n# a comment\n```\n## Start\n");
+fn reports_missing_and_duplicate_titles() {
+    assert_eq!(reported_lines("README.md", "# Dohle\n## Start\n# Again\n"), [3]);
+    assert_eq!(reported_lines("README.md", "Dohle\n"), [1]);
+    assert_tidy("README.md", "# Dohle\n```sh\n# a comment\n```\n## Start\n");
 }
 
 #[test]
-fn big_files_stay_out() {
-    assert_eq!(lines("deploy/grafana.json", &" ".repeat(256 * 1024 + 1)), [1]);
-    clean("deploy/grafana.json", &" ".repeat(256 * 1024));
+fn reports_large_files() {
+    assert_eq!(reported_lines("deploy/grafana.json", &" ".repeat(256 * 1024 + 1)), [1]);
+    assert_tidy("deploy/grafana.json", &" ".repeat(256 * 1024));
 }
 
 #[test]
-fn paths_of_one_machine_stay_out() {
+fn reports_machine_specific_paths() {
     for home in ["root", "home/anna", "work"] {
-        assert_eq!(lines("deploy/kafka.conf", &format!("a = target/{home}/x\nb = /{home}/x\n")), [2]);
+        assert_eq!(reported_lines("deploy/kafka.conf", &format!("a = target/{home}/x\nb = /{home}/x\n")), [2]);
     }
 }
 
 #[test]
-fn select_has_an_order() {
-    planted(
+fn reports_unbiased_select() {
+    assert_marked_lines(
         "src/broker/table.rs",
         "
         async fn a() { tokio::select! { biased; _ = b => {} } }
@@ -318,15 +332,15 @@ fn select_has_an_order() {
 }
 
 #[test]
-fn a_handler_sees_what_its_client_may_see() {
-    let handler = "\nfn answer(asked: &Asked) {\n    asked.view();\n    asked.broker.image(); //~\n}\n";
-    planted("src/server/kafka/api/metadata.rs", handler);
-    clean("src/server/kafka/listener.rs", &format!("//! A file.{}", handler.replace(" //~", "")));
+fn reports_handlers_that_bypass_the_authorized_view() {
+    let handler = "\nfn handle(context: &Context) {\n    context.view();\n    context.broker.image(); //~\n}\n";
+    assert_marked_lines("src/server/kafka/api/metadata.rs", handler);
+    assert_tidy("src/server/kafka/listener.rs", &format!("//! A file.{}", handler.replace(" //~", "")));
 }
 
 #[test]
-fn few_files_need_one_another() {
-    /// Files of one module, each with what it uses.
+fn reports_large_dependency_cycles() {
+    /// Builds a module from pairs of a file name and that file's imports.
     fn module(files: &[(&str, &str)]) -> Tree {
         let mut tree = project("src/log/mod.rs", "//! A module.\nmod a;\nmod b;\nmod c;\nmod d;\npub use d::D;\n");
         for (name, used) in files {
@@ -335,21 +349,24 @@ fn few_files_need_one_another() {
         }
         tree
     }
-    let closed =
+    let cyclic =
         [("a", "use super::b::B;"), ("b", "use super::c::C;"), ("c", "use super::D;"), ("d", "use super::a::A;")];
     let files = "src/log/a.rs, src/log/b.rs, src/log/c.rs, src/log/d.rs";
-    let found = format!("src/log/a.rs:1: 4 files need one another: {files}; move what they share below them: 3 may");
-    assert_eq!(report(&module(&closed), &Law::of_the_project()), [found]);
+    let expected = format!(
+        "src/log/a.rs:1: dependency cycle of 4 files: {files}; move the shared items into a separate file (a cycle may \
+         have at most 3 files)"
+    );
+    assert_eq!(report(&module(&cyclic), &Rules::for_project()), [expected]);
 
-    let mut open = closed;
-    open[3].1 = "#[cfg(test)]\nmod tests {\n    use crate::log::a::A;\n}";
-    assert_eq!(report(&module(&open), &Law::of_the_project()), [] as [String; 0]);
+    let mut acyclic = cyclic;
+    acyclic[3].1 = "#[cfg(test)]\nmod tests {\n    use crate::log::a::A;\n}";
+    assert_eq!(report(&module(&acyclic), &Rules::for_project()), [] as [String; 0]);
 }
 
 #[test]
-fn files_that_comments_name_are_there() {
+fn reports_references_to_missing_files() {
     let text = "\n// `index.rs` and `log/index.rs`, but `a.rs` and `x/index.rs` //~\n\
                 // `dex.rs` //~\nconst A: &str = \"`b.rs`\";\n";
-    planted("src/log/index.rs", text);
-    assert_eq!(lines("README.md", "# Dohle\n`deploy/gone.sh`\n"), [2]);
+    assert_marked_lines("src/log/index.rs", text);
+    assert_eq!(reported_lines("README.md", "# Dohle\n`deploy/gone.sh`\n"), [2]);
 }

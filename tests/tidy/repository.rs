@@ -1,20 +1,20 @@
-//! Rules about what is kept: the top level, the dependencies, and what files may hold.
+//! Checks the repository's contents: top-level entries, dependencies, file sizes, titles, and references to paths.
 
-use super::law::{FILE_BYTES_MAX, Law, TOP_LEVEL};
+use super::law::{MAX_FILE_BYTES, Rules, TOP_LEVEL};
 use super::{Report, Tree};
 
-pub fn check(tree: &Tree, law: &Law, report: &mut Report) {
+pub fn check(tree: &Tree, rules: &Rules, report: &mut Report) {
     check_top_level(tree, report);
     check_dependencies(tree, report);
     for (path, text) in tree.texts() {
         check_titles(path, text, report);
-        check_machine_paths(path, text, law, report);
+        check_machine_paths(path, text, rules, report);
         check_mentions(tree, path, text, report);
     }
     for (path, bytes) in tree.files() {
-        if bytes.len() > FILE_BYTES_MAX && !law.excuses(path, "bytes") {
-            let fix = format!("at most {FILE_BYTES_MAX} belong in git: make it smaller, or make it when it is needed");
-            report.add(path, 1, format!("{} bytes", bytes.len()), fix);
+        if bytes.len() > MAX_FILE_BYTES && !rules.is_exempt(path, "bytes") {
+            let fix = format!("reduce it to {MAX_FILE_BYTES} bytes, or generate it on demand instead of committing it");
+            report.add(path, 1, format!("the file has {} bytes", bytes.len()), fix);
         }
     }
 }
@@ -27,15 +27,15 @@ fn check_top_level(tree: &Tree, report: &mut Report) {
             report.add(
                 path,
                 1,
-                format!("`{entry}` at the top level"),
-                "give it a place in a folder that is there already",
+                format!("`{entry}` is not allowed at the top level"),
+                "move it into an existing directory",
             );
         }
         last = entry;
     }
 }
 
-/// Every dependency says why it is here.
+/// Checks that each dependency has a comment that explains why it is needed, and that openraft is pinned.
 fn check_dependencies(tree: &Tree, report: &mut Report) {
     let manifest = tree.text("Cargo.toml").unwrap_or_default();
     let mut section = "";
@@ -43,8 +43,8 @@ fn check_dependencies(tree: &Tree, report: &mut Report) {
         if line.starts_with('[') {
             section = line;
             if line.contains("dependencies.") {
-                let fix = "write the dependency in one line, with its reason";
-                report.add("Cargo.toml", index + 1, "a table for one dependency", fix);
+                let fix = "declare the dependency on one line, with a comment that gives the reason";
+                report.add("Cargo.toml", index + 1, "the dependency is declared as a table", fix);
             }
         }
         if !section.ends_with("dependencies]") || line.is_empty() || line.starts_with(['[', '#']) {
@@ -52,11 +52,16 @@ fn check_dependencies(tree: &Tree, report: &mut Report) {
         }
         let (value, reason) = line.rsplit_once(" # ").unwrap_or((line, ""));
         if reason.trim().is_empty() {
-            report.add("Cargo.toml", index + 1, "a dependency without a reason", "add `# why it is here` to its line");
+            report.add(
+                "Cargo.toml",
+                index + 1,
+                "the dependency has no stated reason",
+                "append a `# reason` comment to its line",
+            );
         }
         if value.starts_with("openraft") && !value.contains("\"=") {
-            let fix = "pin it by `=`: its alphas change formats";
-            report.add("Cargo.toml", index + 1, "a version of openraft that may move", fix);
+            let fix = "pin it with `=`, because its alpha releases change formats";
+            report.add("Cargo.toml", index + 1, "the openraft version is not pinned", fix);
         }
     }
 }
@@ -74,47 +79,57 @@ fn check_titles(path: &str, text: &str, report: &mut Report) {
         }
     }
     match titles.as_slice() {
-        [] => report.add(path, 1, "a page without a title", "begin with one line `# Title`"),
+        [] => report.add(path, 1, "the page has no title", "start it with a `# Title` line"),
         [_, more @ ..] => {
             for line in more {
-                report.add(path, *line, "a second title", "one `# ` per page; sections begin with `## `");
+                report.add(
+                    path,
+                    *line,
+                    "the page has more than one title",
+                    "use `# ` once per page, and `## ` for sections",
+                );
             }
         }
     }
 }
 
-/// Folders of the machine somebody happened to work on.
-fn check_machine_paths(path: &str, text: &str, law: &Law, report: &mut Report) {
+/// Reports absolute paths that exist only on a developer's machine.
+fn check_machine_paths(path: &str, text: &str, rules: &Rules, report: &mut Report) {
     const HOMES: &[&str] = &[concat!("/", "root/"), concat!("/", "home/"), concat!("/", "work/")];
     for (index, line) in text.lines().enumerate() {
-        for home in HOMES.iter().filter(|home| !law.excuses(path, home)) {
+        for home in HOMES.iter().filter(|home| !rules.is_exempt(path, home)) {
             let is_absolute = |at: usize| {
                 let before = line[..at].chars().next_back();
-                !before.is_some_and(|sign| sign.is_alphanumeric() || "_-.~/}$*<>".contains(sign))
+                !before.is_some_and(|ch| ch.is_alphanumeric() || "_-.~/}$*<>".contains(ch))
             };
             if line.match_indices(home).any(|(at, _)| is_absolute(at)) {
-                report.add(path, index + 1, format!("`{home}` is a path of one machine"), "make it relative");
+                report.add(path, index + 1, format!("`{home}` is a machine-specific path"), "use a relative path");
             }
         }
     }
 }
 
-/// A comment or page that speaks of a file as `log/index.rs` leads nowhere when the file has moved.
+/// Reports comments and Markdown pages that refer to a file that does not exist, such as one that has moved.
 fn check_mentions(tree: &Tree, path: &str, text: &str, report: &mut Report) {
-    const ENDINGS: &[&str] = &[".rs", ".proto", ".wire", ".sh"];
+    const EXTENSIONS: &[&str] = &[".rs", ".proto", ".wire", ".sh"];
     let is_page = path.ends_with(".md");
-    if path.starts_with("tests/tidy") || !(is_page || ENDINGS.iter().any(|ending| path.ends_with(ending))) {
-        return; // this rule's own tests speak of files that are not there
+    if path.starts_with("tests/tidy") || !(is_page || EXTENSIONS.iter().any(|extension| path.ends_with(extension))) {
+        return; // the tidy tests deliberately refer to missing files
     }
     for (index, line) in text.lines().enumerate() {
         let comment = if is_page { line } else { line.find("//").map_or("", |at| &line[at..]) };
         for name in comment.split('`').skip(1).step_by(2) {
-            let is_file = ENDINGS.iter().any(|ending| name.len() > ending.len() && name.ends_with(ending))
-                && name.chars().all(|sign| sign.is_ascii_alphanumeric() || "_-./".contains(sign));
-            let is_meant =
-                |known: &str| known.strip_suffix(name).is_some_and(|before| !before.ends_with(|sign| sign != '/'));
-            if is_file && !tree.paths().any(is_meant) {
-                report.add(path, index + 1, format!("`{name}` is not there"), "name the file that is meant now");
+            let is_file = EXTENSIONS.iter().any(|extension| name.len() > extension.len() && name.ends_with(extension))
+                && name.chars().all(|ch| ch.is_ascii_alphanumeric() || "_-./".contains(ch));
+            let is_match =
+                |known: &str| known.strip_suffix(name).is_some_and(|before| !before.ends_with(|ch| ch != '/'));
+            if is_file && !tree.paths().any(is_match) {
+                report.add(
+                    path,
+                    index + 1,
+                    format!("the referenced file `{name}` does not exist"),
+                    "update the reference",
+                );
             }
         }
     }

@@ -1,14 +1,14 @@
-//! Reads Rust just well enough to judge it: words and brackets, without what stands in comments and literals.
+//! A minimal Rust lexer for the tidy checks.
 //!
-//! A file is blanked first: everything inside comments, strings and character literals becomes spaces, so that offsets
-//! and lines stay what they were. What is left is cut into tokens: words, `::`, and single signs. A string keeps its
-//! two quotes, and the text between them can be asked for.
+//! The lexer first replaces the contents of comments, strings and character literals with spaces, which preserves
+//! offsets and line numbers. It then splits the rest into words, `::` and single punctuation characters. A string keeps
+//! its two quotes as tokens, and [`Source::string`] returns its contents.
 //!
-//! Absent on purpose: a grammar, macros' expansions, `#[cfg]` other than `test`.
+//! The lexer does not parse the grammar or expand macros, and it understands no `#[cfg]` other than `test`.
 
 use std::ops::{Range, RangeInclusive};
 
-/// One Rust file.
+/// A tokenized Rust file.
 pub struct Source<'a> {
     pub path: &'a str,
     pub text: &'a str,
@@ -20,31 +20,31 @@ pub struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub fn read(path: &'a str, text: &'a str) -> Self {
-        let code = blank(text);
-        let tokens = tokens(&code);
+        let code = blank_literals(text);
+        let tokens = tokenize(&code);
         let line_starts = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
         let mut source = Self { path, text, code, tokens, line_starts, test_lines: Vec::new() };
         source.test_lines = source.find_test_lines();
         source
     }
 
-    /// How many tokens there are.
+    /// Returns the number of tokens.
     pub fn len(&self) -> usize {
         self.tokens.len()
     }
 
-    /// The text of a token; empty past the end, so that looking ahead needs no care.
+    /// Returns the text of a token, or an empty string past the end, so that lookahead needs no bounds check.
     pub fn word(&self, token: usize) -> &str {
-        self.tokens.get(token).map_or("", |place| &self.code[place.clone()])
+        self.tokens.get(token).map_or("", |range| &self.code[range.clone()])
     }
 
-    /// The line of a token, counted from 1.
+    /// Returns the 1-based line number of a token.
     pub fn line(&self, token: usize) -> usize {
-        let offset = self.tokens.get(token).map_or(self.code.len(), |place| place.start);
+        let offset = self.tokens.get(token).map_or(self.code.len(), |range| range.start);
         self.line_starts.partition_point(|start| *start <= offset)
     }
 
-    /// Whether a line is test code: in `tests/`, in a file or folder named `tests`, or under `#[cfg(test)]`.
+    /// Returns whether a line is test code: in a file or directory named `tests`, or under `#[cfg(test)]`.
     pub fn is_test(&self, line: usize) -> bool {
         self.path.starts_with("tests/")
             || self.path.contains("/tests/")
@@ -52,21 +52,21 @@ impl<'a> Source<'a> {
             || self.test_lines.iter().any(|lines| lines.contains(&line))
     }
 
-    /// Where these tokens, separated by spaces in `pattern`, follow one another.
+    /// Returns the first token of each match of `pattern`, a sequence of tokens separated by spaces.
     pub fn find(&self, pattern: &str) -> Vec<usize> {
         let words: Vec<&str> = pattern.split(' ').collect();
-        let is_here = |token: &usize| words.iter().enumerate().all(|(next, word)| self.word(token + next) == *word);
-        (0..self.len()).filter(is_here).collect()
+        let is_match = |token: &usize| words.iter().enumerate().all(|(next, word)| self.word(token + next) == *word);
+        (0..self.len()).filter(is_match).collect()
     }
 
-    /// The text of the string that begins at a token.
+    /// Returns the contents of the string literal that starts at `token`.
     pub fn string(&self, token: usize) -> Option<&'a str> {
         let (open, close) = (self.tokens.get(token)?, self.tokens.get(token + 1)?);
         (self.word(token) == "\"" && self.word(token + 1) == "\"").then(|| &self.text[open.end..close.start])
     }
 
-    /// The token that closes the bracket opened at `open`; the end of the file if nothing does.
-    pub fn close_of(&self, open: usize) -> usize {
+    /// Returns the token that closes the bracket at `open`, or the end of the file if the bracket is never closed.
+    pub fn closing_bracket(&self, open: usize) -> usize {
         let mut depth = 0;
         for token in open..self.len() {
             match self.word(token) {
@@ -81,25 +81,25 @@ impl<'a> Source<'a> {
         self.len()
     }
 
-    /// The modules written inside this file: their names and tokens, outer ones first.
+    /// Returns the name and token range of each inline module, outermost first.
     pub fn inline_modules(&self) -> Vec<(&str, Range<usize>)> {
         let is_inline = |token: &usize| self.word(*token) == "mod" && self.word(token + 2) == "{";
-        let module = |token| (self.word(token + 1), token + 2..self.close_of(token + 2));
+        let module = |token| (self.word(token + 1), token + 2..self.closing_bracket(token + 2));
         (0..self.len()).filter(is_inline).map(module).collect()
     }
 
     fn find_test_lines(&self) -> Vec<RangeInclusive<usize>> {
         let attribute = "# [ cfg ( test ) ]";
         let after = attribute.split(' ').count();
-        let lines = |token| self.line(token)..=self.line(self.close_of(self.body_of(token + after)));
+        let lines = |token| self.line(token)..=self.line(self.closing_bracket(self.body_start(token + after)));
         self.find(attribute).into_iter().map(lines).collect()
     }
 
-    /// The brace that opens the body of the item at `token`, or the semicolon of one that has none.
-    fn body_of(&self, mut token: usize) -> usize {
+    /// Returns the opening brace of the item at `token`, or its semicolon if the item has no body.
+    fn body_start(&self, mut token: usize) -> usize {
         while !matches!(self.word(token), "{" | ";" | "") {
             token = match self.word(token) {
-                "(" | "[" => self.close_of(token) + 1,
+                "(" | "[" => self.closing_bracket(token) + 1,
                 _ => token + 1,
             };
         }
@@ -111,52 +111,52 @@ pub fn is_word(token: &str) -> bool {
     token.starts_with(|first: char| first.is_alphabetic() || first == '_')
 }
 
-/// The text with the insides of comments and literals turned into spaces, byte for byte.
-fn blank(text: &str) -> String {
+/// Replaces each byte inside comments and literals with a space.
+fn blank_literals(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     while code.len() < text.len() {
         let rest = &text[code.len()..];
-        match hidden(rest) {
-            Some(length) => hide(&rest[..length], &mut code),
-            None => code.push_str(&rest[..step(rest)]),
+        match literal_len(rest) {
+            Some(length) => push_blanked(&rest[..length], &mut code),
+            None => code.push_str(&rest[..token_len(rest)]),
         }
     }
     code
 }
 
-/// The length of the word, or of the one sign, that `rest` begins with.
-fn step(rest: &str) -> usize {
-    let word = rest.find(|sign: char| !sign.is_alphanumeric() && sign != '_').unwrap_or(rest.len());
+/// Returns the length of the word or single character at the start of `rest`.
+fn token_len(rest: &str) -> usize {
+    let word = rest.find(|ch: char| !ch.is_alphanumeric() && ch != '_').unwrap_or(rest.len());
     word.max(rest.chars().next().map_or(0, char::len_utf8))
 }
 
-/// Writes a comment or literal as blanks; a string keeps its quotes, everything keeps its line breaks.
-fn hide(piece: &str, code: &mut String) {
-    let is_string = !piece.starts_with(['/', '\'']);
-    let quotes = if is_string { [piece.find('"'), piece.rfind('"')] } else { [None, None] };
-    for (at, sign) in piece.char_indices() {
-        match sign {
-            '\n' => code.push(sign),
-            '"' if quotes.contains(&Some(at)) => code.push(sign),
-            _ => code.extend(std::iter::repeat_n(' ', sign.len_utf8())),
+/// Appends a comment or literal to `code` as spaces, keeping line breaks and a string's quotes.
+fn push_blanked(literal: &str, code: &mut String) {
+    let is_string = !literal.starts_with(['/', '\'']);
+    let quotes = if is_string { [literal.find('"'), literal.rfind('"')] } else { [None, None] };
+    for (at, ch) in literal.char_indices() {
+        match ch {
+            '\n' => code.push(ch),
+            '"' if quotes.contains(&Some(at)) => code.push(ch),
+            _ => code.extend(std::iter::repeat_n(' ', ch.len_utf8())),
         }
     }
 }
 
-/// The length of the comment or literal that `rest` begins with.
-fn hidden(rest: &str) -> Option<usize> {
+/// Returns the length of the comment or literal at the start of `rest`, if there is one.
+fn literal_len(rest: &str) -> Option<usize> {
     match rest.as_bytes()[0] {
         b'/' if rest.starts_with("//") => Some(rest.find('\n').unwrap_or(rest.len())),
-        b'/' if rest.starts_with("/*") => Some(block_comment(rest)),
-        b'\'' => character(rest),
-        b'"' => Some(string(rest)),
-        b'r' | b'b' | b'c' => prefixed_string(rest),
+        b'/' if rest.starts_with("/*") => Some(block_comment_len(rest)),
+        b'\'' => char_literal_len(rest),
+        b'"' => Some(string_len(rest)),
+        b'r' | b'b' | b'c' => prefixed_string_len(rest),
         _ => None,
     }
 }
 
-/// Block comments nest.
-fn block_comment(rest: &str) -> usize {
+/// Returns the length of a block comment, including any nested block comments.
+fn block_comment_len(rest: &str) -> usize {
     let mut depth = 0;
     let mut at = 0;
     while at < rest.len() {
@@ -173,22 +173,22 @@ fn block_comment(rest: &str) -> usize {
     rest.len()
 }
 
-/// A character literal, which a lifetime is not: `'a'`, but `'a`.
-fn character(rest: &str) -> Option<usize> {
-    let mut signs = rest.char_indices().skip(1);
-    let (_, first) = signs.next()?;
-    let (second_at, second) = signs.next()?;
+/// Returns the length of a character literal (`'a'`), or `None` for a lifetime (`'a`).
+fn char_literal_len(rest: &str) -> Option<usize> {
+    let mut chars = rest.char_indices().skip(1);
+    let (_, first) = chars.next()?;
+    let (second_at, second) = chars.next()?;
     if first == '\\' {
-        let escaped_end = second_at + second.len_utf8(); // past a quote that is itself escaped
+        let escaped_end = second_at + second.len_utf8(); // skip the escaped character, which may itself be a quote
         return rest[escaped_end..].find('\'').map(|end| escaped_end + end + 1);
     }
     (second == '\'').then_some(second_at + 1)
 }
 
-fn string(rest: &str) -> usize {
+fn string_len(rest: &str) -> usize {
     let mut escaped = false;
-    for (at, sign) in rest.char_indices().skip(1) {
-        match sign {
+    for (at, ch) in rest.char_indices().skip(1) {
+        match ch {
             _ if escaped => escaped = false,
             '\\' => escaped = true,
             '"' => return at + 1,
@@ -198,12 +198,12 @@ fn string(rest: &str) -> usize {
     rest.len()
 }
 
-/// `b"…"`, `c"…"`, and the raw ones: `r"…"`, `br#"…"#`. A raw identifier (`r#type`) is none of them.
-fn prefixed_string(rest: &str) -> Option<usize> {
-    let prefix = step(rest);
+/// Returns the length of a prefixed string (`b"…"`, `c"…"`, `r"…"`, `br#"…"#`), or `None` for an identifier (`r#type`).
+fn prefixed_string_len(rest: &str) -> Option<usize> {
+    let prefix = token_len(rest);
     let quoted = &rest[prefix..];
     match &rest[..prefix] {
-        "b" | "c" if quoted.starts_with('"') => Some(prefix + string(quoted)),
+        "b" | "c" if quoted.starts_with('"') => Some(prefix + string_len(quoted)),
         "r" | "br" | "cr" => {
             let hashes = quoted.len() - quoted.trim_start_matches('#').len();
             let inside = quoted[hashes..].strip_prefix('"')?;
@@ -215,12 +215,12 @@ fn prefixed_string(rest: &str) -> Option<usize> {
     }
 }
 
-fn tokens(code: &str) -> Vec<Range<usize>> {
+fn tokenize(code: &str) -> Vec<Range<usize>> {
     let mut tokens = Vec::new();
     let mut at = 0;
     while at < code.len() {
         let rest = &code[at..];
-        let length = if rest.starts_with("::") { 2 } else { step(rest) };
+        let length = if rest.starts_with("::") { 2 } else { token_len(rest) };
         if !rest.starts_with(char::is_whitespace) {
             tokens.push(at..at + length);
         }
@@ -229,18 +229,17 @@ fn tokens(code: &str) -> Vec<Range<usize>> {
     tokens
 }
 
-/// What the lexer promises, literal by literal.
 mod tests {
     use super::*;
 
-    /// The words that count as code.
+    /// Returns the tokens of `text`, separated by spaces.
     fn words(text: &str) -> String {
         let source = Source::read("src/wire/frame.rs", text);
         (0..source.len()).map(|token| source.word(token)).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn comments_are_not_code() {
+    fn comments_produce_no_tokens() {
         assert_eq!(words("a // b \" '\nc"), "a c");
         assert_eq!(words("/// a \" b\n//! c\nd"), "d");
         assert_eq!(words("a /* b /* c */ \" d */ e"), "a e");
@@ -250,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_keep_their_quotes_only() {
+    fn strings_keep_only_their_quotes() {
         assert_eq!(words(r#"f("a // b", c)"#), r#"f ( " " , c )"#);
         assert_eq!(words(r#"f("a \" b \\", c)"#), r#"f ( " " , c )"#);
         assert_eq!(words(r#"b"a" c"d" e"#), r#"" " " " e"#);
@@ -258,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_strings_end_where_their_hashes_say() {
+    fn raw_strings_end_at_matching_hashes() {
         assert_eq!(words(r####"r"a\" b"####), r#"" " b"#);
         assert_eq!(words(r####"r#"a "b" // c"# d"####), r#"" " d"#);
         assert_eq!(words(r####"br##"a "# b"## c"####), r#"" " c"#);
@@ -266,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_character_is_not_a_lifetime() {
+    fn distinguishes_char_literals_from_lifetimes() {
         assert_eq!(words("['{', '\"', '\\'', '\\\\', '\\u{7b}', b'}', 'ü'] x"), "[ , , , , , b , ] x");
         assert_eq!(words("fn f<'a, 'b>(x: &'a str) -> &'static str"), {
             "fn f < ' a , ' b > ( x : & ' a str ) - > & ' static str"
@@ -274,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_stay_where_they_were() {
+    fn preserves_line_numbers() {
         let source = Source::read("src/wire/frame.rs", "/* one\n two */ \"three\nfour\"\nfive 'ü' six");
         let line_of = |word: &str| source.find(word).into_iter().map(|token| source.line(token)).collect::<Vec<_>>();
         assert_eq!(line_of("five"), [4]);

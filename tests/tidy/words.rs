@@ -1,14 +1,14 @@
-//! Rules about words: what no finished code says, what no test does, and what macros must be told.
+//! Checks for banned words and patterns in production code, tests and macro calls.
 
 use super::Report;
-use super::law::Law;
-use super::paths::Named;
+use super::law::Rules;
+use super::paths::PathRef;
 use super::source::Source;
 
-pub fn check(source: &Source<'_>, paths: &[Named], law: &Law, report: &mut Report) {
+pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut Report) {
     check_unfinished(source, report);
-    check_bounds(source, paths, law, report);
-    check_tests(source, law, report);
+    check_bounds(source, paths, rules, report);
+    check_tests(source, rules, report);
     check_selects(source, report);
     check_events(source, report);
     check_views(source, report);
@@ -17,85 +17,86 @@ pub fn check(source: &Source<'_>, paths: &[Named], law: &Law, report: &mut Repor
 /// Reports `FIXME` and `XXX` markers outside of tests.
 fn check_unfinished(source: &Source<'_>, report: &mut Report) {
     for (index, text) in source.text.lines().enumerate() {
-        let mut words = text.split(|sign: char| !sign.is_alphanumeric() && sign != '_');
-        if let Some(mark) = words.find(|word| matches!(*word, "FIXME" | "XXX")).filter(|_| !source.is_test(index + 1)) {
+        let mut words = text.split(|ch: char| !ch.is_alphanumeric() && ch != '_');
+        if let Some(marker) = words.find(|word| matches!(*word, "FIXME" | "XXX")).filter(|_| !source.is_test(index + 1))
+        {
             report.add(
                 source.path,
                 index + 1,
-                format!("`{mark}` outside of tests"),
-                "finish it, or say what is absent",
+                format!("`{marker}` outside of tests"),
+                "finish the work, or document the limitation",
             );
         }
     }
 }
 
-/// A queue without a bound moves the end of memory to a place nobody looks at.
-fn check_bounds(source: &Source<'_>, paths: &[Named], law: &Law, report: &mut Report) {
-    const ENDLESS: &[&str] = &["unbounded", "unbounded_channel", "UnboundedSender", "UnboundedReceiver"];
-    let words = (0..source.len()).filter(|token| ENDLESS.contains(&source.word(*token)));
+/// Reports unbounded queues, which can exhaust memory unnoticed.
+fn check_bounds(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut Report) {
+    const UNBOUNDED: &[&str] = &["unbounded", "unbounded_channel", "UnboundedSender", "UnboundedReceiver"];
+    let words = (0..source.len()).filter(|token| UNBOUNDED.contains(&source.word(*token)));
     let std_channel = ["std", "sync", "mpsc", "channel"];
-    let channels = paths.iter().filter(|named| named.path == std_channel).map(|named| named.token);
+    let channels = paths.iter().filter(|path_ref| path_ref.path == std_channel).map(|path_ref| path_ref.token);
     for token in words.chain(channels) {
-        if !law.excuses(source.path, "unbounded") {
-            let fix = "bound it by a constant of `base/limits.rs`";
-            report.add(source.path, source.line(token), "a queue that is unbounded", fix);
+        if !rules.is_exempt(source.path, "unbounded") {
+            let fix = "bound it with a constant in `base/limits.rs`";
+            report.add(source.path, source.line(token), "the queue is unbounded", fix);
         }
     }
 }
 
-/// What makes a test lie: not running, passing by any panic, passing by luck of timing.
-fn check_tests(source: &Source<'_>, law: &Law, report: &mut Report) {
+/// Reports tests that are ignored, that pass on any panic, or that depend on timing.
+fn check_tests(source: &Source<'_>, rules: &Rules, report: &mut Report) {
     const BANNED: &[(&str, &str)] = &[
-        ("# [ ignore", "run it or take it out"),
+        ("# [ ignore", "enable the test or delete it"),
         ("# [ should_panic", "catch the panic and check its message"),
-        ("sleep (", "wait for what is meant, or move the paused clock"),
+        ("sleep (", "wait for the actual condition, or advance the paused clock"),
     ];
     for (pattern, fix) in BANNED {
         let word = pattern.replace(' ', "");
-        for line in lines_of(source, pattern) {
-            if source.is_test(line) && !law.excuses(source.path, &word) {
+        for line in matching_lines(source, pattern) {
+            if source.is_test(line) && !rules.is_exempt(source.path, &word) {
                 report.add(source.path, line, format!("`{word}` in a test"), *fix);
             }
         }
     }
 }
 
-/// Without `biased` the arms of a `select!` are polled in random order: two runs of one seed differ.
+/// Reports `select!` without `biased`, which polls its arms in random order and so breaks replay from a seed.
 fn check_selects(source: &Source<'_>, report: &mut Report) {
     for token in source.find("select !") {
         if source.word(token + 3) != "biased" {
-            let fix = "begin it with `biased;` and put the arms in the order that is meant";
-            report.add(source.path, source.line(token), "a `select!` in random order", fix);
+            let fix = "start it with `biased;` and order the arms by priority";
+            report.add(source.path, source.line(token), "`select!` polls its arms in random order", fix);
         }
     }
 }
 
-/// An operator greps for the event's id; its words may change, the id may not.
+/// Reports log lines without an event id. Operators search for the id, which stays stable when the wording changes.
 fn check_events(source: &Source<'_>, report: &mut Report) {
     for level in ["info", "warn", "error"] {
         for token in source.find(&format!("{level} ! (")) {
             let line = source.line(token);
-            let end = source.close_of(token + 2);
+            let end = source.closing_bracket(token + 2);
             let is_event = |at: &usize| source.word(*at) == "event" && source.word(at + 1) == "=";
             let event = (token..end).find(is_event).and_then(|at| source.string(at + 2));
             if !source.path.starts_with("src/") || source.is_test(line) || event.is_some_and(is_event_id) {
                 continue;
             }
-            let fix = "add `event = \"<noun>.<verb>\"`, lower case";
+            let fix = "add a lower-case `event = \"<noun>.<verb>\"` field";
             report.add(source.path, line, format!("`{level}!` without an event id"), fix);
         }
     }
 }
 
-/// A handler that looks past its client's view shows what an authorizer would hide.
+/// Reports Kafka API handlers that bypass the client's authorized view, which could expose unauthorized metadata.
 fn check_views(source: &Source<'_>, report: &mut Report) {
     if !source.path.starts_with("src/server/kafka/api/") {
         return;
     }
-    for pattern in [". image (", ". images (", ". settled_image (", ". image_after (", ". unjudged_broker ("] {
-        for line in lines_of(source, pattern).into_iter().filter(|line| !source.is_test(*line)) {
-            let fix = "look at `view()`, which shows what the client may see";
-            report.add(source.path, line, "a handler reads metadata past its client's view", fix);
+    for pattern in [". image (", ". images (", ". stable_image (", ". image_after (", ". raw_broker ("] {
+        for line in matching_lines(source, pattern).into_iter().filter(|line| !source.is_test(*line)) {
+            let fix = "use `view()`, which contains only what the client is authorized to see";
+            report.add(source.path, line, "the handler bypasses the client's authorized view of the metadata", fix);
         }
     }
 }
@@ -103,11 +104,11 @@ fn check_views(source: &Source<'_>, report: &mut Report) {
 fn is_event_id(text: &str) -> bool {
     let is_part = |part: &str| {
         part.starts_with(|first: char| first.is_ascii_lowercase())
-            && part.chars().all(|sign| sign.is_ascii_lowercase() || sign.is_ascii_digit() || sign == '_')
+            && part.chars().all(|ch| ch.is_ascii_lowercase() || ch.is_ascii_digit() || ch == '_')
     };
     text.contains('.') && text.split('.').all(is_part)
 }
 
-fn lines_of(source: &Source<'_>, pattern: &str) -> Vec<usize> {
+fn matching_lines(source: &Source<'_>, pattern: &str) -> Vec<usize> {
     source.find(pattern).into_iter().map(|token| source.line(token)).collect()
 }

@@ -1,50 +1,50 @@
-//! The Rust of the APIs: a module for each, and the table of all.
+//! Generates Rust code for the Kafka APIs: one module per API, and a table that lists them all.
 
-use super::rust::{Shape, doc, say, structures};
+use super::rust::{StructGen, doc, emit, structures};
 use super::schema::{AnsweredBy, Api, Versions};
 
-/// The Rust module of one API.
+/// Generates the module with the request and response of one API.
 pub fn messages(api: &Api) -> String {
     let mut text = format!("// Generated from proto/kafka/{}.wire.\n\nuse super::words::*;\n", api.module());
     for (kind, fields) in [("Request", &api.request), ("Response", &api.response)] {
         let Versions { first, last } = api.scope.versions;
         let doc = format!("{} {}, versions {first}-{last}.", api.name, kind.to_lowercase());
         let name = format!("{}{kind}", api.name);
-        Shape { scope: &api.scope, head: head(api, &name), name, fields }.print(&[doc], &mut text);
+        StructGen { scope: &api.scope, head: impl_header(api, &name), name, fields }.print(&[doc], &mut text);
     }
     let name = &api.name;
-    say(&mut text, 0, &format!("\nimpl Request for {name}Request {{\n    type Response = {name}Response;\n}}"));
+    emit(&mut text, 0, &format!("\nimpl Request for {name}Request {{\n    type Response = {name}Response;\n}}"));
     structures(&api.scope, &mut text);
     text
 }
 
-/// How the codec of a whole message begins.
-fn head(api: &Api, name: &str) -> String {
+/// Generates the opening of a message's `impl Message` block, including its constants.
+fn impl_header(api: &Api, name: &str) -> String {
     let mut text = format!("impl Message for {name} {{\n");
-    say(&mut text, 1, &format!("const NAME: &'static str = \"{name}\";"));
-    say(&mut text, 1, &format!("const API: ApiKey = ApiKey::{};", api.name));
-    say(&mut text, 1, &format!("const IS_REQUEST: bool = {};", name.ends_with("Request")));
+    emit(&mut text, 1, &format!("const NAME: &'static str = \"{name}\";"));
+    emit(&mut text, 1, &format!("const API: ApiKey = ApiKey::{};", api.name));
+    emit(&mut text, 1, &format!("const IS_REQUEST: bool = {};", name.ends_with("Request")));
     text
 }
 
-/// The file that gathers all modules.
+/// Generates the file that declares the module of every API.
 pub fn modules(apis: &[Api]) -> String {
     let mut text = String::new();
     for api in apis {
         doc(&mut text, 0, &api.doc);
         let module = api.module();
-        say(&mut text, 0, &format!("pub mod {module} {{"));
-        say(&mut text, 1, &format!("include!(concat!(env!(\"OUT_DIR\"), \"/kafka/{module}.rs\"));\n}}"));
+        emit(&mut text, 0, &format!("pub mod {module} {{"));
+        emit(&mut text, 1, &format!("include!(concat!(env!(\"OUT_DIR\"), \"/kafka/{module}.rs\"));\n}}"));
     }
     text
 }
 
-/// The table of APIs, as input of a macro `apis!`: whoever includes it says what to make of it.
+/// Generates the API table as a call to the `apis!` macro, which the including file must define.
 pub fn table(apis: &[Api]) -> String {
     let mut text = "apis! {\n".to_owned();
     for api in apis {
         doc(&mut text, 1, &api.doc);
-        let who = match api.answered_by {
+        let role = match api.answered_by {
             AnsweredBy::Broker => "Broker",
             AnsweredBy::Leader => "Leader",
             AnsweredBy::Coordinator => "Coordinator",
@@ -53,8 +53,8 @@ pub fn table(apis: &[Api]) -> String {
         let range = |versions: Versions| format!("{}..={}", versions.first, versions.last);
         let (versions, advertised) = (range(api.scope.versions), range(api.advertised));
         let (name, key, flexible, module) = (&api.name, api.key, api.scope.flexible_from, api.module());
-        let entry = format!("{name} = {key}, {versions}, {advertised}, {flexible:?}, {who}, {module}::{name}Request;");
-        say(&mut text, 1, &entry);
+        let entry = format!("{name} = {key}, {versions}, {advertised}, {flexible:?}, {role}, {module}::{name}Request;");
+        emit(&mut text, 1, &entry);
     }
     text + "}\n"
 }

@@ -1,143 +1,143 @@
-//! What no single line can know: names, versions and tags that must fit each other.
+//! Validates a parsed schema: checks that its names, versions and tags are consistent with each other.
 
 use super::schema::{Api, Field, Kind, RecordType, Scope, Struct, Versions};
 
 type Result = std::result::Result<(), (usize, String)>;
 
-/// The encoder keeps the set of tagged fields it will write in one `u32`.
-const TAG_MAX: u32 = 31;
+/// The highest supported tag. The encoder tracks the tagged fields to write in a `u32` bit set.
+const MAX_TAG: u32 = 31;
 
 pub fn api(api: &Api, path: &str) -> Result {
     let scope = &api.scope;
-    file_name(&api.name, &api.module(), path, api.line)?;
-    require(api.advertised.cover(scope.versions), api.line, || "every version we speak must be advertised".to_owned())?;
-    structures(scope, api.line, &[(&api.request, "Request"), (&api.response, "Response")], &api.name)?;
+    check_file_name(&api.name, &api.module(), path, api.line)?;
+    require(api.advertised.covers(scope.versions), api.line, || {
+        "the advertised range must include all supported versions".to_owned()
+    })?;
+    check_structs(scope, api.line, &[(&api.request, "Request"), (&api.response, "Response")], &api.name)?;
     fields(scope, &api.request, true)?;
     fields(scope, &api.response, false)
 }
 
 pub fn record_type(record_type: &RecordType, path: &str) -> Result {
     let RecordType { name, line, key, value, .. } = record_type;
-    file_name(name, &record_type.module(), path, *line)?;
+    check_file_name(name, &record_type.module(), path, *line)?;
     for (data, kind) in [(key, "Key"), (value, "Value")] {
-        let is_version = data.scope.versions.contain(data.written);
-        require(is_version, *line, || format!("there is no version {} to be written", data.written))?;
-        structures(&data.scope, *line, &[(&data.fields, kind)], name)?;
+        let is_version = data.scope.versions.contains(data.written);
+        require(is_version, *line, || format!("the written version {} is not supported", data.written))?;
+        check_structs(&data.scope, *line, &[(&data.fields, kind)], name)?;
         fields(&data.scope, &data.fields, true)?;
     }
     Ok(())
 }
 
-fn file_name(name: &str, module: &str, path: &str, line: usize) -> Result {
-    require(path.ends_with(&format!("/{module}.wire")), line, || {
-        format!("{name} belongs into a file named {module}.wire")
-    })
+fn check_file_name(name: &str, module: &str, path: &str, line: usize) -> Result {
+    require(path.ends_with(&format!("/{module}.wire")), line, || format!("{name} must be defined in {module}.wire"))
 }
 
-/// Checks the structures of a file, and that the fields beside them name no others.
-fn structures(scope: &Scope, line: usize, sections: &[(&Vec<Field>, &str)], name: &str) -> Result {
+/// Checks the structs of a file, and that every struct that a field refers to is defined.
+fn check_structs(scope: &Scope, line: usize, sections: &[(&Vec<Field>, &str)], name: &str) -> Result {
     if let Some(from) = scope.flexible_from {
-        require(from >= scope.versions.first, line, || "`flexible` begins before the first version".to_owned())?;
+        require(from >= scope.versions.first, line, || "`flexible` starts before the first version".to_owned())?;
     }
-    // Names first: how long a structure is can only be asked once they all lead somewhere, and not in circles.
+    // Resolve names first. Struct sizes can only be computed if no reference is undefined or cyclic.
     let all = scope.structs.iter().map(|structure| &structure.fields).chain(sections.iter().map(|(fields, _)| *fields));
     for field in all.flatten() {
         let found = field.kind.structure().is_none_or(|name| scope.find(name).is_some());
-        require(found, field.line, || "this structure is spelled out nowhere in this file".to_owned())?;
+        require(found, field.line, || "this struct is not defined in this file".to_owned())?;
     }
     for structure in &scope.structs {
-        not_inside_itself(scope, structure, &mut Vec::new())?;
+        check_acyclic(scope, structure, &mut Vec::new())?;
         let taken = sections.iter().any(|(_, kind)| structure.name == format!("{name}{kind}"));
-        require(!taken, structure.line, || format!("{} is the message's own name", structure.name))?;
+        require(!taken, structure.line, || format!("{} conflicts with the message name", structure.name))?;
     }
     scope.structs.iter().try_for_each(|structure| fields(scope, &structure.fields, structure.in_request))
 }
 
-fn require(holds: bool, line: usize, says: impl FnOnce() -> String) -> Result {
-    if holds { Ok(()) } else { Err((line, says())) }
+fn require(condition: bool, line: usize, message: impl FnOnce() -> String) -> Result {
+    if condition { Ok(()) } else { Err((line, message())) }
 }
 
-fn not_inside_itself<'a>(scope: &'a Scope, structure: &'a Struct, around: &mut Vec<&'a str>) -> Result {
+fn check_acyclic<'a>(scope: &'a Scope, structure: &'a Struct, ancestors: &mut Vec<&'a str>) -> Result {
     let name = &structure.name;
-    require(!around.contains(&name.as_str()), structure.line, || format!("{name} contains itself"))?;
-    around.push(name);
+    require(!ancestors.contains(&name.as_str()), structure.line, || format!("{name} contains itself"))?;
+    ancestors.push(name);
     for inner in structure.fields.iter().filter_map(|field| scope.find(field.kind.structure()?)) {
-        not_inside_itself(scope, inner, around)?;
+        check_acyclic(scope, inner, ancestors)?;
     }
-    around.pop();
+    ancestors.pop();
     Ok(())
 }
 
 fn fields(scope: &Scope, fields: &[Field], in_request: bool) -> Result {
-    for (place, field) in fields.iter().enumerate() {
-        let taken = fields[..place].iter().any(|other| other.name == field.name) || field.name == "tagged_fields";
-        require(!taken, field.line, || format!("there is a field `{}` already", field.name))?;
-        let tag_taken = field.tag.is_some() && fields[..place].iter().any(|other| other.tag == field.tag);
-        require(!tag_taken, field.line, || "another field has that tag".to_owned())?;
-        one_field(scope, field, in_request)?;
+    for (index, field) in fields.iter().enumerate() {
+        let taken = fields[..index].iter().any(|other| other.name == field.name) || field.name == "tagged_fields";
+        require(!taken, field.line, || format!("duplicate field `{}`", field.name))?;
+        let tag_taken = field.tag.is_some() && fields[..index].iter().any(|other| other.tag == field.tag);
+        require(!tag_taken, field.line, || "duplicate tag".to_owned())?;
+        check_field(scope, field, in_request)?;
     }
     Ok(())
 }
 
-fn one_field(scope: &Scope, field: &Field, in_request: bool) -> Result {
+fn check_field(scope: &Scope, field: &Field, in_request: bool) -> Result {
     let line = field.line;
     let plain = |character: char| character.is_ascii_lowercase() || character.is_ascii_digit() || character == '_';
     let is_name = field.name.starts_with(|first: char| first.is_ascii_lowercase()) && field.name.chars().all(plain);
-    require(is_name, line, || format!("`{}` is no field name: a-z, then a-z 0-9 _", field.name))?;
+    require(is_name, line, || format!("invalid field name `{}`: expected [a-z][a-z0-9_]*", field.name))?;
     let all = scope.versions;
-    require(all.cover(field.versions), line, || format!("there are versions {}-{} only", all.first, all.last))?;
+    require(all.covers(field.versions), line, || format!("only versions {}-{} are supported", all.first, all.last))?;
     let limited = field.versions != all;
-    require(limited || !field.must, line, || "`must` says nothing: every version has this field".to_owned())?;
+    require(limited || !field.must, line, || "`must` is redundant: every version has this field".to_owned())?;
     require(in_request || !field.must, line, || {
-        "`must` is for requests: a server never fails to answer, it says what the version can".to_owned()
+        "`must` is only allowed in requests: responses omit the fields that their version lacks".to_owned()
     })?;
 
     if let Kind::Array(element) = &field.kind {
-        let bytes = scope.bytes_min(element, field.versions);
-        require(bytes > 0, line, || "an element may be 0 bytes long, so a count would bound nothing".to_owned())?;
+        let bytes = scope.min_bytes(element, field.versions);
+        require(bytes > 0, line, || "array elements must be at least 1 byte long, to bound their count".to_owned())?;
     }
     if let Some(nullable) = field.nullable {
-        nullable_field(field, nullable, all)?;
+        check_nullable(field, nullable, all)?;
     }
     if let Some(tag) = field.tag {
-        require(tag <= TAG_MAX, line, || format!("tags go up to {TAG_MAX}"))?;
+        require(tag <= MAX_TAG, line, || format!("the maximum tag is {MAX_TAG}"))?;
         let flexible = scope.is_flexible(field.versions.first);
         require(flexible, line, || "only flexible versions have tagged fields".to_owned())?;
     }
     match &field.default {
-        Some(default) => default_value(field, default),
+        Some(default) => check_default(field, default),
         None => Ok(()),
     }
 }
 
-fn nullable_field(field: &Field, nullable: Versions, all: Versions) -> Result {
-    let can = matches!(field.kind, Kind::String | Kind::Bytes | Kind::Records | Kind::Array(_) | Kind::Struct(_));
-    require(can, field.line, || "only strings, bytes, records, arrays and structures can be null".to_owned())?;
-    require(field.versions.cover(nullable), field.line, || "nullable in a version that has no such field".to_owned())?;
+fn check_nullable(field: &Field, nullable: Versions, all: Versions) -> Result {
+    let supported = matches!(field.kind, Kind::String | Kind::Bytes | Kind::Records | Kind::Array(_) | Kind::Struct(_));
+    require(supported, field.line, || "only strings, bytes, records, arrays and structs can be null".to_owned())?;
+    require(field.versions.covers(nullable), field.line, || "nullable in a version that lacks this field".to_owned())?;
     let plain = !matches!(field.kind, Kind::Struct(_)) || nullable == field.versions;
-    require(plain, field.line, || "a nullable structure is nullable in all its versions".to_owned())?;
+    require(plain, field.line, || "a nullable struct must be nullable in all its versions".to_owned())?;
     let tagged = matches!(field.kind, Kind::Struct(_)) && field.tag.is_some();
     require(!tagged || field.versions == all, field.line, || {
-        "a nullable structure with a tag is in all versions: it is always written".to_owned()
+        "a nullable tagged struct must exist in all versions, because it is always written".to_owned()
     })
 }
 
-fn default_value(field: &Field, text: &str) -> Result {
+fn check_default(field: &Field, text: &str) -> Result {
     let fits = match &field.kind {
         Kind::Bool => text == "true",
         Kind::Int8 => text.parse::<i8>().is_ok(),
         Kind::Int16 => text.parse::<i16>().is_ok(),
         Kind::Uint16 => text.parse::<u16>().is_ok(),
-        Kind::Int32 => text.parse::<i32>().is_ok() || is_bound(text),
-        Kind::Int64 => text.parse::<i64>().is_ok() || is_bound(text),
+        Kind::Int32 => text.parse::<i32>().is_ok() || is_min_or_max(text),
+        Kind::Int64 => text.parse::<i64>().is_ok() || is_min_or_max(text),
         Kind::String | Kind::Bytes | Kind::Records | Kind::Array(_) => text == "empty" && field.nullable.is_some(),
         Kind::Float64 | Kind::Uuid | Kind::Error | Kind::Struct(_) => false,
     };
-    let says = "allowed are numbers that fit the type (`min` and `max` too for int32 and int64), \
-                `true`, and `empty` for what may be null";
-    require(fits, field.line, || format!("`{text}` is no default here: {says}"))
+    let hint = "expected a number that fits the type (or `min` or `max` for int32 and int64), `true`, or `empty` for a \
+         nullable field";
+    require(fits, field.line, || format!("invalid default `{text}`: {hint}"))
 }
 
-fn is_bound(text: &str) -> bool {
+fn is_min_or_max(text: &str) -> bool {
     matches!(text, "min" | "max")
 }

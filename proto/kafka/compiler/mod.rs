@@ -1,10 +1,10 @@
-//! The compiler of our message language: `.wire` files in, Rust out. `build.rs` runs it.
+//! Compiles `.wire` schema files to Rust. Run by `build.rs`.
 //!
-//! A file describes one API of the Kafka protocol, or one type of the records that coordinators keep in an internal
-//! topic. Indentation nests; `#` begins a comment, and a comment beside or above a field becomes its documentation:
+//! Each file describes one Kafka API, or one record type that a coordinator stores in an internal topic. Indentation
+//! expresses nesting. `#` starts a comment. A comment on or above a field's line becomes its documentation:
 //!
 //! ```text
-//! # DeleteRecords: move a partition's log start forward; the bytes go when their segment does.
+//! # DeleteRecords: advances a partition's log start offset.
 //! api 21 DeleteRecords   versions 0-2   flexible 2+   answered by leader
 //!
 //! request
@@ -19,30 +19,29 @@
 //!   ...
 //! ```
 //!
-//! The `api` line: the key, Kafka's name, the versions we speak, the first version with compact encodings and tagged
-//! fields (`none` if there is none), who in the cluster knows the answer, and `advertised 0-13` where ApiVersions names
-//! a range of its own.
+//! The `api` line gives the API key, Kafka's name for the API, the supported versions, the first version with compact
+//! encodings and tagged fields (or `none`), and the role that handles the request. If ApiVersions reports a different
+//! range, the line ends with that range, as in `advertised 0-13`.
 //!
-//! A field: name, type, then in this order and as far as they apply
-//! - the versions that have it: `3+`, `4-12`, `7`; without them, all that have the structure it is in;
-//! - `nullable 7+` if it may be null in some versions only; a `?` behind the type says: in all of them;
-//! - `tag 0` if it is a tagged field;
-//! - `= value`, its default: what decoding finds where the version has no such field. Without it: zero, false,
-//!   empty, null;
-//! - `must` (requests only): a value other than the default may not be lost. See below.
+//! A field has a name and a type, followed by these optional parts, in this order:
+//! - The versions that have the field: `3+`, `4-12` or `7`. The default is all versions of the enclosing struct.
+//! - `nullable 7+` if the field is nullable in some versions. A `?` after the type makes it nullable in all.
+//! - `tag 0` for a tagged field.
+//! - `= value`, the default for versions that lack the field. If omitted, it is zero, false, empty or null.
+//! - `must` (requests only) if encoding must not drop a value other than the default. See below.
 //!
-//! Types: `bool int8 int16 uint16 int32 int64 float64 uuid string bytes records error`, a structure's name, or one of
-//! these in brackets for an array. A structure is spelled out, indented, where it is named first.
+//! The types are `bool int8 int16 uint16 int32 int64 float64 uuid string bytes records error`, a struct name, or one of
+//! these in brackets for an array. A struct's fields are indented below the first use of its name.
 //!
-//! Encoding to a version that has no such field drops what the field says: an answer to an old client cannot say
-//! more than that client understands. Only where this would change what a request asks for is the field marked
-//! `must`, and then encoding is refused, so that our own client cannot ask for something else by accident.
+//! Encoding drops the fields that the target version lacks, because an old client could not understand them. If
+//! dropping a field would change the meaning of a request, the field is marked `must` and encoding fails instead. This
+//! keeps Dohle's own client from sending a different request by accident.
 //!
-//! Record types have a folder for each topic. Key and value begin with two bytes: the key's say what type the record is
-//! of, the value's which version.
+//! Record types are grouped in one directory per topic. Both key and value start with an int16: the record type in the
+//! key, and the version in the value.
 //!
 //! ```text
-//! # GroupMetadata: a classic group, as it is after a rebalance.
+//! # GroupMetadata: the state of a classic group after a rebalance.
 //! record 2 GroupMetadata   versions 0-4   flexible 4+   written 3
 //!
 //! key
@@ -53,14 +52,14 @@
 //!   ...
 //! ```
 //!
-//! The `record` line: the key's number (`0-1` where a type has had two: the last is written), Kafka's name, the value's
-//! versions, and which of them is written, if it is not the last. A field of the value marked `must` is written in a
-//! version that has it. Keys are never flexible.
+//! The `record` line gives the record type number, Kafka's name for the type, the versions of the value, and the
+//! version to write (by default the last). For a type with two numbers, such as `0-1`, the last is written. If a `must`
+//! field is set, the value is written in a version that has that field. Keys are never flexible.
 //!
-//! Reading order: `schema.rs` (what a file says), `parse.rs`, `check.rs` (what no single line can know), `rust.rs` (a
-//! struct and its codec), `apis.rs` and `record_types.rs` (what stands around the structs).
+//! `schema.rs` defines the syntax tree, `parse.rs` builds it, and `check.rs` validates it. `rust.rs` generates each
+//! struct and its codec, and `apis.rs` and `record_types.rs` generate the surrounding modules and tables.
 //!
-//! Absent on purpose: arrays of arrays, maps, constants, imports, inheritance. The protocol needs none of them.
+//! The language has no nested arrays, maps, constants, imports or inheritance, because the protocol needs none.
 
 pub mod schema;
 
@@ -74,48 +73,48 @@ use std::fmt;
 
 use schema::{Api, RecordType};
 
-/// A `.wire` file: where it is, for messages to people, and what is in it.
+/// The contents of a `.wire` file, and its path for error messages.
 pub struct Source {
     pub path: String,
     pub text: String,
 }
 
-/// Why a file cannot be compiled: where, what, and what would be allowed.
+/// An error in a `.wire` file, with its location.
 #[derive(Debug)]
-pub struct Mistake {
+pub struct CompileError {
     pub path: String,
     pub line: usize,
-    pub says: String,
+    pub message: String,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}", self.path, self.line, self.says)
+        write!(f, "{}:{}: {}", self.path, self.line, self.message)
     }
 }
 
-impl std::error::Error for Mistake {}
+impl std::error::Error for CompileError {}
 
-/// One file of generated Rust.
+/// A generated Rust source file.
 pub struct Output {
     pub name: String,
     pub text: String,
 }
 
 impl Source {
-    fn mistake(&self, (line, says): (usize, String)) -> Mistake {
-        Mistake { path: self.path.clone(), line, says }
+    fn error(&self, (line, message): (usize, String)) -> CompileError {
+        CompileError { path: self.path.clone(), line, message }
     }
 }
 
-/// Reads and checks the schemas of APIs, in the order of their keys.
-pub fn read(sources: &[Source]) -> Result<Vec<Api>, Mistake> {
+/// Parses and validates API schemas. Returns them sorted by API key.
+pub fn read(sources: &[Source]) -> Result<Vec<Api>, CompileError> {
     let mut apis: Vec<Api> = Vec::new();
     for source in sources {
-        let api = parse::api(&source.text).map_err(|wrong| source.mistake(wrong))?;
-        check::api(&api, &source.path).map_err(|wrong| source.mistake(wrong))?;
-        if let Some(twin) = apis.iter().find(|other| other.key == api.key) {
-            return Err(source.mistake((api.line, format!("api key {} is {}'s already", api.key, twin.name))));
+        let api = parse::api(&source.text).map_err(|error| source.error(error))?;
+        check::api(&api, &source.path).map_err(|error| source.error(error))?;
+        if let Some(existing) = apis.iter().find(|other| other.key == api.key) {
+            return Err(source.error((api.line, format!("API key {} is already used by {}", api.key, existing.name))));
         }
         apis.push(api);
     }
@@ -123,22 +122,22 @@ pub fn read(sources: &[Source]) -> Result<Vec<Api>, Mistake> {
     Ok(apis)
 }
 
-/// Reads and checks the schemas of one topic's records, in the order of their keys.
-pub fn read_record_types(sources: &[Source]) -> Result<Vec<RecordType>, Mistake> {
+/// Parses and validates the record schemas of one topic. Returns them sorted by record type number.
+pub fn read_record_types(sources: &[Source]) -> Result<Vec<RecordType>, CompileError> {
     let mut types: Vec<RecordType> = Vec::new();
     for source in sources {
-        let found = parse::record_type(&source.text).map_err(|wrong| source.mistake(wrong))?;
-        check::record_type(&found, &source.path).map_err(|wrong| source.mistake(wrong))?;
-        if let Some(twin) = types.iter().find(|other| other.keys().overlap(found.keys())) {
-            return Err(source.mistake((found.line, format!("this record key is {}'s already", twin.name))));
+        let parsed = parse::record_type(&source.text).map_err(|error| source.error(error))?;
+        check::record_type(&parsed, &source.path).map_err(|error| source.error(error))?;
+        if let Some(existing) = types.iter().find(|other| other.keys().overlaps(parsed.keys())) {
+            return Err(source.error((parsed.line, format!("this record key is already used by {}", existing.name))));
         }
-        types.push(found);
+        types.push(parsed);
     }
-    types.sort_by_key(|found| found.keys().first);
+    types.sort_by_key(|parsed| parsed.keys().first);
     Ok(types)
 }
 
-/// All of the generated Rust for APIs: one file for each, a list that gathers them, and the table of all.
+/// Generates one file per API, a file that declares their modules, and the API table.
 pub fn write(apis: &[Api]) -> Vec<Output> {
     let mut outputs: Vec<Output> =
         apis.iter().map(|api| Output { name: format!("{}.rs", api.module()), text: apis::messages(api) }).collect();
@@ -147,7 +146,7 @@ pub fn write(apis: &[Api]) -> Vec<Output> {
     outputs
 }
 
-/// The generated Rust for the records of one topic, with an enum of this name for all of them.
+/// Generates the code for the record types of one topic, including an enum `name` with a variant for each.
 pub fn write_record_types(topic: &str, name: &str, types: &[RecordType]) -> Output {
     Output { name: format!("{topic}.rs"), text: record_types::topic(topic, name, types) }
 }

@@ -1,46 +1,47 @@
-//! From fields to the Rust struct that decodes and encodes them.
+//! Generates a Rust struct, with `read` and `write` methods, from a list of schema fields.
 //!
-//! What comes out is plain: one struct per structure with the fields of all versions, `read` and `write` beside it. All
-//! judgement about bytes is in `wire/reader.rs` and `wire/writer.rs`; the generated code only says what comes when.
+//! Each struct has the fields of all versions. The generated code only determines which fields are present and in which
+//! order. Encoding and validating the bytes is left to `wire/reader.rs` and `wire/writer.rs`.
 
 use std::fmt::Write;
 
 use super::schema::{Field, Kind, Scope, Versions};
 
-/// One struct to be.
-pub struct Shape<'a> {
+/// The generator for one Rust struct.
+pub struct StructGen<'a> {
     pub scope: &'a Scope,
     pub name: String,
     pub fields: &'a [Field],
-    /// What `read` and `write` belong to: `impl Message for ProduceRequest`, and the constants of that trait.
+    /// The opening of the `impl` block for `read` and `write`, such as `impl Message for ProduceRequest {` and the
+    /// trait's constants.
     pub head: String,
 }
 
-/// Every structure that is spelled out in a file.
+/// Generates every struct that is defined in `scope`.
 pub fn structures(scope: &Scope, out: &mut String) {
     for structure in &scope.structs {
         let (name, fields) = (structure.name.clone(), &structure.fields);
-        Shape { scope, head: format!("impl {name} {{"), name, fields }.print(&[], out);
+        StructGen { scope, head: format!("impl {name} {{"), name, fields }.print(&[], out);
     }
 }
 
-impl Shape<'_> {
-    pub fn print(&self, about: &[String], out: &mut String) {
+impl StructGen<'_> {
+    pub fn print(&self, doc_lines: &[String], out: &mut String) {
         let derives_default = self.fields.iter().all(|field| field.default.is_none());
         out.push('\n');
-        doc(out, 0, about);
+        doc(out, 0, doc_lines);
         let default = if derives_default { ", Default" } else { "" };
-        say(out, 0, &format!("#[derive(Clone, Debug, PartialEq{default})]"));
-        say(out, 0, &format!("pub struct {} {{", self.name));
+        emit(out, 0, &format!("#[derive(Clone, Debug, PartialEq{default})]"));
+        emit(out, 0, &format!("pub struct {} {{", self.name));
         for field in self.fields {
             doc(out, 1, &field.doc);
-            say(out, 1, &format!("pub {}: {},", identifier(&field.name), rust_type(field)));
+            emit(out, 1, &format!("pub {}: {},", identifier(&field.name), rust_type(field)));
         }
         if self.has_tags() {
-            say(out, 1, "/// Tagged fields that our schema does not know, kept as they came.");
-            say(out, 1, "pub tagged_fields: TaggedFields,");
+            emit(out, 1, "/// Tagged fields that are not in the schema, preserved unchanged.");
+            emit(out, 1, "pub tagged_fields: TaggedFields,");
         }
-        say(out, 0, "}");
+        emit(out, 0, "}");
         if !derives_default {
             self.print_default(out);
         }
@@ -48,39 +49,39 @@ impl Shape<'_> {
     }
 
     fn print_default(&self, out: &mut String) {
-        say(out, 0, &format!("\nimpl Default for {} {{", self.name));
-        say(out, 1, "fn default() -> Self {");
-        say(out, 2, "Self {");
+        emit(out, 0, &format!("\nimpl Default for {} {{", self.name));
+        emit(out, 1, "fn default() -> Self {");
+        emit(out, 2, "Self {");
         for field in self.fields {
-            say(out, 3, &format!("{}: {},", identifier(&field.name), default(field)));
+            emit(out, 3, &format!("{}: {},", identifier(&field.name), default(field)));
         }
         if self.has_tags() {
-            say(out, 3, "tagged_fields: TaggedFields::default(),");
+            emit(out, 3, "tagged_fields: TaggedFields::default(),");
         }
-        say(out, 2, "}\n    }\n}");
+        emit(out, 2, "}\n    }\n}");
     }
 
     fn print_codec(&self, out: &mut String) {
-        // What a body has no use for is still an argument, since messages share one trait.
+        // All messages implement the same trait, so unused parameters remain and get a leading underscore.
         let version = if self.depends_on_version() { "version" } else { "_version" };
         let used = if self.fields.is_empty() && !self.has_tags() { "_" } else { "" };
-        say(out, 0, &format!("\n{}", self.head));
-        say(out, 1, &format!("fn read({version}: i16, {used}r: &mut Reader) -> Result<Self, DecodeError> {{"));
+        emit(out, 0, &format!("\n{}", self.head));
+        emit(out, 1, &format!("fn read({version}: i16, {used}r: &mut Reader) -> Result<Self, DecodeError> {{"));
         self.print_read(out);
-        say(out, 1, &format!("}}\n\n    fn write(&self, {version}: i16, {used}w: &mut Writer) {{"));
+        emit(out, 1, &format!("}}\n\n    fn write(&self, {version}: i16, {used}w: &mut Writer) {{"));
         self.print_write(out);
-        say(out, 1, "}\n}");
+        emit(out, 1, "}\n}");
     }
 
     fn depends_on_version(&self) -> bool {
-        let null_depends = |field| self.can_be_null(field).is_some_and(|condition| !condition.is_empty());
+        let null_depends = |field| self.nullable_when(field).is_some_and(|condition| !condition.is_empty());
         let depends = |field: &Field| self.present(field.versions).is_some() || field.kind.structure().is_some();
         self.fields.iter().any(|field| depends(field) || null_depends(field))
     }
 
     fn print_read(&self, out: &mut String) {
         let known = self.fields.iter().any(|field| field.tag.is_some());
-        say(out, 2, if known { "let mut it = Self {" } else { "Ok(Self {" });
+        emit(out, 2, if known { "let mut it = Self {" } else { "Ok(Self {" });
         for field in self.fields {
             let (read, default) = (self.read(field), default(field));
             let value = match (field.tag, self.present(field.versions)) {
@@ -88,82 +89,86 @@ impl Shape<'_> {
                 (None, None) => read,
                 (None, Some(present)) => format!("if {present} {{ {read} }} else {{ {default} }}"),
             };
-            say(out, 3, &format!("{}: {value},", identifier(&field.name)));
+            emit(out, 3, &format!("{}: {value},", identifier(&field.name)));
         }
         match (self.has_tags(), known) {
-            (true, true) => say(out, 3, "tagged_fields: TaggedFields::default(),"),
-            (true, false) => say(out, 3, "tagged_fields: r.tagged_fields(|_, _| Ok(false))?,"),
+            (true, true) => emit(out, 3, "tagged_fields: TaggedFields::default(),"),
+            (true, false) => emit(out, 3, "tagged_fields: r.tagged_fields(|_, _| Ok(false))?,"),
             (false, _) => {}
         }
         if !known {
-            return say(out, 2, "})");
+            return emit(out, 2, "})");
         }
-        say(out, 2, "};\n        it.tagged_fields = r.tagged_fields(|r, tag| {");
-        say(out, 3, "match tag {");
+        emit(out, 2, "};\n        it.tagged_fields = r.tagged_fields(|r, tag| {");
+        emit(out, 3, "match tag {");
         for field in self.fields {
             let Some(tag) = field.tag else { continue };
             let guard = self.present(field.versions).map_or(String::new(), |present| format!(" if {present}"));
-            say(out, 4, &format!("{tag}{guard} => it.{} = {},", identifier(&field.name), self.read(field)));
+            emit(out, 4, &format!("{tag}{guard} => it.{} = {},", identifier(&field.name), self.read(field)));
         }
-        say(out, 4, "_ => return Ok(false),\n            }\n            Ok(true)\n        })?;\n        Ok(it)");
+        emit(out, 4, "_ => return Ok(false),\n            }\n            Ok(true)\n        })?;\n        Ok(it)");
     }
 
     fn print_write(&self, out: &mut String) {
         for field in self.fields.iter().filter(|field| field.tag.is_none()) {
             match self.present(field.versions) {
-                None => say(out, 2, &format!("{};", self.write(field))),
+                None => emit(out, 2, &format!("{};", self.write(field))),
                 Some(present) => {
-                    say(out, 2, &format!("if {present} {{\n            {};", self.write(field)));
+                    emit(out, 2, &format!("if {present} {{\n            {};", self.write(field)));
                     if field.must {
-                        say(out, 2, &format!("}} else if {} {{\n            {};", is_set(field), self.refuse(field)));
+                        emit(
+                            out,
+                            2,
+                            &format!("}} else if {} {{\n            {};", is_set(field), self.reject_call(field)),
+                        );
                     }
-                    say(out, 2, "}");
+                    emit(out, 2, "}");
                 }
             }
         }
         let known: Vec<&Field> = self.fields.iter().filter(|field| field.tag.is_some()).collect();
         if known.is_empty() {
             if self.has_tags() {
-                say(out, 2, "w.tagged_fields(&self.tagged_fields);");
+                emit(out, 2, "w.tagged_fields(&self.tagged_fields);");
             }
             return;
         }
-        say(out, 2, "let mut known = KnownTags::default();");
+        emit(out, 2, "let mut known = KnownTags::default();");
         for field in &known {
             let tag = field.tag.unwrap_or_default();
             if is_tagged_structure(field) {
-                say(out, 2, &format!("known.add({tag});")); // Kafka leaves out an empty structure, but not null
+                emit(out, 2, &format!("known.add({tag});")); // Kafka omits an empty struct, but not a null one
                 continue;
             }
-            let there = self.present(field.versions).map_or(String::new(), |present| format!("{present} && "));
-            say(out, 2, &format!("if {there}{} {{\n            known.add({tag});", is_set(field)));
+            let guard = self.present(field.versions).map_or(String::new(), |present| format!("{present} && "));
+            emit(out, 2, &format!("if {guard}{} {{\n            known.add({tag});", is_set(field)));
             if field.must {
-                say(out, 2, &format!("}} else if {} {{\n            {};", is_set(field), self.refuse(field)));
+                emit(out, 2, &format!("}} else if {} {{\n            {};", is_set(field), self.reject_call(field)));
             }
-            say(out, 2, "}");
+            emit(out, 2, "}");
         }
         if let [only] = known[..] {
             let write = self.write(only);
-            return say(out, 2, &format!("w.known_and_tagged_fields(known, &self.tagged_fields, |w, _| {write});"));
+            return emit(out, 2, &format!("w.known_and_tagged_fields(known, &self.tagged_fields, |w, _| {write});"));
         }
-        say(out, 2, "w.known_and_tagged_fields(known, &self.tagged_fields, |w, tag| match tag {");
-        for (place, field) in known.iter().enumerate() {
-            let (tag, is_last) = (field.tag.unwrap_or_default(), place + 1 == known.len());
+        emit(out, 2, "w.known_and_tagged_fields(known, &self.tagged_fields, |w, tag| match tag {");
+        for (index, field) in known.iter().enumerate() {
+            let (tag, is_last) = (field.tag.unwrap_or_default(), index + 1 == known.len());
             let pattern = if is_last { "_".to_owned() } else { tag.to_string() };
-            say(out, 3, &format!("{pattern} => {},", self.write(field)));
+            emit(out, 3, &format!("{pattern} => {},", self.write(field)));
         }
-        say(out, 2, "});");
+        emit(out, 2, "});");
     }
 
     fn has_tags(&self) -> bool {
         self.scope.flexible_from.is_some()
     }
 
-    fn refuse(&self, field: &Field) -> String {
+    fn reject_call(&self, field: &Field) -> String {
         format!("w.refuse(\"{}.{}\")", self.name, field.name)
     }
 
-    /// The condition under which a field is there, if it is not always.
+    /// Returns the condition under which a field is present, or `None` if all versions have it.
     fn present(&self, versions: Versions) -> Option<String> {
         let all = self.scope.versions;
         let Versions { first, last } = versions;
@@ -176,21 +181,21 @@ impl Shape<'_> {
         }
     }
 
-    /// The condition under which a field can be null: `None` says never, an empty one always.
-    fn can_be_null(&self, field: &Field) -> Option<String> {
+    /// Returns the condition under which a field is nullable: `None` for never, an empty string for always.
+    fn nullable_when(&self, field: &Field) -> Option<String> {
         let nullable = field.nullable?;
-        if nullable.cover(field.versions) { Some(String::new()) } else { self.present(nullable) }
+        if nullable.covers(field.versions) { Some(String::new()) } else { self.present(nullable) }
     }
 
-    /// An expression that reads a field.
+    /// Returns an expression that reads a field.
     fn read(&self, field: &Field) -> String {
         let name = &field.name;
         let bare = match &field.kind {
             Kind::Array(element) => {
-                let bytes = self.scope.bytes_min(element, field.versions);
+                let bytes = self.scope.min_bytes(element, field.versions);
                 let each = match &**element {
                     Kind::Struct(structure) => format!("{structure}::read(version, r)"),
-                    kind => format!("r.{}(\"\")", word(kind)),
+                    kind => format!("r.{}(\"\")", method_name(kind)),
                 };
                 format!("array(\"{name}\", {bytes}, |r| {each})?")
             }
@@ -198,23 +203,23 @@ impl Shape<'_> {
                 let tagged = if is_tagged_structure(field) { "tagged_" } else { "" };
                 format!("{tagged}structure(\"{name}\", |r| {structure}::read(version, r))?")
             }
-            kind => format!("{}(\"{name}\")?", word(kind)),
+            kind => format!("{}(\"{name}\")?", method_name(kind)),
         };
-        match self.can_be_null(field).as_deref() {
+        match self.nullable_when(field).as_deref() {
             None => format!("r.{bare}"),
             Some("") => format!("r.nullable_{bare}"),
             Some(null) => format!("if {null} {{ r.nullable_{bare} }} else {{ Some(r.{bare}) }}"),
         }
     }
 
-    /// A statement, without its semicolon, that writes a field. What cannot be null in a version is written empty.
+    /// Returns an expression that writes a field. In versions where it is not nullable, null is written as empty.
     fn write(&self, field: &Field) -> String {
         let name = format!("self.{}", identifier(&field.name));
         let tagged = if is_tagged_structure(field) { "tagged_" } else { "" };
         let each = match field.kind.element() {
             Kind::Struct(_) => "it.write(version, w)".to_owned(),
-            kind if is_copied(kind) => format!("w.{}(*it)", word(kind)),
-            kind => format!("w.{}(it)", word(kind)),
+            kind if is_copy(kind) => format!("w.{}(*it)", method_name(kind)),
+            kind => format!("w.{}(it)", method_name(kind)),
         };
         let (plain, or_empty, or_null) = match &field.kind {
             Kind::Array(_) => (
@@ -227,14 +232,14 @@ impl Shape<'_> {
                 String::new(),
                 format!("w.nullable_{tagged}structure({name}.as_ref(), |w, it| {each})"),
             ),
-            kind if is_copied(kind) => (format!("w.{}({name})", word(kind)), String::new(), String::new()),
+            kind if is_copy(kind) => (format!("w.{}({name})", method_name(kind)), String::new(), String::new()),
             kind => (
-                format!("w.{}(&{name})", word(kind)),
-                format!("w.{}(&{name}.clone().unwrap_or_default())", word(kind)),
-                format!("w.nullable_{}({name}.as_ref())", word(kind)),
+                format!("w.{}(&{name})", method_name(kind)),
+                format!("w.{}(&{name}.clone().unwrap_or_default())", method_name(kind)),
+                format!("w.nullable_{}({name}.as_ref())", method_name(kind)),
             ),
         };
-        match self.can_be_null(field).as_deref() {
+        match self.nullable_when(field).as_deref() {
             None => plain,
             Some("") => or_null,
             Some(null) => format!("if {null} {{ {or_null} }} else {{ {or_empty} }}"),
@@ -242,13 +247,13 @@ impl Shape<'_> {
     }
 }
 
-/// Whether this is a tagged field with a structure that can be null: Kafka has an encoding of its own for those.
+/// Returns whether the field is a nullable tagged struct, for which Kafka has a special encoding.
 fn is_tagged_structure(field: &Field) -> bool {
     matches!(field.kind, Kind::Struct(_)) && field.nullable.is_some() && field.tag.is_some()
 }
 
-/// What a kind is called as a method of the reader and the writer.
-fn word(kind: &Kind) -> &'static str {
+/// Returns the name of the `Reader` and `Writer` method for this kind.
+fn method_name(kind: &Kind) -> &'static str {
     match kind {
         Kind::Bool => "boolean",
         Kind::Int8 => "int8",
@@ -267,7 +272,7 @@ fn word(kind: &Kind) -> &'static str {
     }
 }
 
-fn is_copied(kind: &Kind) -> bool {
+fn is_copy(kind: &Kind) -> bool {
     !matches!(kind, Kind::String | Kind::Bytes | Kind::Records | Kind::Struct(_) | Kind::Array(_))
 }
 
@@ -295,7 +300,7 @@ fn bare_type(kind: &Kind) -> String {
     }
 }
 
-/// An expression for a field's default.
+/// Returns an expression for a field's default value.
 fn default(field: &Field) -> String {
     match field.default.as_deref() {
         Some("empty") => format!("Some({})", type_default(&field.kind)),
@@ -318,7 +323,7 @@ fn type_default(kind: &Kind) -> String {
     }
 }
 
-/// The condition under which a field says more than its default.
+/// Returns the condition under which a field differs from its default.
 pub fn is_set(field: &Field) -> String {
     let name = format!("self.{}", identifier(&field.name));
     match (&field.kind, field.default.as_deref()) {
@@ -331,7 +336,7 @@ pub fn is_set(field: &Field) -> String {
     }
 }
 
-/// Rust's own words cannot be field names as they are.
+/// Returns a field name as a Rust identifier, escaping keywords.
 fn identifier(name: &str) -> String {
     const RESERVED: [&str; 10] = ["as", "final", "in", "loop", "match", "move", "ref", "type", "use", "where"];
     if RESERVED.contains(&name) { format!("r#{name}") } else { name.to_owned() }
@@ -339,11 +344,11 @@ fn identifier(name: &str) -> String {
 
 pub fn doc(out: &mut String, depth: usize, lines: &[String]) {
     for line in lines {
-        say(out, depth, format!("/// {line}").trim_end());
+        emit(out, depth, format!("/// {line}").trim_end());
     }
 }
 
-/// One line, or several of which the first is indented.
-pub fn say(out: &mut String, depth: usize, line: &str) {
+/// Appends `line` and a newline. If `line` contains several lines, only the first is indented.
+pub fn emit(out: &mut String, depth: usize, line: &str) {
     let _ = writeln!(out, "{:indent$}{line}", "", indent = 4 * depth); // writing to a String cannot fail
 }

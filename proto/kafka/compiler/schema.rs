@@ -1,53 +1,54 @@
-//! What a `.wire` file says, as values.
+//! The syntax tree of a `.wire` file.
 
 /// One API: a request and its response.
 #[derive(Debug)]
 pub struct Api {
-    /// What it is, from the comment at the top of the file.
+    /// The comment at the top of the file.
     pub doc: Vec<String>,
     pub line: usize,
     pub key: i16,
     pub name: String,
-    /// What ApiVersions says, where that is not the versions we speak.
+    /// The versions that ApiVersions reports. By default, these are the supported versions.
     pub advertised: Versions,
     pub answered_by: AnsweredBy,
     pub request: Vec<Field>,
     pub response: Vec<Field>,
-    /// Of both, the request and the response.
+    /// The scope shared by the request and the response.
     pub scope: Scope,
 }
 
-/// One type of the records in an internal topic.
+/// A record type of an internal topic.
 #[derive(Debug)]
 pub struct RecordType {
-    /// What it is, from the comment at the top of the file.
+    /// The comment at the top of the file.
     pub doc: Vec<String>,
     pub line: usize,
     pub name: String,
-    pub key: Data,
-    pub value: Data,
+    pub key: RecordPart,
+    pub value: RecordPart,
 }
 
-/// Fields behind a number of two bytes that says their version. In a record's key this number is the record's type.
+/// A record key or value: an int16 followed by fields. The int16 is the record type in a key, and the version in a
+/// value.
 #[derive(Debug)]
-pub struct Data {
+pub struct RecordPart {
     pub fields: Vec<Field>,
     pub scope: Scope,
-    /// The version in which it is written.
+    /// The version that is used for writing.
     pub written: i16,
 }
 
-/// What fields have in common that are encoded together.
+/// The versions and struct definitions shared by a set of fields.
 #[derive(Debug)]
 pub struct Scope {
     pub versions: Versions,
     /// The first version with compact encodings and tagged fields.
     pub flexible_from: Option<i16>,
-    /// In the order in which they are named first.
+    /// The struct definitions, in order of appearance.
     pub structs: Vec<Struct>,
 }
 
-/// Who in the cluster knows the answer.
+/// The role in the cluster that handles a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AnsweredBy {
     Broker,
@@ -61,7 +62,7 @@ pub struct Struct {
     pub line: usize,
     pub name: String,
     pub fields: Vec<Field>,
-    /// Named first in the request.
+    /// Whether the struct is defined in the request section.
     pub in_request: bool,
 }
 
@@ -74,7 +75,7 @@ pub struct Field {
     pub versions: Versions,
     pub nullable: Option<Versions>,
     pub tag: Option<u32>,
-    /// As it is written; `None` is the type's own: zero, false, empty, null.
+    /// The default value as written in the schema. `None` means zero, false, empty or null.
     pub default: Option<String>,
     pub must: bool,
 }
@@ -98,7 +99,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The kind of an array's elements, or the kind itself.
+    /// Returns the element kind of an array, or `self` for any other kind.
     pub fn element(&self) -> &Self {
         match self {
             Self::Array(element) => element,
@@ -106,7 +107,7 @@ impl Kind {
         }
     }
 
-    /// The structure that this is, or is an array of.
+    /// Returns the struct name if this kind is a struct or an array of structs.
     pub fn structure(&self) -> Option<&str> {
         match self.element() {
             Self::Struct(name) => Some(name),
@@ -115,7 +116,7 @@ impl Kind {
     }
 }
 
-/// The words for [`Kind`] that are no structure's name.
+/// The keywords for the built-in types.
 pub const KINDS: [(&str, Kind); 12] = [
     ("bool", Kind::Bool),
     ("int8", Kind::Int8),
@@ -131,7 +132,7 @@ pub const KINDS: [(&str, Kind); 12] = [
     ("error", Kind::Error),
 ];
 
-/// An unbroken range of versions, both ends included.
+/// An inclusive range of versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
     pub first: i16,
@@ -139,15 +140,15 @@ pub struct Versions {
 }
 
 impl Versions {
-    pub fn contain(self, version: i16) -> bool {
+    pub fn contains(self, version: i16) -> bool {
         (self.first..=self.last).contains(&version)
     }
 
-    pub fn cover(self, other: Self) -> bool {
+    pub fn covers(self, other: Self) -> bool {
         self.first <= other.first && other.last <= self.last
     }
 
-    pub fn overlap(self, other: Self) -> bool {
+    pub fn overlaps(self, other: Self) -> bool {
         self.first <= other.last && other.first <= self.last
     }
 
@@ -167,17 +168,17 @@ impl RecordType {
         snake_case(&self.name)
     }
 
-    /// The numbers that keys of this type begin with.
+    /// Returns the record type numbers that a key of this type can start with.
     pub fn keys(&self) -> Versions {
         self.key.scope.versions
     }
 }
 
-/// The name of a file and of its Rust module: `DeleteRecords` lives in `delete_records`.
+/// Converts a name such as `DeleteRecords` to its file and module name, `delete_records`.
 fn snake_case(name: &str) -> String {
     let mut module = String::new();
-    for (place, character) in name.char_indices() {
-        if character.is_ascii_uppercase() && place > 0 {
+    for (index, character) in name.char_indices() {
+        if character.is_ascii_uppercase() && index > 0 {
             module.push('_');
         }
         module.push(character.to_ascii_lowercase());
@@ -194,12 +195,12 @@ impl Scope {
         self.structs.iter().find(|known| known.name == name)
     }
 
-    /// The fewest bytes an element of this kind can be, in any of `versions`: what bounds an array's capacity.
-    pub fn bytes_min(&self, kind: &Kind, versions: Versions) -> usize {
-        versions.each().map(|version| self.bytes_min_in(kind, version)).min().unwrap_or(0)
+    /// Returns the minimum encoded size of `kind` across `versions`. The reader uses it to bound array lengths.
+    pub fn min_bytes(&self, kind: &Kind, versions: Versions) -> usize {
+        versions.each().map(|version| self.min_bytes_in(kind, version)).min().unwrap_or(0)
     }
 
-    fn bytes_min_in(&self, kind: &Kind, version: i16) -> usize {
+    fn min_bytes_in(&self, kind: &Kind, version: i16) -> usize {
         let compact = self.is_flexible(version);
         match kind {
             Kind::Bool | Kind::Int8 => 1,
@@ -223,16 +224,16 @@ impl Scope {
             }
             Kind::Struct(name) => {
                 let fields = self.find(name).map_or(&[][..], |found| &found.fields);
-                let present = fields.iter().filter(|field| field.tag.is_none() && field.versions.contain(version));
-                present.map(|field| self.field_bytes_min(field, version)).sum::<usize>() + usize::from(compact)
+                let present = fields.iter().filter(|field| field.tag.is_none() && field.versions.contains(version));
+                present.map(|field| self.min_field_bytes(field, version)).sum::<usize>() + usize::from(compact)
             }
         }
     }
 
-    fn field_bytes_min(&self, field: &Field, version: i16) -> usize {
+    fn min_field_bytes(&self, field: &Field, version: i16) -> usize {
         match field.kind {
-            Kind::Struct(_) if field.nullable.is_some() => 1, // a byte says whether it is there
-            _ => self.bytes_min_in(&field.kind, version),
+            Kind::Struct(_) if field.nullable.is_some() => 1, // null is encoded as a single byte
+            _ => self.min_bytes_in(&field.kind, version),
         }
     }
 }

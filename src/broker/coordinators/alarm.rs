@@ -1,4 +1,4 @@
-//! When the first shard wants to be woken, and what the driver is told of topics.
+//! State that wakes the coordinator driver task: the earliest shard deadline and pending topic changes.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -7,19 +7,19 @@ use tokio::sync::Notify;
 use crate::base::ids::TopicId;
 use crate::base::time::Millis;
 
-/// When the first shard wants to be woken.
+/// The earliest time at which any coordinator shard needs to be woken.
 #[derive(Default)]
 pub(super) struct Alarm {
     at: Mutex<Option<Millis>>,
-    pub earlier: Notify,
+    pub rescheduled: Notify,
 }
 
 impl Alarm {
-    pub fn ask_for(&self, at: Millis) {
+    pub fn schedule(&self, at: Millis) {
         let mut next = locked(&self.at);
         if next.is_none_or(|next| at < next) {
             *next = Some(at);
-            self.earlier.notify_one();
+            self.rescheduled.notify_one();
         }
     }
 
@@ -27,21 +27,21 @@ impl Alarm {
         *locked(&self.at)
     }
 
-    /// Whoever calls this looks at all shards, which ask again.
+    /// Clears the deadline. The caller must then poll every shard, so that each schedules its deadline again.
     pub fn reset(&self) {
         *locked(&self.at) = None;
     }
 }
 
-/// News of topics.
+/// The topic changes that coordinators must be notified of.
 #[derive(Default)]
 pub struct ChangedTopics {
-    /// Some were created, deleted or have more partitions now: members may read others.
+    /// Whether any topic was created, deleted or given more partitions, which may change group assignments.
     pub any: bool,
     pub deleted: Vec<(TopicId, Arc<str>)>,
 }
 
-/// These locks are held for single reads and writes, which a panic cannot leave half done.
+/// Locks `mutex` and ignores poisoning. These locks guard single reads and writes, which a panic cannot corrupt.
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

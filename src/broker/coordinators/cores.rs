@@ -1,4 +1,4 @@
-//! The cores that shards run, and what each of them is given.
+//! The trait through which a shard runs a coordinator state machine, and its implementation for groups.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,32 +10,32 @@ use super::{CONSUMER_OFFSETS, InternalTopic};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
 use crate::base::limits::GROUP_MEMORY_WARNING_INTERVAL_MS;
 use crate::base::time::Millis;
-use crate::config::Resolved;
-use crate::coordinator::group::{Env, GroupSettings, Groups, MemberBudget, Response};
-use crate::coordinator::{Answer, CoordinatorLog};
+use crate::config::ResolvedConfig;
+use crate::coordinator::group::{Env, GroupCoordinatorShard, GroupSettings, MemberBudget, Response};
+use crate::coordinator::{CoordinatorLog, DelayedReply};
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Moment};
 use crate::wire::DecodeError;
 
 const MEMBER_MEMORY: &str = "dohle.group.member.memory.bytes";
 
-/// A coordinator's core: a state that is what replaying a partition of its topic makes of it.
-pub trait Core: Default + Send + 'static {
+/// A coordinator's state machine, whose state is rebuilt by replaying one partition of its internal topic.
+pub trait StateMachine: Default + Send + 'static {
     const TOPIC: &'static InternalTopic;
-    /// What it needs besides what every core is given: its settings, for one.
+    /// Resources specific to this kind of coordinator, such as its settings.
     type Context: Send + Sync + 'static;
-    /// The outside as its methods take it, for the time of one step.
+    /// The environment that the state machine's methods use during one step.
     type Env<'a>;
-    /// What requests that have waited are answered.
+    /// The response type of deferred requests.
     type Response: Send + 'static;
 
-    /// Has it do something.
-    fn step<T>(&mut self, step: Step<'_, Self>, act: impl FnOnce(&mut Self, &mut Self::Env<'_>) -> T) -> T;
+    /// Runs `action` on the state machine with a fresh `Env`.
+    fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Self::Env<'_>) -> T) -> T;
 
-    /// Takes in a record of the log.
+    /// Applies one record from the log.
     fn replay(&mut self, at: Offset, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError>;
 
-    /// Takes in a record that belongs to a producer's transaction: it counts once that is committed.
+    /// Applies a record from a producer's transaction. It takes effect when the transaction commits.
     fn replay_in_transaction(
         &mut self,
         _at: Offset,
@@ -43,35 +43,35 @@ pub trait Core: Default + Send + 'static {
         _key: &[u8],
         _value: Option<&[u8]>,
     ) -> Result<(), DecodeError> {
-        Ok(()) // only offsets are written so
+        Ok(()) // only group offsets are written in transactions
     }
 
-    /// Takes in the marker that has ended a producer's transaction.
+    /// Applies the marker that ends a producer's transaction.
     fn replay_marker(&mut self, _at: Offset, _producer: ProducerId, _is_commit: bool) {}
 
-    /// All of the log is replayed, and this node leads.
-    fn take_over(&mut self, env: &mut Self::Env<'_>);
+    /// Activates the coordinator once this broker leads the partition and has replayed the whole log.
+    fn activate(&mut self, env: &mut Self::Env<'_>);
 
-    /// When `tick` has something to do next.
+    /// Returns the next time at which `tick` has work to do.
     fn next_deadline(&self) -> Option<Millis>;
 
     fn tick(&mut self, env: &mut Self::Env<'_>);
 
-    /// Topics were created, deleted or have grown.
-    fn on_topics(&mut self, _env: &mut Self::Env<'_>, _topics: &ChangedTopics) {}
+    /// Handles topics that were created, deleted or given more partitions.
+    fn on_topics_changed(&mut self, _env: &mut Self::Env<'_>, _topics: &ChangedTopics) {}
 }
 
-/// What a shard gives its core for one step.
-pub struct Step<'a, C: Core> {
+/// The inputs and outputs that a shard provides to its state machine for one step.
+pub struct StepContext<'a, C: StateMachine> {
     pub broker: &'a BrokerContext,
     pub context: &'a C::Context,
     pub image: &'a Image,
     pub moment: Moment,
     pub partition: PartitionIndex,
-    /// In which the shard was loaded and writes.
+    /// The leader epoch in which the shard was loaded and in which it writes.
     pub epoch: LeaderEpoch,
     pub log: &'a mut dyn CoordinatorLog,
-    pub answers: &'a mut Vec<Answer<C::Response>>,
+    pub responses: &'a mut Vec<DelayedReply<C::Response>>,
 }
 
 /// The resources that all group coordinators of a broker share.
@@ -83,7 +83,7 @@ pub struct GroupContext {
 }
 
 impl GroupContext {
-    pub(in crate::broker) fn new(node: &Resolved) -> Self {
+    pub(in crate::broker) fn new(node: &ResolvedConfig) -> Self {
         let member_budget = MemberBudget::new(usize::try_from(node.number(MEMBER_MEMORY)).unwrap_or(usize::MAX));
         Self { settings: group_settings(node), member_budget, next_warning_ms: AtomicU64::new(0) }
     }
@@ -101,13 +101,13 @@ impl GroupContext {
     }
 }
 
-impl Core for Groups {
+impl StateMachine for GroupCoordinatorShard {
     const TOPIC: &'static InternalTopic = &CONSUMER_OFFSETS;
     type Context = GroupContext;
     type Env<'a> = Env<'a>;
     type Response = Response;
 
-    fn step<T>(&mut self, step: Step<'_, Self>, act: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
+    fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
         let mut env = Env {
             now: step.moment.now,
             wall: step.moment.wall,
@@ -116,9 +116,9 @@ impl Core for Groups {
             member_budget: &step.context.member_budget,
             log: step.log,
             new_id: &mut || step.broker.world.entropy.uuid(),
-            answers: step.answers,
+            replies: step.responses,
         };
-        let outcome = act(self, &mut env);
+        let outcome = action(self, &mut env);
         step.context.log_rejections(step.moment.now);
         outcome
     }
@@ -141,8 +141,8 @@ impl Core for Groups {
         self.replay_marker(at, producer, is_commit);
     }
 
-    fn take_over(&mut self, env: &mut Env<'_>) {
-        self.take_over(env);
+    fn activate(&mut self, env: &mut Env<'_>) {
+        self.activate(env);
     }
 
     fn next_deadline(&self) -> Option<Millis> {
@@ -153,11 +153,11 @@ impl Core for Groups {
         self.tick(env);
     }
 
-    fn on_topics(&mut self, env: &mut Env<'_>, topics: &ChangedTopics) {
-        self.topics_changed();
+    fn on_topics_changed(&mut self, env: &mut Env<'_>, topics: &ChangedTopics) {
+        self.on_topics_changed();
         let deleted: Vec<_> = topics.deleted.iter().map(|(id, name)| (*id, name.as_ref())).collect();
         if !deleted.is_empty() {
-            self.topics_deleted(env, &deleted);
+            self.on_topics_deleted(env, &deleted);
         }
     }
 }

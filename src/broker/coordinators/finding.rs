@@ -1,4 +1,4 @@
-//! Which broker coordinates something: the one that leads its partition of the internal topic.
+//! Finds the coordinator of a group or transactional id, which is the leader of its internal topic partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,65 +6,70 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::{Coordinators, Core, InternalTopic, Shard};
+use super::{Coordinators, InternalTopic, Shard, StateMachine};
 use crate::base::ids::NodeId;
-use crate::base::limits::COORDINATOR_FOUND_MS_MAX;
+use crate::base::limits::FIND_COORDINATOR_TIMEOUT_MS;
 use crate::broker::Broker;
-use crate::coordinator::group::Groups;
-use crate::coordinator::partition_of;
-use crate::coordinator::transaction::Transactions;
+use crate::coordinator::group::GroupCoordinatorShard;
+use crate::coordinator::partition_for;
+use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::metadata::Image;
 use crate::wire::ErrorCode;
 
-/// A core that brokers run.
-pub trait Hosted: Core {
-    /// Its shards on this broker.
+/// A kind of coordinator that every broker hosts.
+pub trait HostedCoordinator: StateMachine {
+    /// Returns the shards of this kind on `broker`.
     fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>>;
 }
 
-impl Hosted for Groups {
+impl HostedCoordinator for GroupCoordinatorShard {
     fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>> {
         &broker.0.groups
     }
 }
 
-impl Hosted for Transactions {
+impl HostedCoordinator for TxnCoordinatorShard {
     fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>> {
         &broker.0.transactions
     }
 }
 
 impl Broker {
-    /// The coordinator of a group or transactional id, if it may be here.
-    pub fn coordinator<C: Hosted>(&self, id: &str) -> Result<Arc<Shard<C>>, ErrorCode> {
+    /// Returns the local shard for a group or transactional id, if this broker has a replica of its partition.
+    pub fn coordinator<C: HostedCoordinator>(&self, id: &str) -> Result<Arc<Shard<C>>, ErrorCode> {
         let image = self.image();
         let topic = image.topics().named(C::TOPIC.name).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-        let index = partition_of(id, topic.partition_count());
+        let index = partition_for(id, topic.partition_count());
         C::coordinators(self).get(index).ok_or(ErrorCode::NotCoordinator)
     }
 
-    /// All coordinators of a kind that are active here.
-    pub fn coordinators<C: Hosted>(&self) -> Vec<Arc<Shard<C>>> {
-        C::coordinators(self).all().into_iter().filter(|shard| shard.is_led_here()).collect()
+    /// Returns all shards of one kind whose partitions this broker leads.
+    pub fn coordinators<C: HostedCoordinator>(&self) -> Vec<Arc<Shard<C>>> {
+        C::coordinators(self).all().into_iter().filter(|shard| shard.is_leader()).collect()
     }
 
-    /// The broker that coordinates a group or transactional id. The first who asks makes the topic. While the one that
-    /// led last may just have died, waits a little for the next one.
-    pub async fn find_coordinator<C: Hosted>(&self, id: &str) -> Option<NodeId> {
-        if let Err(error) = self.with_internal_topic(C::TOPIC).await {
-            warn!(event = "internal_topic.missing", topic = C::TOPIC.name, %error, "its clients have to wait");
+    /// Returns the broker that coordinates a group or transactional id, creating the internal topic on first use. If
+    /// the current leader is suspected to be dead, waits briefly for a new one.
+    pub async fn find_coordinator<C: HostedCoordinator>(&self, id: &str) -> Option<NodeId> {
+        if let Err(error) = self.ensure_internal_topic(C::TOPIC).await {
+            warn!(
+                event = "internal_topic.create_failed",
+                topic = C::TOPIC.name,
+                %error,
+                "failed to create an internal topic"
+            );
             return None;
         }
-        let is_well = |node: &NodeId| !self.0.context.suspects.contains(*node, self.0.context.now());
+        let is_healthy = |node: &NodeId| !self.0.context.suspects.contains(*node, self.0.context.now());
         let mut images = self.images();
-        let led = images.wait_for(|image| leader_for(image, C::TOPIC, id).as_ref().is_some_and(is_well));
-        drop(timeout(Duration::from_millis(COORDINATOR_FOUND_MS_MAX), led).await);
-        leader_for(&self.image(), C::TOPIC, id).filter(is_well)
+        let has_leader = images.wait_for(|image| leader_for(image, C::TOPIC, id).as_ref().is_some_and(is_healthy));
+        drop(timeout(Duration::from_millis(FIND_COORDINATOR_TIMEOUT_MS), has_leader).await);
+        leader_for(&self.image(), C::TOPIC, id).filter(is_healthy)
     }
 }
 
 fn leader_for(image: &Image, topic: &InternalTopic, id: &str) -> Option<NodeId> {
     let topic = image.topics().named(topic.name)?;
-    let leader = topic.partition(partition_of(id, topic.partition_count()))?.state.leader?;
+    let leader = topic.partition(partition_for(id, topic.partition_count()))?.state.leader?;
     image.nodes().is_active(leader).then_some(leader)
 }

@@ -1,21 +1,19 @@
-//! Runs coordinators: one shard beside each partition of their internal topics that this node has a replica of.
+//! Runs the group and transaction coordinators, with one shard for each local replica of their internal topics.
 //!
 //! ```text
-//!            follows                          leads                             leads no more
-//!   STANDBY ─────────► replays what is    LOADING ─► replays the rest ─► ACTIVE ─────────────► STANDBY, from the start
-//!                      committed             │                             │
-//!                                            └── requests wait ────────────┴── requests are answered
+//!            elected leader            log fully replayed           leadership lost
+//!   STANDBY ───────────────► LOADING ────────────────────► ACTIVE ─────────────────► STANDBY
+//!   replays committed        replays the rest,             handles                   replays from
+//!   records                  queues requests               requests                  the start
 //! ```
 //!
-//! A standby has read nearly all when it takes over, so a coordinator that dies is replaced as fast as its partition's
-//! leader. What an active shard knows may not be committed, so it forgets everything when it loses the leadership.
+//! A standby has already replayed most of the log, so a failed coordinator is replaced as quickly as its partition's
+//! leader. An active shard may hold uncommitted state, so it discards all state when it loses leadership.
 //!
-//! Requests are judged on the reactor they came to, under the shard's lock; only replaying and timers have a task.
+//! Requests run on the reactor that received them, under the shard's lock. Only replay and timers use a task.
 //!
-//! What a shard coordinates is up to its core (`cores`): the groups of a partition of `__consumer_offsets`.
-//!
-//! Reading order: `cores`, `shard` (a core and its partition), `asking` (how handlers reach it), `driver` (what makes
-//! it load and tick), `finding` (which broker it is).
+//! Start with `cores.rs` (the state machine trait), then read `shard.rs` (a state machine and its partition),
+//! `asking.rs` (request handling), `driver.rs` (loading and timers) and `finding.rs` (coordinator lookup).
 
 mod alarm;
 mod asking;
@@ -33,25 +31,25 @@ use tokio::sync::{Notify, watch};
 use super::Partitions;
 use crate::base::ids::PartitionIndex;
 use crate::metadata::Image;
-use crate::partition::{BrokerContext, News, Partition, Watch};
+use crate::partition::{BrokerContext, Partition, Watch, WatchQueue};
 use alarm::{Alarm, locked};
 
 pub use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 pub(super) use alarm::ChangedTopics;
-pub use cores::{Core, GroupContext, Step};
+pub use cores::{GroupContext, StateMachine, StepContext};
 pub(super) use driver::run;
-pub use finding::Hosted;
+pub use finding::HostedCoordinator;
 pub use shard::Shard;
 
-/// The shards of this node that run the same core.
-pub struct Coordinators<C: Core> {
+/// All of this broker's shards for one kind of coordinator.
+pub struct Coordinators<C: StateMachine> {
     context: Arc<BrokerContext>,
-    /// What the core needs.
-    of_core: Arc<C::Context>,
-    /// Which standbys have something to replay.
-    news: Arc<News>,
+    /// The resources that the shards' state machines share.
+    shared: Arc<C::Context>,
+    /// Notifications for standby shards that have new records to replay.
+    updates: Arc<WatchQueue>,
     shards: Mutex<Shards<C>>,
-    /// What has become of topics since the driver last looked.
+    /// The topic changes that the driver has not handled yet.
     topics: Mutex<ChangedTopics>,
     metadata_changed: Notify,
     alarm: Arc<Alarm>,
@@ -59,31 +57,31 @@ pub struct Coordinators<C: Core> {
 
 type Shards<C> = BTreeMap<PartitionIndex, Arc<Shard<C>>>;
 
-impl<C: Core> Coordinators<C> {
-    pub(super) fn new(context: Arc<BrokerContext>, of_core: C::Context) -> Self {
-        let (news, shards, topics, metadata_changed, alarm) = Default::default();
-        Self { context, of_core: Arc::new(of_core), news, shards, topics, metadata_changed, alarm }
+impl<C: StateMachine> Coordinators<C> {
+    pub(super) fn new(context: Arc<BrokerContext>, shared: C::Context) -> Self {
+        let (updates, shards, topics, metadata_changed, alarm) = Default::default();
+        Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm }
     }
 
-    /// Makes and drops shards, so that there is one for each partition, before anybody can ask for it.
-    pub(super) fn renew(&self, image: &Image, partitions: &Partitions, images: &watch::Sender<Arc<Image>>) {
+    /// Creates and closes shards so that each local partition has one. Must run before `image` is published.
+    pub(super) fn sync_shards(&self, image: &Image, partitions: &Partitions, images: &watch::Sender<Arc<Image>>) {
         let topic = image.topics().named(C::TOPIC.name);
         let all = topic.into_iter().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));
-        let ours = all.filter_map(|(topic, index)| partitions.get(topic, index));
+        let local = all.filter_map(|(topic, index)| partitions.get(topic, index));
         let mut shards = self.shards();
-        let mut known = std::mem::take(&mut *shards);
-        let kept = |partition: Arc<Partition>| {
-            let shard = known.remove(&partition.index).filter(|shard| Arc::ptr_eq(&shard.partition, &partition));
+        let mut old_shards = std::mem::take(&mut *shards);
+        let reuse_or_create = |partition: Arc<Partition>| {
+            let shard = old_shards.remove(&partition.index).filter(|shard| Arc::ptr_eq(&shard.partition, &partition));
             (partition.index, shard.unwrap_or_else(|| self.new_shard(partition, images.subscribe())))
         };
-        *shards = ours.map(kept).collect();
-        known.values().for_each(|gone| gone.close());
+        *shards = local.map(reuse_or_create).collect();
+        old_shards.values().for_each(|shard| shard.close());
     }
 
     fn new_shard(&self, partition: Arc<Partition>, image: watch::Receiver<Arc<Image>>) -> Arc<Shard<C>> {
-        let watch = Watch::new(partition.index.0.unsigned_abs(), &self.news);
-        let (context, of_core, alarm) = (self.context.clone(), self.of_core.clone(), self.alarm.clone());
-        Arc::new(Shard::new(partition, context, of_core, image, watch, alarm))
+        let watch = Watch::new(partition.index.0.unsigned_abs(), &self.updates);
+        let (context, shared, alarm) = (self.context.clone(), self.shared.clone(), self.alarm.clone());
+        Arc::new(Shard::new(partition, context, shared, image, watch, alarm))
     }
 
     pub(super) fn get(&self, index: PartitionIndex) -> Option<Arc<Shard<C>>> {
@@ -94,12 +92,12 @@ impl<C: Core> Coordinators<C> {
         self.shards().values().cloned().collect()
     }
 
-    /// This node acts on new metadata.
+    /// Records topic changes and wakes the driver after the broker has applied new metadata.
     pub(super) fn on_metadata(&self, topics: &ChangedTopics) {
-        let mut news = locked(&self.topics);
-        news.any |= topics.any;
-        news.deleted.extend_from_slice(&topics.deleted);
-        drop(news);
+        let mut pending = locked(&self.topics);
+        pending.any |= topics.any;
+        pending.deleted.extend_from_slice(&topics.deleted);
+        drop(pending);
         self.metadata_changed.notify_one();
     }
 

@@ -1,4 +1,4 @@
-//! A shard: the core of a coordinator beside one partition of its topic, and how far that is replayed.
+//! Runs a coordinator state machine on one internal topic partition: replays the log, activates and appends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
@@ -8,66 +8,66 @@ use tokio::sync::{oneshot, watch};
 use tracing::{debug, warn};
 
 use super::alarm::{Alarm, ChangedTopics};
-use super::asking::{Told, Waiting};
-use super::cores::{Core, Step};
+use super::asking::{PendingResponse, QueuedRequest};
+use super::cores::{StateMachine, StepContext};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use crate::base::limits::{COORDINATOR_LOAD_MS_MAX, COORDINATOR_REPLAY_BYTES, COORDINATOR_UNCOMMITTED_RECORDS_MAX};
+use crate::base::limits::{COORDINATOR_LOAD_TIMEOUT_MS, COORDINATOR_REPLAY_BYTES, MAX_UNCOMMITTED_RECORDS};
 use crate::base::mutants::Mutant;
-use crate::coordinator::{Answer, AppendError, CoordinatorLog, LogRecord, RequestId};
+use crate::coordinator::{AppendError, CoordinatorLog, DelayedReply, LogRecord, RequestId};
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Partition, PartitionError, ReplayRange, Watch};
 use crate::record::{
     Batch, BatchBuilder, EndTxnMarker, NO_SEQUENCE, Record, RecordError, TransactionMarker, TxnOutcome,
 };
 
-/// What one partition of an internal topic says is coordinated.
-pub struct Shard<C: Core> {
+/// The coordinator for one partition of an internal topic.
+pub struct Shard<C: StateMachine> {
     pub(in crate::broker) partition: Arc<Partition>,
     pub(super) context: Arc<BrokerContext>,
-    of_core: Arc<C::Context>,
+    shared: Arc<C::Context>,
     image: watch::Receiver<Arc<Image>>,
     /// Fires when a standby has something to replay.
     pub(super) watch: Arc<Watch>,
     pub(super) alarm: Arc<Alarm>,
-    state: Mutex<State<C>>,
+    state: Mutex<ShardState<C>>,
 }
 
-pub(super) struct State<C: Core> {
+pub(super) struct ShardState<C: StateMachine> {
     pub phase: Phase,
-    pub core: C,
-    /// Everything before this offset is in `core`.
+    pub machine: C,
+    /// The offset up to which (exclusive) the log has been applied to the state machine.
     replayed: Offset,
-    /// Of the partition, when this was replayed.
+    /// The partition's truncation count at the time of the last replay.
     truncations: u64,
-    /// Requests that came before the shard was loaded.
-    pub queued: Vec<Waiting<C>>,
-    /// Requests that the core answers later.
-    pub parked: BTreeMap<RequestId, oneshot::Sender<Told<C::Response>>>,
+    /// Requests that arrived before the shard was loaded.
+    pub queued: Vec<QueuedRequest<C>>,
+    /// Requests that the state machine will respond to later.
+    pub deferred: BTreeMap<RequestId, oneshot::Sender<PendingResponse<C::Response>>>,
     next_request: u64,
 }
 
-/// What a shard may do.
+/// The lifecycle phase of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// It has not looked at its partition yet.
+    /// The shard has not checked its partition yet.
     New,
-    /// Its partition is led elsewhere, or nowhere.
+    /// Another broker leads the partition, or it has no leader.
     Standby,
-    /// Its partition is led here, and not all of it is replayed.
+    /// This broker leads the partition but has not replayed the whole log yet.
     Loading(LeaderEpoch),
     Active(LeaderEpoch),
 }
 
-impl<C: Core> State<C> {
+impl<C: StateMachine> ShardState<C> {
     fn new() -> Self {
         Self {
             phase: Phase::New,
-            core: C::default(),
+            machine: C::default(),
             replayed: Offset(0),
             truncations: 0,
             queued: Vec::new(),
-            parked: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             next_request: 0,
         }
     }
@@ -77,49 +77,51 @@ impl<C: Core> State<C> {
         RequestId(self.next_request)
     }
 
-    /// Forgets everything but who waits for it to load.
-    fn start_over(&mut self) {
+    /// Discards all state except the requests that are waiting for the shard to load.
+    fn reset(&mut self) {
         let queued = std::mem::take(&mut self.queued);
         *self = Self { queued, next_request: self.next_request, ..Self::new() };
     }
 }
 
-impl<C: Core> Shard<C> {
+impl<C: StateMachine> Shard<C> {
     pub(super) fn new(
         partition: Arc<Partition>,
         context: Arc<BrokerContext>,
-        of_core: Arc<C::Context>,
+        shared: Arc<C::Context>,
         image: watch::Receiver<Arc<Image>>,
         watch: Arc<Watch>,
         alarm: Arc<Alarm>,
     ) -> Self {
-        Self { partition, context, of_core, image, watch, alarm, state: Mutex::new(State::new()) }
+        Self { partition, context, shared, image, watch, alarm, state: Mutex::new(ShardState::new()) }
     }
 
     /// # Panics
-    /// When somebody has panicked under the lock: the core may be half changed, and this ends the node.
-    pub(super) fn lock(&self) -> MutexGuard<'_, State<C>> {
+    /// Panics and stops the node if the lock is poisoned, because the state machine may be inconsistent.
+    pub(super) fn lock(&self) -> MutexGuard<'_, ShardState<C>> {
         self.state.lock().unwrap_or_else(|_| {
             let partition = &self.partition;
-            let why =
-                format!("a panic has left the coordinator of {}-{} half changed", partition.name, partition.index);
-            self.context.world.executor.failure().tell(why.clone());
-            panic!("{why}")
+            let reason = format!(
+                "a panic left the coordinator of {}-{} in an inconsistent state",
+                partition.name, partition.index
+            );
+            self.context.world.executor.failure().report(reason.clone());
+            panic!("{reason}")
         })
     }
 
-    /// Brings the shard in line with its partition: replays what there is, takes over or gives up. Waits for the disk.
+    /// Replays the log, and activates or deactivates the shard to match the partition's leadership. Blocks on disk I/O.
     pub(super) fn advance(&self) {
         loop {
-            let led = self.partition.led_epoch();
-            let watch = led.is_none().then_some(&self.watch);
+            let led_epoch = self.partition.epoch_if_leader();
+            let watch = led_epoch.is_none().then_some(&self.watch);
             let range = self.partition.replay_range(watch);
-            let from = self.begin(led, &range);
-            let is_to_lead = led.is_some() && !Mutant::CoordinatorLoadsHalf.lives();
-            let until = if is_to_lead { range.log_end } else { range.high_watermark };
+            let from = self.begin_replay(led_epoch, &range);
+            let is_leader = led_epoch.is_some() && !Mutant::CoordinatorLoadsHalf.is_enabled();
+            let until = if is_leader { range.log_end } else { range.high_watermark };
             let is_done = match from {
                 Some(from) if from < until => !self.replay(from, until),
-                Some(_) => led.is_none_or(|epoch| self.take_over(epoch, until)),
+                Some(_) => led_epoch.is_none_or(|epoch| self.try_activate(epoch, until)),
                 None => true,
             };
             if is_done {
@@ -128,138 +130,150 @@ impl<C: Core> Shard<C> {
         }
     }
 
-    pub(super) fn is_led_here(&self) -> bool {
-        self.partition.led_epoch().is_some()
+    pub(super) fn is_leader(&self) -> bool {
+        self.partition.epoch_if_leader().is_some()
     }
 
-    /// Whether it has to look at its partition: that has changed hands, or could not be read.
+    /// Returns whether `advance` must run, because the leadership changed or the log could not be read.
     pub(super) fn is_behind(&self) -> bool {
-        let led = self.partition.led_epoch();
-        let Some(state) = self.at_rest() else { return true };
-        match (led, state.phase) {
+        let led_epoch = self.partition.epoch_if_leader();
+        let Some(state) = self.try_lock() else { return true };
+        match (led_epoch, state.phase) {
             (None, Phase::Standby) => false,
-            (Some(led), Phase::Active(epoch)) => led != epoch,
+            (Some(led_epoch), Phase::Active(epoch)) => led_epoch != epoch,
             _ => true,
         }
     }
 
     /// Fails all waiting requests with NOT_COORDINATOR if this broker no longer leads the partition.
-    pub(super) fn send_on(&self) {
-        if !self.is_led_here() {
+    pub(super) fn fail_waiting_requests(&self) {
+        if !self.is_leader() {
             let mut state = self.lock();
             state.queued.clear();
-            state.parked.clear();
+            state.deferred.clear();
         }
     }
 
-    /// Its partition is no more, or cannot be used: whoever waits has to look for another coordinator.
+    /// Resets the shard after its partition was removed or went offline. Waiting clients must find another coordinator.
     pub(super) fn close(&self) {
-        *self.lock() = State::new();
+        *self.lock() = ShardState::new();
     }
 
-    /// Prepares for replaying, and says from where; nothing if the shard is active already.
-    fn begin(&self, led: Option<LeaderEpoch>, range: &ReplayRange) -> Option<Offset> {
+    /// Prepares for replay and returns the offset to start from, or `None` if the shard is already active.
+    fn begin_replay(&self, led_epoch: Option<LeaderEpoch>, range: &ReplayRange) -> Option<Offset> {
         let mut state = self.lock();
-        if led.is_some_and(|epoch| state.phase == Phase::Active(epoch)) {
+        if led_epoch.is_some_and(|epoch| state.phase == Phase::Active(epoch)) {
             return None;
         }
-        if Mutant::CoordinatorStateKept.lives() && matches!(state.phase, Phase::Active(_)) {
-            state.phase = led.map_or(state.phase, Phase::Active);
+        if Mutant::CoordinatorStateKept.is_enabled() && matches!(state.phase, Phase::Active(_)) {
+            state.phase = led_epoch.map_or(state.phase, Phase::Active);
             return None;
         }
         let was_active = matches!(state.phase, Phase::Active(_));
-        // What was replayed while this node led may not have been committed.
-        let is_ahead = led.is_none() && state.replayed > range.high_watermark;
+        // Records that were replayed while this broker was the leader may not have been committed.
+        let is_ahead = led_epoch.is_none() && state.replayed > range.high_watermark;
         if was_active || is_ahead || state.truncations != range.truncations {
-            state.start_over();
+            state.reset();
         }
         state.truncations = range.truncations;
-        state.phase = led.map_or(Phase::Standby, Phase::Loading);
+        state.phase = led_epoch.map_or(Phase::Standby, Phase::Loading);
         state.replayed = state.replayed.max(range.log_start);
         Some(state.replayed)
     }
 
-    /// Replays some of the log; false if it could not be read, which is tried again after a while.
+    /// Replays the next part of the log. If the read fails, schedules a retry and returns false.
     fn replay(&self, from: Offset, until: Offset) -> bool {
         let replay = match self.partition.read_for_replay(from, until, COORDINATOR_REPLAY_BYTES) {
             Ok(replay) => replay,
             Err(error) => {
                 let Partition { name, index, .. } = &*self.partition;
-                warn!(event = "coordinator.load_failed", topic = %name, partition = %index, %error, "clients wait");
-                self.alarm.ask_for(self.context.now().plus(COORDINATOR_LOAD_MS_MAX));
+                warn!(
+                    event = "coordinator.load_failed",
+                    topic = %name,
+                    partition = %index,
+                    %error,
+                    "failed to load a coordinator"
+                );
+                self.alarm.schedule(self.context.now().plus(COORDINATOR_LOAD_TIMEOUT_MS));
                 return false;
             }
         };
         let mut state = self.lock();
         if state.replayed != from {
-            return true; // somebody started over meanwhile
+            return true; // the shard was reset during the read
         }
         for batch in &replay.batches {
-            self.take_in(&mut state.core, batch, from);
+            self.replay_batch(&mut state.machine, batch, from);
         }
         state.replayed = replay.next;
         true
     }
 
-    /// Replays what a batch holds from an offset on. What cannot be read is left out: nothing else would ever load it.
-    fn take_in(&self, core: &mut C, batch: &Batch, from: Offset) {
+    /// Applies a batch's records from offset `from` on. Skips undecodable records, or the shard could never load.
+    fn replay_batch(&self, machine: &mut C, batch: &Batch, from: Offset) {
         let (header, producer) = (batch.header(), batch.header().producer_id);
-        if let Some(marker) = EndTxnMarker::of(batch) {
-            return core.replay_marker(header.base_offset, producer, marker.outcome == TxnOutcome::Commit);
+        if let Some(marker) = EndTxnMarker::from_batch(batch) {
+            return machine.replay_marker(header.base_offset, producer, marker.outcome == TxnOutcome::Commit);
         }
         let Ok(records) = batch.records() else { return };
         for Record { offset, key, value, .. } in records.filter_map(Result::ok).filter(|record| record.offset >= from) {
             let Some(key) = key.as_deref() else { continue };
             let replayed = match header.attributes.is_transactional() {
-                true => core.replay_in_transaction(offset, producer, key, value.as_deref()),
-                false => core.replay(offset, key, value.as_deref()),
+                true => machine.replay_in_transaction(offset, producer, key, value.as_deref()),
+                false => machine.replay(offset, key, value.as_deref()),
             };
             if let Err(error) = replayed {
                 let Partition { name, index, .. } = &*self.partition;
-                warn!(event = "coordinator.unreadable", topic = %name, partition = %index, %error, "left out");
+                warn!(
+                    event = "coordinator.record_skipped",
+                    topic = %name,
+                    partition = %index,
+                    %error,
+                    "skipped an invalid record"
+                );
             }
         }
     }
 
-    /// Becomes active if everything is replayed, and answers whoever has waited. False if there is more to do.
-    fn take_over(&self, epoch: LeaderEpoch, end: Offset) -> bool {
+    /// Activates the shard and runs the queued requests. Returns false if the shard has not finished loading.
+    fn try_activate(&self, epoch: LeaderEpoch, end: Offset) -> bool {
         let mut state = self.lock();
         if state.phase != Phase::Loading(epoch) || state.replayed < end {
             return false;
         }
         state.phase = Phase::Active(epoch);
         let Partition { name, index, .. } = &*self.partition;
-        debug!(event = "coordinator.active", topic = %name, partition = %index, %epoch, "its clients are served");
-        self.step(&mut state, epoch, C::take_over);
-        for waiting in std::mem::take(&mut state.queued) {
-            waiting.run(self, &mut state, epoch);
+        debug!(event = "coordinator.activated", topic = %name, partition = %index, %epoch, "loaded a coordinator");
+        self.step(&mut state, epoch, C::activate);
+        for request in std::mem::take(&mut state.queued) {
+            request.run(self, &mut state, epoch);
         }
         true
     }
 
-    /// The state, unless somebody works on it, which may take long: the thread on which this node is heard by others
-    /// cannot wait for that. Whoever finds out nothing has a worker look.
-    fn at_rest(&self) -> Option<MutexGuard<'_, State<C>>> {
+    /// Returns the state unless it is locked. The heartbeat thread must not wait for the lock, which can be held for a
+    /// long time, so on `None` the caller passes the check to a worker.
+    fn try_lock(&self) -> Option<MutexGuard<'_, ShardState<C>>> {
         match self.state.try_lock() {
             Ok(state) => Some(state),
             Err(TryLockError::WouldBlock) => None,
-            Err(TryLockError::Poisoned(_)) => Some(self.lock()), // which says what has happened
+            Err(TryLockError::Poisoned(_)) => Some(self.lock()), // `lock` reports the poisoning
         }
     }
 
-    /// Whether `tick` has something to do. Otherwise has the driver come back in time.
+    /// Returns whether `tick` has work to do now. If not, schedules the driver for the next deadline.
     pub(super) fn is_due(&self) -> bool {
-        let Some(state) = self.at_rest() else { return true };
-        let next = state.core.next_deadline();
+        let Some(state) = self.try_lock() else { return true };
+        let next = state.machine.next_deadline();
         drop(state);
         let is_due = next.is_some_and(|at| at <= self.context.now());
         if let Some(at) = next.filter(|_| !is_due) {
-            self.alarm.ask_for(at);
+            self.alarm.schedule(at);
         }
         is_due
     }
 
-    /// Does what is due. May take long, and writes to the disk: for a worker.
+    /// Runs the timers that are due. Call this on a worker, because it may be slow and writes to disk.
     pub(super) fn tick(&self) {
         let mut state = self.lock();
         if let Phase::Active(epoch) = state.phase {
@@ -267,107 +281,114 @@ impl<C: Core> Shard<C> {
         }
     }
 
-    /// Topics were created, deleted or have grown.
-    pub(super) fn on_topics(&self, topics: &ChangedTopics) {
+    /// Notifies an active state machine of topics that were created, deleted or given more partitions.
+    pub(super) fn on_topics_changed(&self, topics: &ChangedTopics) {
         let mut state = self.lock();
         let Phase::Active(epoch) = state.phase else { return };
-        self.step(&mut state, epoch, |core, env| core.on_topics(env, topics));
+        self.step(&mut state, epoch, |machine, env| machine.on_topics_changed(env, topics));
     }
 
-    /// Has the core take note of something, if the shard is still active in this epoch.
-    pub(in crate::broker) fn tell(&self, epoch: LeaderEpoch, act: impl FnOnce(&mut C, &mut C::Env<'_>)) {
+    /// Runs `action` on the state machine if the shard is still active in `epoch`.
+    pub(in crate::broker) fn run_if_active(&self, epoch: LeaderEpoch, action: impl FnOnce(&mut C, &mut C::Env<'_>)) {
         let mut state = self.lock();
         if state.phase == Phase::Active(epoch) {
-            self.step(&mut state, epoch, act);
+            self.step(&mut state, epoch, action);
         }
     }
 
-    /// Completes when the log is committed up to and with this offset; false if this node stops leading first.
-    pub(in crate::broker) async fn has_committed(&self, epoch: LeaderEpoch, last: Option<Offset>) -> bool {
-        match last.and_then(|last| self.partition.when_committed(epoch, last)) {
+    /// Waits until the log is committed through offset `last`. Returns false if this broker loses leadership first.
+    pub(in crate::broker) async fn wait_for_commit(&self, epoch: LeaderEpoch, last: Option<Offset>) -> bool {
+        match last.and_then(|last| self.partition.commit_waiter(epoch, last)) {
             Some(committed) => matches!(committed.await, Ok(Ok(()))),
             None => true,
         }
     }
 
-    /// Whether nobody else has taken over since. Unlike `Partition::leads_in`, it is so too while this node is cut off:
-    /// for what has to go on once it is not.
-    pub(in crate::broker) fn is_led_in(&self, epoch: LeaderEpoch) -> bool {
-        self.partition.led_epoch() == Some(epoch)
+    /// Returns whether this broker is still the leader in `epoch`. Unlike `Partition::is_leader_in`, this stays true
+    /// while the broker is cut off from the cluster, for work that must resume afterwards.
+    pub(in crate::broker) fn is_leader_in(&self, epoch: LeaderEpoch) -> bool {
+        self.partition.epoch_if_leader() == Some(epoch)
     }
 
-    /// Has the core do something, and hands out the answers that came of it.
+    /// Runs `action` on the state machine, and delivers the responses to deferred requests that it produces.
     pub(super) fn step<T>(
         &self,
-        state: &mut State<C>,
+        state: &mut ShardState<C>,
         epoch: LeaderEpoch,
-        act: impl FnOnce(&mut C, &mut C::Env<'_>) -> T,
+        action: impl FnOnce(&mut C, &mut C::Env<'_>) -> T,
     ) -> T {
         let image = Arc::clone(&self.image.borrow());
         let moment = self.context.moment();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut log = PartitionLog { partition: &self.partition, epoch, wall: moment.wall, last: None };
-        let step = Step {
+        let step = StepContext {
             broker: &self.context,
-            context: self.of_core.as_ref(),
+            context: self.shared.as_ref(),
             image: &image,
             moment,
             partition: self.partition.index,
             epoch,
             log: &mut log,
-            answers: &mut answers,
+            responses: &mut responses,
         };
-        let outcome = state.core.step(step, act);
+        let outcome = state.machine.step(step, action);
         if let Some(last) = log.last {
             state.replayed = last.plus(1);
         }
-        for Answer { to, response, after } in answers {
-            if let Some(asker) = state.parked.remove(&to) {
-                drop(asker.send(self.told(response, epoch, after))); // a client that has gone needs none
+        for DelayedReply { request_id: to, response, after } in responses {
+            if let Some(sender) = state.deferred.remove(&to) {
+                drop(sender.send(self.defer_response(response, epoch, after))); // the client may be gone
             }
         }
-        if let Some(at) = state.core.next_deadline() {
-            self.alarm.ask_for(at);
+        if let Some(at) = state.machine.next_deadline() {
+            self.alarm.schedule(at);
         }
         outcome
     }
 }
 
-/// What a record of a coordinator takes at most besides its key and value.
-const RECORD_HEAD_BYTES: usize = 24;
+/// The maximum size of a coordinator record, excluding its key and value.
+const RECORD_OVERHEAD_BYTES: usize = 24;
 
-/// The partition of an active shard, as its core writes to it.
+/// The `CoordinatorLog` through which an active shard appends to its partition.
 struct PartitionLog<'a> {
     partition: &'a Arc<Partition>,
     epoch: LeaderEpoch,
     wall: WallMillis,
-    /// The last record that was appended.
+    /// The offset of the last appended record.
     last: Option<Offset>,
 }
 
 impl PartitionLog<'_> {
     fn write(&mut self, mut batch: BatchBuilder, records: &[LogRecord]) -> Result<Offset, AppendError> {
-        self.check_room()?;
+        self.check_backlog()?;
         let value_bytes = |record: &LogRecord| record.value.as_ref().map_or(0, Bytes::len);
-        batch.reserve(records.iter().map(|record| record.key.len() + value_bytes(record) + RECORD_HEAD_BYTES).sum());
+        batch
+            .reserve(records.iter().map(|record| record.key.len() + value_bytes(record) + RECORD_OVERHEAD_BYTES).sum());
         for LogRecord { key, value } in records {
             batch.push(self.wall, Some(key), value.as_deref(), &[]);
         }
-        let written = self.partition.append_in(self.epoch, batch.build());
-        self.written(written)
+        let result = self.partition.append_in_epoch(self.epoch, batch.build());
+        self.finish_append(result)
     }
 
-    /// What is written while it cannot be committed must not grow without end.
-    fn check_room(&self) -> Result<(), AppendError> {
+    /// Fails if too many records are uncommitted, so that the log cannot grow without bound while commits are stalled.
+    fn check_backlog(&self) -> Result<(), AppendError> {
         let range = self.partition.replay_range(None);
         let uncommitted = range.log_end.0 - range.high_watermark.0;
-        if uncommitted > COORDINATOR_UNCOMMITTED_RECORDS_MAX { Err(AppendError::NotAvailable) } else { Ok(()) }
+        if uncommitted > MAX_UNCOMMITTED_RECORDS { Err(AppendError::NotAvailable) } else { Ok(()) }
     }
 
-    fn written(&mut self, written: Result<Offset, PartitionError>) -> Result<Offset, AppendError> {
-        let last = written.map_err(|error| {
+    fn finish_append(&mut self, finish_append: Result<Offset, PartitionError>) -> Result<Offset, AppendError> {
+        let last = finish_append.map_err(|error| {
             let Partition { name, index, .. } = &**self.partition;
-            debug!(event = "coordinator.not_written", topic = %name, partition = %index, %error, "a client hears it");
+            debug!(
+                event = "coordinator.append_failed",
+                topic = %name,
+                partition = %index,
+                %error,
+                "failed to append to log"
+            );
             append_error(&error)
         })?;
         self.last = Some(last);
@@ -381,11 +402,11 @@ impl CoordinatorLog for PartitionLog<'_> {
     }
 
     fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError> {
-        self.check_room()?;
+        self.check_backlog()?;
         let mut batch = BatchBuilder::new();
         batch.push(self.wall, Some(&record.key), record.value.as_deref(), &[]);
-        let written = self.partition.append_unlimited_in(self.epoch, batch.build());
-        self.written(written)
+        let result = self.partition.append_any_size(self.epoch, batch.build());
+        self.finish_append(result)
     }
 
     fn append_in_transaction(
@@ -394,21 +415,21 @@ impl CoordinatorLog for PartitionLog<'_> {
         epoch: ProducerEpoch,
         records: Vec<LogRecord>,
     ) -> Result<Offset, AppendError> {
-        // Its marker may have come while the coordinator of the transaction was asked: nobody would end it again.
-        if self.partition.verification_needed(producer, epoch, None).is_some() {
+        // The end marker may have arrived during verification. Appending now would open a transaction that never ends.
+        if self.partition.begin_verification(producer, epoch, None).is_some() {
             return Err(AppendError::NotAvailable);
         }
         self.write(BatchBuilder::transactional(producer, epoch, NO_SEQUENCE), &records)
     }
 
     fn append_marker(&mut self, marker: &TransactionMarker) -> Result<Offset, AppendError> {
-        self.check_room()?;
-        let written = self.partition.append_marker_in(self.epoch, marker);
-        self.written(written)
+        self.check_backlog()?;
+        let result = self.partition.append_marker_in_epoch(self.epoch, marker);
+        self.finish_append(result)
     }
 }
 
-/// Clients of coordinators must not see errors of partitions: to them, those mean something else.
+/// Converts a partition error, because its error code would mean something else to a coordinator's clients.
 fn append_error(error: &PartitionError) -> AppendError {
     match error {
         PartitionError::Record(RecordError::TooLarge { .. }) => AppendError::TooLarge,

@@ -1,8 +1,8 @@
-//! Detects a log dir, or the cluster's metadata, that was restored from an old copy.
+//! Detects a log directory, or the cluster's metadata, that was restored from an old copy.
 //!
-//! Each log dir records the last run of the broker that used it, and how far that run had read the metadata log. A log
-//! dir is outdated if the node knows of a later run. The metadata is outdated if it does not continue from the recorded
-//! position (`subscription.rs`).
+//! Each log directory records the last broker run that used it, and how far that run had read the metadata log. The
+//! directory is outdated if the node knows of a later run. The metadata is outdated if it does not continue from the
+//! recorded position (`subscription.rs`).
 
 use std::sync::{MutexGuard, PoisonError};
 
@@ -17,9 +17,9 @@ use crate::metadata::{Image, StateHash};
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct LastRun {
-    /// The cluster id and bootstrap id, within which broker epochs only rise.
+    /// The cluster id and bootstrap id. Broker epochs are comparable only while both stay the same.
     cluster: String,
-    /// A recovery may roll the metadata back, so the position counts only within one recovery.
+    /// The id of the metadata recovery. A recovery may roll the log back, which invalidates the stored position.
     recovery: u64,
     broker_epoch: i64,
     stopped_cleanly: bool,
@@ -28,8 +28,8 @@ pub(super) struct LastRun {
 }
 
 impl LogDirs {
-    /// Reads the records of the last run. Returns whether one is older than `expected`, which holds the broker epoch of
-    /// that run and whether it stopped cleanly.
+    /// Reads `last-run.json` from each log directory. Returns whether any is older than `expected`, which holds the
+    /// broker epoch of the previous run and whether it stopped cleanly.
     pub fn load_last_run(&mut self, cluster: ClusterIdentity, expected: Option<(BrokerEpoch, bool)>) -> bool {
         let origin = ClusterIdentity { recovery: RecoveryId::default(), ..cluster };
         let mut current = LastRun { cluster: origin.to_string(), recovery: cluster.recovery.0, ..LastRun::default() };
@@ -37,17 +37,23 @@ impl LogDirs {
         for dir in self.usable() {
             let found = read(dir).unwrap_or_else(|error| {
                 let dir = dir.files.path().display();
-                warn!(event = "log_dir.not_checked", %dir, %error, "failed to read last-run.json; it is ignored");
+                warn!(
+                    event = "log_dir.last_run_unreadable",
+                    %dir,
+                    %error,
+                    "failed to read last-run.json; it is ignored"
+                );
                 None
             });
             let Some(mut found) = found else { continue };
-            // Another cluster has used this log dir in the meantime, and may have changed or deleted its replicas.
+            // Another cluster has used this log directory in the meantime, and may have changed or deleted its
+            // replicas.
             if found.cluster != current.cluster {
                 found = LastRun::default();
             }
             if Some((BrokerEpoch(found.broker_epoch), found.stopped_cleanly)) < expected {
                 let dir = dir.files.path().display();
-                warn!(event = "log_dir.outdated", %dir, "the log dir is not from the last run and may lack records");
+                warn!(event = "log_dir.outdated", %dir, "found an outdated log directory that may lack records");
                 is_outdated = true;
             }
             if found.recovery == current.recovery && found.metadata_index > current.metadata_index {
@@ -55,8 +61,8 @@ impl LogDirs {
             }
         }
         // A copy of a running broker's files can be torn like a disk after a power loss.
-        if is_outdated && self.after == LastShutdown::ProcessCrash {
-            self.after = LastShutdown::MachineCrash;
+        if is_outdated && self.last_shutdown == LastShutdown::ProcessCrash {
+            self.last_shutdown = LastShutdown::MachineCrash;
         }
         self.last_run = current.into();
         is_outdated
@@ -68,8 +74,8 @@ impl LogDirs {
         (run.metadata_index > 0).then(|| (MetadataIndex(run.metadata_index), StateHash(run.metadata_hash)))
     }
 
-    /// Records this run with the next checkpoint. `image` must already contain its registration.
-    pub fn note_run(&self, epoch: BrokerEpoch, image: Option<&Image>, stopped_cleanly: bool) {
+    /// Updates `last-run.json` with the next checkpoint. `image` must already contain this process's registration.
+    pub fn record_run(&self, epoch: BrokerEpoch, image: Option<&Image>, stopped_cleanly: bool) {
         let mut current = self.last_run();
         let mut new = LastRun { broker_epoch: epoch.0, ..current.clone() };
         new.stopped_cleanly |= stopped_cleanly;
@@ -78,7 +84,7 @@ impl LogDirs {
         }
         if new != *current {
             let text = serde_json::to_string(&new).expect("the record has only strings, numbers and flags");
-            self.usable().for_each(|dir| dir.note_last_run(text.clone()));
+            self.usable().for_each(|dir| dir.set_last_run(text.clone()));
             *current = new;
         }
     }
@@ -89,5 +95,5 @@ impl LogDirs {
 }
 
 fn read(dir: &Dir) -> Result<Option<LastRun>, Box<dyn std::error::Error>> {
-    Ok(dir.files.last_run()?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
+    Ok(dir.files.read_last_run()?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
 }

@@ -1,7 +1,7 @@
-//! The ids of the log dirs as this node has noted them, in `log_dirs.toml` in the data directory and in each log dir.
+//! Saves the ids of all log directories in `log_dirs.toml`, in the data directory and in each log directory.
 //!
-//! A log dir has its id in itself, so one that cannot be opened does not say who it is. Without its id in the node's
-//! registration its disk would count as gone, and all replicas of this node, also those on other disks, as lost.
+//! A log directory stores its own id, which is unavailable if it fails to open. If the registration lacked that id, the
+//! controller would treat the disk as gone and all of this node's replicas as lost, even those on other disks.
 //!
 //! ```toml
 //! "/var/lib/kafka/a" = "Zm9yIHRoZSBleGFtcGxlIQ"
@@ -18,38 +18,38 @@ use crate::log::LogDir;
 
 const FILE: &str = "log_dirs.toml";
 
-/// The ids, by the paths of their dirs.
-pub(super) type Ids = BTreeMap<PathBuf, DirectoryId>;
+/// The id of each log directory, by path.
+pub(super) type DirectoryIds = BTreeMap<PathBuf, DirectoryId>;
 
-/// What was noted last. What cannot be read is not known: at worst a disk counts as gone that is not.
-pub(super) fn read(disk: &dyn Disk, data_dir: &Path) -> Ids {
+/// Reads the saved ids and ignores unreadable entries. At worst, a disk that still exists is then treated as gone.
+pub(super) fn read(disk: &dyn Disk, data_dir: &Path) -> DirectoryIds {
     let bytes = disk.read(&data_dir.join(FILE)).ok().flatten().unwrap_or_default();
     let table = toml::from_slice::<BTreeMap<PathBuf, String>>(&bytes).unwrap_or_default();
     table.into_iter().filter_map(|(path, id)| Some((path, id.parse().ok()?))).collect()
 }
 
-pub(super) fn write(disk: &dyn Disk, data_dir: &Path, ids: &Ids) -> io::Result<()> {
+pub(super) fn write(disk: &dyn Disk, data_dir: &Path, ids: &DirectoryIds) -> io::Result<()> {
     let table: BTreeMap<&Path, String> = ids.iter().map(|(path, id)| (path.as_path(), id.to_string())).collect();
     disk.replace(&data_dir.join(FILE), toml::to_string(&table).map_err(io::Error::other)?.as_bytes())
 }
 
-/// An unformatted log dir that was found while a known one is missing.
+/// The error for an unformatted log directory that was found while a previously used one is missing.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the log dir {} has no meta.properties, and these log dirs of the last run are missing: {}\n\
-     hint: mount the volumes or correct log.dirs. If the disks are lost for good, use --set dohle.lost.log.dir.ids={}",
+    "the log directory {} has no meta.properties, and these previously used log directories are missing: {}\nhint: \
+     mount the volumes or correct log.dirs. If the disks are lost for good, use --set dohle.lost.log.dir.ids={}",
     .unformatted.display(),
     Vec::from_iter(.missing.keys().map(|path| path.to_string_lossy())).join(", "),
     Vec::from_iter(.lost_ids.iter().cloned().chain(.missing.values().map(ToString::to_string))).join(",")
 )]
 pub struct MissingLogDir {
     unformatted: PathBuf,
-    missing: Ids,
-    /// The losses that the operator has already confirmed.
+    missing: DirectoryIds,
+    /// The ids of the directories that the operator has already confirmed as lost.
     lost_ids: Vec<String>,
 }
 
-/// Checks that no unformatted directory in `paths` would take the place of a log dir that this node has used.
+/// Checks that no unformatted directory in `paths` would replace a log directory that this node has used.
 ///
 /// An empty mount point looks like a new disk. If it were formatted, partitions without another replica would start
 /// again from offset 0. The operator confirms a real loss by listing the old id in `lost_ids`.
@@ -66,10 +66,10 @@ pub fn check_for_missing_log_dirs(
     missing.retain(|_, id| !lost_ids.contains(&id.to_string()));
     let mut unformatted = None;
     for path in paths {
-        match LogDir::at(Arc::clone(disk), path).meta() {
+        match LogDir::new(Arc::clone(disk), path).read_meta() {
             Ok(Some(meta)) => missing.retain(|_, id| *id != meta.directory),
             Ok(None) => unformatted = unformatted.or(Some(path)),
-            // An unreadable log dir keeps its id, and its replicas stay offline.
+            // An unreadable log directory keeps its id, and its replicas stay offline.
             Err(_) => drop(missing.remove(path)),
         }
     }

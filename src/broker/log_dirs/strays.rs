@@ -32,30 +32,30 @@ impl LogDirs {
         is_in_use: impl Fn(&str, PartitionIndex) -> bool,
     ) {
         for dir in self.usable() {
-            for folder in dir.files.partitions().unwrap_or_default() {
-                let (name, index) = (folder.topic.as_str(), folder.partition);
+            for replica in dir.files.partitions().unwrap_or_default() {
+                let (name, index) = (replica.topic.as_str(), replica.partition);
                 if is_in_use(name, index) {
                     continue;
                 }
                 // A directory without a readable topic id may be anything, so it is left for an operator.
-                let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &folder.path) else { continue };
-                let path = folder.path.display();
-                // An assignment that was rolled back may be older than the move that brought the replica here. And a
-                // leader that was elected without this replica, in an unclean election, may lack its records.
+                let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &replica.path) else { continue };
+                let path = replica.path.display();
+                // After a metadata rollback, the assignment may predate the move that brought the replica here. Also, a
+                // leader from an unclean election that this replica missed may lack its records.
                 let may_be_only_copy = |assigned: &Partition| {
                     let PartitionState { leader_epoch, unclean_epoch, .. } = assigned.state;
-                    let Ok((end, _)) = dir.files.inspect(&folder.path) else {
+                    let Ok((end, _)) = dir.files.inspect(&replica.path) else {
                         return recovery.has_happened() || unclean_epoch.is_some();
                     };
                     let missed_election = end.offset > Offset(0) && unclean_epoch > Some(end.epoch);
                     end.epoch > leader_epoch || recovery.separates(end.epoch, leader_epoch) || missed_election
                 };
                 let result = match image.topics().get(topic).and_then(|topic| topic.partition(index)) {
-                    Some(assigned) if assigned.place(me).is_some() => continue,
-                    Some(assigned) if may_be_only_copy(assigned) && !Mutant::RolledBackMoveDeleted.lives() => {
+                    Some(assigned) if assigned.position(me).is_some() => continue,
+                    Some(assigned) if may_be_only_copy(assigned) && !Mutant::RolledBackMoveDeleted.is_enabled() => {
                         self.set_aside(dir, topic, name, index)
                     }
-                    None if !image.topics().was_deleted(topic) && !Mutant::UnknownTopicDeleted.lives() => {
+                    None if !image.topics().was_deleted(topic) && !Mutant::UnknownTopicDeleted.is_enabled() => {
                         self.set_aside(dir, topic, name, index)
                     }
                     _ => self.discard(dir, name, index).map(|()| {
@@ -63,7 +63,12 @@ impl LogDirs {
                     }),
                 };
                 if let Err(error) = result {
-                    warn!(event = "partition.stray_left", %path, %error, "failed to remove an unassigned replica");
+                    warn!(
+                        event = "partition.stray_remove_failed",
+                        %path,
+                        %error,
+                        "failed to remove an unassigned replica"
+                    );
                 }
             }
         }
@@ -90,7 +95,7 @@ impl LogDirs {
         (topic, name, index): (TopicId, &str, PartitionIndex),
         leader_epoch: LeaderEpoch,
     ) -> Result<(), PartitionError> {
-        // An adopted partition with records starts above epoch 0, so new topics skip the lookup.
+        // An adopted partition with records starts above epoch 0, so new topics can skip the lookup.
         if leader_epoch == LeaderEpoch(0) || !self.may_have_strays.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -124,7 +129,7 @@ impl LogDirs {
         Ok(None)
     }
 
-    /// Returns whether [`Self::review_strays`] has work to do, and assumes that the caller will run it.
+    /// Returns whether [`Self::review_strays`] has work to do, and clears the flag. The caller must then run it.
     pub fn take_stray_review(&self, image: &Image) -> bool {
         let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
         self.are_strays_changed.swap(false, Ordering::Relaxed) || self.strays.borrow().as_ref().is_some_and(is_purged)
@@ -139,12 +144,12 @@ impl LogDirs {
                     deleted.push((dir, id));
                     continue;
                 }
-                for folder in log_failure(dir.files.strays(id)).unwrap_or_default() {
+                for replica in log_failure(dir.files.strays(id)).unwrap_or_default() {
                     // An unreadable replica counts as empty, so that it is reported but not preferred as leader.
-                    let (end, bytes) = log_failure(dir.files.inspect(&folder.path)).unwrap_or((LogEnd::EMPTY, 0));
+                    let (end, bytes) = log_failure(dir.files.inspect(&replica.path)).unwrap_or((LogEnd::EMPTY, 0));
                     let topic = strays.entry(id).or_default();
-                    (topic.name, topic.bytes) = (folder.topic, topic.bytes + bytes);
-                    topic.partitions.insert(folder.partition, end);
+                    (topic.name, topic.bytes) = (replica.topic, topic.bytes + bytes);
+                    topic.partitions.insert(replica.partition, end);
                 }
             }
         }
@@ -155,7 +160,7 @@ impl LogDirs {
                 topic = topic.name,
                 topic_id = %id,
                 bytes = topic.bytes,
-                "this broker holds replicas that the metadata does not know. Run `dohle stray list`"
+                "found replicas that are not in the cluster metadata. Run `dohle stray list`"
             );
         }
         for (dir, id) in deleted {

@@ -1,4 +1,4 @@
-//! What brokers ask each other in Kafka's own messages: another broker, or themselves.
+//! Sends and handles the Kafka requests that brokers exchange for transactions, including requests to themselves.
 
 use std::error::Error;
 use std::future::Future;
@@ -9,60 +9,61 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::PEER_ANSWER_MS_MAX;
+use crate::base::limits::PEER_REQUEST_TIMEOUT_MS;
 use crate::broker::Broker;
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use crate::wire::messages::write_txn_markers::WriteTxnMarkersRequest;
 use crate::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
 
-/// What brokers ask each other. Clients may ask it too: the answer is the same.
+/// A Kafka request that brokers send to each other. A client that sends it gets the same response.
 pub(super) trait PeerRequest: Request {
     /// The version that brokers use.
     const VERSION: i16;
 
-    fn answer(self, version: i16, broker: &Broker) -> impl Future<Output = Self::Response> + Send;
+    fn handle(self, version: i16, broker: &Broker) -> impl Future<Output = Self::Response> + Send;
 }
 
 impl Broker {
-    /// Has a broker answer: another, or this one. Nothing if it does not in time, or is fenced before it has.
-    pub(super) async fn ask_broker<R: PeerRequest>(&self, node: NodeId, request: R) -> Option<R::Response> {
+    /// Sends a request to `node`, which may be this broker. Returns `None` if it times out or is fenced before
+    /// responding.
+    pub(super) async fn send_to_broker<R: PeerRequest>(&self, node: NodeId, request: R) -> Option<R::Response> {
         if node == self.node() {
-            let patience = Duration::from_millis(PEER_ANSWER_MS_MAX);
-            return timeout(patience, request.answer(R::VERSION, self)).await.ok();
+            let max_wait = Duration::from_millis(PEER_REQUEST_TIMEOUT_MS);
+            return timeout(max_wait, request.handle(R::VERSION, self)).await.ok();
         }
-        let answer = self.call(node, frame_of(&request)?).await?;
-        let (_, body) = ResponseHeader::decode(R::API, R::VERSION, answer).ok()?;
+        let response = self.call_peer(node, encode_request(&request)?).await?;
+        let (_, body) = ResponseHeader::decode(R::API, R::VERSION, response).ok()?;
         R::Response::decode(R::VERSION, body).ok()
     }
 
-    /// Answers another broker.
-    pub async fn answer_peer(&self, frame: Bytes) -> Result<Bytes, Status> {
+    /// Handles a Kafka request from another broker.
+    pub async fn handle_peer_request(&self, frame: Bytes) -> Result<Bytes, Status> {
         let (header, body) =
             RequestHeader::decode(frame).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let answered = match header.api {
-            ApiKey::AddPartitionsToTxn => self.answered::<AddPartitionsToTxnRequest>(&header, body).await,
-            ApiKey::WriteTxnMarkers => self.answered::<WriteTxnMarkersRequest>(&header, body).await,
-            api => return Err(Status::unimplemented(format!("brokers do not ask each other for {api}"))),
+        let response = match header.api {
+            ApiKey::AddPartitionsToTxn => self.decode_and_handle::<AddPartitionsToTxnRequest>(&header, body).await,
+            ApiKey::WriteTxnMarkers => self.decode_and_handle::<WriteTxnMarkersRequest>(&header, body).await,
+            api => return Err(Status::unimplemented(format!("{api} is not supported between brokers"))),
         };
-        answered.map(|frame| frame.body()).map_err(|error| Status::invalid_argument(error.to_string()))
+        response.map(|frame| frame.body()).map_err(|error| Status::invalid_argument(error.to_string()))
     }
 
-    async fn answered<R: PeerRequest>(
+    async fn decode_and_handle<R: PeerRequest>(
         &self,
         header: &RequestHeader,
         body: Bytes,
     ) -> Result<Frame, Box<dyn Error + Send + Sync>> {
-        let response = R::decode(header.version, body)?.answer(header.version, self).await;
+        let response = R::decode(header.version, body)?.handle(header.version, self).await;
         Ok(Frame::response(&mut Writer::new(), header, &response)?)
     }
 }
 
-fn frame_of<R: PeerRequest>(request: &R) -> Option<Bytes> {
+fn encode_request<R: PeerRequest>(request: &R) -> Option<Bytes> {
     let header = RequestHeader {
         api: R::API,
         version: R::VERSION,
-        correlation_id: 0, // the call itself says what is answered
+        correlation_id: 0, // unused, because the RPC already matches the response to the request
         client_id: None,
         tagged_fields: Default::default(),
     };

@@ -1,10 +1,10 @@
-//! Has the transactions that a coordinator of this node has decided about end in all their partitions.
+//! Completes transactions by writing their commit or abort markers to all of their partitions.
 //!
-//! A marker is written once the decision is committed, and tried again until each partition has it or is no more, as
-//! long as this node coordinates: the next coordinator begins anew, with all that are not complete. A partition may get
-//! a marker twice; the second one changes nothing.
+//! Markers are sent once the coordinator's decision is committed, and retried until every partition has one or was
+//! deleted. If this broker stops being the coordinator, its successor starts again with all incomplete transactions. A
+//! partition may therefore get a marker twice, which is harmless.
 //!
-//! What waits here is bounded by what coordinators know: a transactional id has one transaction that ends at a time.
+//! The pending work is bounded, because each transactional id completes at most one transaction at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,51 +17,51 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::endings::{Ending, Endings};
-use super::markers::request_of;
+use super::endings::{CompletionQueue, TxnCompletion};
+use super::markers::build_request;
 use crate::base::executor::LocalFuture;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex};
 use crate::base::limits::{
-    MARKERS_PAUSE_MS_MAX, MARKERS_PAUSE_MS_MIN, MARKERS_TOGETHER_MAX, TRANSACTIONS_ENDED_TOGETHER_MAX,
+    MAX_COMPLETING_TRANSACTIONS, MAX_MARKER_BACKOFF_MS, MAX_MARKERS_PER_REQUEST, MIN_MARKER_BACKOFF_MS,
 };
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
-use crate::broker::coordinators::Hosted;
-use crate::coordinator::transaction::{MarkersToWrite, Transactions};
+use crate::broker::coordinators::HostedCoordinator;
+use crate::coordinator::transaction::{MarkerRequest, TxnCoordinatorShard};
 use crate::metadata::Image;
 use crate::partition::Partition;
 use crate::record::TransactionMarker;
 use crate::wire::messages::write_txn_markers::WriteTxnMarkersResponse;
 use crate::wire::{ErrorCode, Text};
 
-/// A partition as transactions name it.
-type Named = (Text, i32);
+/// A topic name and partition index.
+type PartitionName = (Text, i32);
 
-/// What became of an attempt to write a marker.
+/// The result of one attempt to write a marker to a set of partitions.
 #[derive(Default)]
 struct Attempt {
-    /// These have their marker, or are no more.
-    done: Vec<Named>,
-    left: Vec<Named>,
+    /// The partitions that have the marker or were deleted.
+    done: Vec<PartitionName>,
+    remaining: Vec<PartitionName>,
 }
 
-/// Bounds the attempts under way. Repeated ones may each wait for seconds, and must not hold up other transactions.
-struct Turns {
+/// Limits on concurrent marker writes. Retries have their own limit, because each may block for seconds.
+struct Permits {
     first: Semaphore,
-    repeated: Semaphore,
+    retry: Semaphore,
 }
 
-/// Runs for ever; on a reactor, if there is one: each transaction passes here, and Raft must not wait for them.
-pub(in crate::broker) async fn run(broker: Broker, endings: Arc<Endings>) {
-    let Some(reactor) = broker.0.context.reactor() else { return end_all(&broker, &endings).await };
-    // Dropped with this task, which ends the one on the reactor.
+/// Completes transactions for as long as the broker runs. Uses a reactor if there is one, so as not to delay Raft.
+pub(in crate::broker) async fn run(broker: Broker, completions: Arc<CompletionQueue>) {
+    let Some(reactor) = broker.0.context.next_reactor() else { return complete_all(&broker, &completions).await };
+    // Cancelling this task drops the sender, which stops the task on the reactor.
     let (_running, stopped) = oneshot::channel::<()>();
     let begin = move || -> LocalFuture {
         Box::pin(async move {
             tokio::select! {
                 biased;
                 _ = stopped => {}
-                () = end_all(&broker, &endings) => {}
+                () = complete_all(&broker, &completions) => {}
             }
         })
     };
@@ -70,104 +70,105 @@ pub(in crate::broker) async fn run(broker: Broker, endings: Arc<Endings>) {
     pending().await
 }
 
-async fn end_all(broker: &Broker, endings: &Endings) {
-    let turns = || Semaphore::new(TRANSACTIONS_ENDED_TOGETHER_MAX);
-    let turns = Turns { first: turns(), repeated: turns() };
-    let mut under_way = FuturesUnordered::new();
+async fn complete_all(broker: &Broker, completions: &CompletionQueue) {
+    let permits = || Semaphore::new(MAX_COMPLETING_TRANSACTIONS);
+    let permits = Permits { first: permits(), retry: permits() };
+    let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
-            () = endings.more.notified() => {
-                under_way.extend(endings.take().into_iter().map(|ending| end(broker, &turns, ending)));
+            () = completions.pushed.notified() => {
+                in_flight.extend(completions.take().into_iter().map(|txn| complete(broker, &permits, txn)));
             }
-            Some(()) = under_way.next() => {}
+            Some(()) = in_flight.next() => {}
         }
     }
 }
 
-/// Fetches ids for producers when a coordinator has found none: a transaction at the last epoch ends with a new id.
-/// Runs for ever.
-pub(in crate::broker) async fn have_producer_ids(broker: Broker) {
+/// Fetches producer ids whenever a coordinator runs out. A transaction at the maximum epoch needs a new id to end.
+pub(in crate::broker) async fn refill_producer_ids(broker: Broker) {
     loop {
-        broker.0.producer_ids.wanted.notified().await;
-        if let Err(error) = broker.have_producer_ids().await {
-            warn!(event = "producer_ids.missing", %error, "a transaction cannot end before there are some");
+        broker.0.producer_ids.refill_needed.notified().await;
+        if let Err(error) = broker.ensure_producer_ids().await {
+            warn!(event = "producer_ids.allocation_failed", %error, "failed to fetch producer ids for transactions");
         }
     }
 }
 
-async fn end(broker: &Broker, turns: &Turns, Ending { partition, epoch, markers }: Ending) {
-    let Some(shard) = Transactions::coordinators(broker).get(partition) else { return };
-    let MarkersToWrite { transactional_id, marker, partitions: mut left, after } = markers;
-    let after = after.filter(|_| !Mutant::MarkersBeforeDecision.lives());
-    if !shard.has_committed(epoch, after).await {
-        return; // the next coordinator knows whether it was decided
+async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition, epoch, markers }: TxnCompletion) {
+    let Some(shard) = TxnCoordinatorShard::coordinators(broker).get(partition) else { return };
+    let MarkerRequest { transactional_id, marker, partitions: mut remaining, after } = markers;
+    let after = after.filter(|_| !Mutant::MarkersBeforeDecision.is_enabled());
+    if !shard.wait_for_commit(epoch, after).await {
+        return; // the next coordinator finds out whether the decision was committed
     }
-    // Partitions take their roles before the image is published. In an older one, a new topic would pass for deleted.
+    // Partitions get their roles before the image is published. In an older image, a new topic would look deleted.
     drop(broker.images().wait_for(|image| has_reached(image, &shard.partition, epoch)).await);
-    let (mut pause_ms, mut turn) = (MARKERS_PAUSE_MS_MIN, &turns.first);
-    // In another epoch, something else may have been committed at the same place of the log.
-    while shard.is_led_in(epoch) {
+    let (mut pause_ms, mut semaphore) = (MIN_MARKER_BACKOFF_MS, &permits.first);
+    // Stop when the leader epoch changes, because a different record may have been committed at the decision's offset.
+    while shard.is_leader_in(epoch) {
         let attempt = {
-            let _turn = turn.acquire().await;
-            write(broker, &marker, left).await
+            let _permit = semaphore.acquire().await;
+            send_markers(broker, &marker, remaining).await
         };
         if !attempt.done.is_empty() {
             let (id, done) = (&transactional_id, &attempt.done);
-            shard.tell(epoch, |transactions, env| transactions.markers_written(env, id, &marker, done));
+            shard.run_if_active(epoch, |transactions, env| transactions.on_markers_written(env, id, &marker, done));
         }
-        left = attempt.left;
-        if left.is_empty() || Mutant::MarkersTriedOnce.lives() {
+        remaining = attempt.remaining;
+        if remaining.is_empty() || Mutant::MarkersTriedOnce.is_enabled() {
             return;
         }
         sleep(Duration::from_millis(pause_ms)).await;
-        (pause_ms, turn) = ((2 * pause_ms).min(MARKERS_PAUSE_MS_MAX), &turns.repeated);
+        (pause_ms, semaphore) = ((2 * pause_ms).min(MAX_MARKER_BACKOFF_MS), &permits.retry);
     }
 }
 
-/// Whether an image knows of this leader epoch of a partition, or of its deletion.
+/// Returns whether `image` includes this leader epoch of the partition, or the partition's deletion.
 fn has_reached(image: &Image, partition: &Partition, epoch: LeaderEpoch) -> bool {
     let assigned = image.topics().get(partition.topic).and_then(|topic| topic.partition(partition.index));
     assigned.map_or_else(|| partition.is_removed(), |it| it.state.leader_epoch >= epoch)
 }
 
-/// Has the leaders of these partitions write a marker.
-async fn write(broker: &Broker, marker: &TransactionMarker, partitions: Vec<Named>) -> Attempt {
-    let (mut attempt, by_leader) = led(&broker.image(), partitions);
-    let parts = by_leader.iter().flat_map(|(leader, all)| all.chunks(MARKERS_TOGETHER_MAX).map(|part| (*leader, part)));
-    let asked = parts.map(async |(leader, part)| (part, broker.ask_broker(leader, request_of(marker, part)).await));
-    for (part, response) in join_all(asked).await {
-        let written = response.map(|response| written(&response)).unwrap_or_default();
-        let (done, left) = part.iter().cloned().partition::<Vec<_>, _>(|named| written.contains(named));
+/// Sends a marker to the leaders of these partitions.
+async fn send_markers(broker: &Broker, marker: &TransactionMarker, partitions: Vec<PartitionName>) -> Attempt {
+    let (mut attempt, by_leader) = group_by_leader(&broker.image(), partitions);
+    let parts =
+        by_leader.iter().flat_map(|(leader, all)| all.chunks(MAX_MARKERS_PER_REQUEST).map(|part| (*leader, part)));
+    let requests =
+        parts.map(async |(leader, part)| (part, broker.send_to_broker(leader, build_request(marker, part)).await));
+    for (part, response) in join_all(requests).await {
+        let written = response.map(|response| completed_partitions(&response)).unwrap_or_default();
+        let (done, remaining) = part.iter().cloned().partition::<Vec<_>, _>(|name| written.contains(name));
         attempt.done.extend(done);
-        attempt.left.extend(left);
+        attempt.remaining.extend(remaining);
     }
     attempt
 }
 
-/// Which broker leads which partitions. Those that are no more are done: a coordinator adds none that it does not know.
-fn led(image: &Image, partitions: Vec<Named>) -> (Attempt, BTreeMap<NodeId, Vec<Named>>) {
+/// Groups partitions by leader. An unknown partition counts as done: it existed when it was added, so it was deleted.
+fn group_by_leader(image: &Image, partitions: Vec<PartitionName>) -> (Attempt, BTreeMap<NodeId, Vec<PartitionName>>) {
     let (mut attempt, mut by_leader) = (Attempt::default(), BTreeMap::<_, Vec<_>>::new());
-    for named in partitions {
-        let topic = image.topics().named(&named.0);
-        match topic.and_then(|topic| topic.partition(PartitionIndex(named.1))).map(|partition| partition.state.leader) {
-            None => attempt.done.push(named),
-            Some(None) => attempt.left.push(named),
-            Some(Some(leader)) => by_leader.entry(leader).or_default().push(named),
+    for name in partitions {
+        let topic = image.topics().named(&name.0);
+        match topic.and_then(|topic| topic.partition(PartitionIndex(name.1))).map(|partition| partition.state.leader) {
+            None => attempt.done.push(name),
+            Some(None) => attempt.remaining.push(name),
+            Some(Some(leader)) => by_leader.entry(leader).or_default().push(name),
         }
     }
     (attempt, by_leader)
 }
 
-fn written(response: &WriteTxnMarkersResponse) -> Vec<Named> {
+fn completed_partitions(response: &WriteTxnMarkersResponse) -> Vec<PartitionName> {
     let topics = response.markers.iter().flat_map(|marker| &marker.topics);
     let partitions = topics.flat_map(|topic| topic.partitions.iter().map(|partition| (&topic.name, partition)));
-    let done = partitions.filter(|(_, partition)| ends_it(partition.error_code));
+    let done = partitions.filter(|(_, partition)| is_completed(partition.error_code));
     done.map(|(topic, partition)| (topic.clone(), partition.partition_index)).collect()
 }
 
-/// Whether the transaction has ended in a partition that says so. One that knows a later epoch of the producer takes no
-/// marker of this one any more, and has nothing of it open.
-fn ends_it(code: ErrorCode) -> bool {
+/// Returns whether this error code means that the transaction has ended in a partition. A partition that has seen a
+/// newer producer epoch rejects the marker, but has no open transaction from the old epoch.
+fn is_completed(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::None | ErrorCode::InvalidProducerEpoch)
 }

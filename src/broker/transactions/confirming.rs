@@ -1,8 +1,8 @@
-//! Has the coordinator of a transaction confirm that partitions which are led here are in it, before they take its
-//! first batch.
+//! Verifies with the coordinator that a partition is part of a transaction before appending the transaction's first
+//! batch.
 //!
-//! A batch that was long under way could otherwise begin a transaction anew that has ended already, and nobody would
-//! end it again (KIP-890). Older clients have added the partition themselves; for newer ones, the question adds it.
+//! Otherwise a delayed batch could reopen a transaction that has already ended, leaving it hanging (KIP-890). Older
+//! clients add the partition to the transaction themselves. For newer clients, the verification request adds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
-use crate::coordinator::group::Groups;
-use crate::coordinator::transaction::Transactions;
+use crate::coordinator::group::GroupCoordinatorShard;
+use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::partition::Partition;
 use crate::wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResult, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
@@ -20,83 +20,88 @@ use crate::wire::messages::add_partitions_to_txn::{
 use crate::wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::wire::{ErrorCode, Text};
 
-/// How often the coordinator is asked about the same batch: its answer counts for nothing if the marker of the
-/// transaction before comes meanwhile, and there is only one such.
-const QUESTIONS_MAX: usize = 3;
+/// The maximum number of verification requests per batch. A result is void if the previous transaction's marker arrives
+/// in the meantime, which can happen only once.
+const MAX_ATTEMPTS: usize = 3;
 
-/// The first version of TxnOffsetCommit whose clients know TRANSACTION_ABORTABLE.
-const OFFSETS_ABORTABLE_FIRST: i16 = 4;
+/// The first version of TxnOffsetCommit that supports TRANSACTION_ABORTABLE.
+const MIN_ABORTABLE_VERSION: i16 = 4;
 
-/// The first version whose clients leave it to the broker to add the group's offsets to their transaction.
-const OFFSETS_ADDED_FIRST: i16 = 5;
+/// The first version of TxnOffsetCommit in which the broker adds the offsets partition to the transaction.
+const MIN_IMPLICIT_ADD_VERSION: i16 = 5;
 
-/// A transaction that somebody says a batch belongs to.
+/// The transaction that a producer claims a batch belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Claim {
+pub struct TransactionClaim {
     pub transactional_id: Text,
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
-    /// Whether partitions are added that are not in it yet.
-    pub adds: bool,
+    /// Whether to add partitions that are not in the transaction yet, instead of only verifying them.
+    pub add_partitions: bool,
 }
 
 impl Broker {
-    /// Makes sure that partitions know of a transaction. Says for each of them, in their order, why it is not so.
-    pub async fn confirm(&self, claim: &Claim, partitions: &[Arc<Partition>]) -> Vec<ErrorCode> {
+    /// Verifies that the partitions are part of the claimed transaction. Returns one error code per partition, in
+    /// order.
+    pub async fn verify_transaction(&self, claim: &TransactionClaim, partitions: &[Arc<Partition>]) -> Vec<ErrorCode> {
         let mut codes = vec![ErrorCode::None; partitions.len()];
-        let is_asked = claim.adds || self.settings().boolean("transaction.partition.verification.enable");
-        let is_asked = is_asked && (claim.adds || !Mutant::LateBatchTaken.lives());
-        for questions in 0..=QUESTIONS_MAX {
-            let unconfirmed = partitions.iter().zip(&mut codes).filter(|(_, code)| !code.is_error());
-            let unconfirmed = unconfirmed.filter_map(|(partition, code)| {
-                Some((partition, partition.verification_needed(claim.producer, claim.epoch, None)?, code))
+        let must_verify = claim.add_partitions || self.settings().boolean("transaction.partition.verification.enable");
+        let must_verify = must_verify && (claim.add_partitions || !Mutant::LateBatchTaken.is_enabled());
+        for attempt in 0..=MAX_ATTEMPTS {
+            let unverified = partitions.iter().zip(&mut codes).filter(|(_, code)| !code.is_error());
+            let unverified = unverified.filter_map(|(partition, code)| {
+                Some((partition, partition.begin_verification(claim.producer, claim.epoch, None)?, code))
             });
-            let unconfirmed: Vec<_> = unconfirmed.collect();
-            if questions == QUESTIONS_MAX {
-                // Too many transactions are about to begin there. That passes.
-                unconfirmed.into_iter().for_each(|(.., code)| *code = ErrorCode::CoordinatorNotAvailable);
+            let unverified: Vec<_> = unverified.collect();
+            if attempt == MAX_ATTEMPTS {
+                // Too many transactions are starting on these partitions. That is transient, so return a retriable
+                // error.
+                unverified.into_iter().for_each(|(.., code)| *code = ErrorCode::CoordinatorNotAvailable);
                 break;
             }
-            if unconfirmed.is_empty() {
+            if unverified.is_empty() {
                 break;
             }
-            let question = claim.question(unconfirmed.iter().map(|(partition, ..)| partition));
-            let result = if is_asked { self.ask_for_membership(question).await } else { None };
-            for (partition, guard, code) in unconfirmed {
-                *code = if is_asked { code_for(partition, result.as_ref()) } else { ErrorCode::None };
+            let request = claim.to_request(unverified.iter().map(|(partition, ..)| partition));
+            let result = if must_verify { self.query_coordinator(request).await } else { None };
+            for (partition, guard, code) in unverified {
+                *code = if must_verify { code_for(partition, result.as_ref()) } else { ErrorCode::None };
                 if !code.is_error() {
-                    partition.verified(guard);
+                    partition.mark_verified(guard);
                 }
             }
         }
         codes
     }
 
-    /// Makes sure that the partition of a group's offsets knows of a producer's transaction, before that commits some.
-    /// The coordinator of the group must be here.
-    pub async fn confirm_offsets(&self, version: i16, request: &TxnOffsetCommitRequest) -> Result<(), ErrorCode> {
-        let shard = self.coordinator::<Groups>(&request.group_id)?;
-        let claim = Claim {
+    /// Verifies that a group's offsets partition is part of the producer's transaction before offsets are committed in
+    /// it. This broker must be the group's coordinator.
+    pub async fn verify_txn_offsets(&self, version: i16, request: &TxnOffsetCommitRequest) -> Result<(), ErrorCode> {
+        let shard = self.coordinator::<GroupCoordinatorShard>(&request.group_id)?;
+        let claim = TransactionClaim {
             transactional_id: request.transactional_id.clone(),
             producer: ProducerId(request.producer_id),
             epoch: ProducerEpoch(request.producer_epoch),
-            adds: version >= OFFSETS_ADDED_FIRST,
+            add_partitions: version >= MIN_IMPLICIT_ADD_VERSION,
         };
-        let codes = self.confirm(&claim, slice::from_ref(&shard.partition)).await;
-        let refused = codes.into_iter().find(|code| code.is_error());
-        refused.map_or(Ok(()), |code| Err(offsets_refusal(version, code)))
+        let codes = self.verify_transaction(&claim, slice::from_ref(&shard.partition)).await;
+        let error = codes.into_iter().find(|code| code.is_error());
+        error.map_or(Ok(()), |code| Err(offset_commit_error(version, code)))
     }
 
-    /// Asks the coordinator of a transaction, wherever it is. Nothing if it cannot be asked.
-    async fn ask_for_membership(&self, asked: AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
-        let coordinator = self.find_coordinator::<Transactions>(&asked.transactional_id).await?;
-        let request = AddPartitionsToTxnRequest { transactions: vec![asked], ..Default::default() };
-        self.ask_broker(coordinator, request).await?.results_by_transaction.pop()
+    /// Sends AddPartitionsToTxn to the transaction's coordinator. Returns `None` if the coordinator is unreachable.
+    async fn query_coordinator(&self, transaction: AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
+        let coordinator = self.find_coordinator::<TxnCoordinatorShard>(&transaction.transactional_id).await?;
+        let request = AddPartitionsToTxnRequest { transactions: vec![transaction], ..Default::default() };
+        self.send_to_broker(coordinator, request).await?.results_by_transaction.pop()
     }
 }
 
-impl Claim {
-    fn question<'a>(&self, partitions: impl Iterator<Item = &'a &'a Arc<Partition>>) -> AddPartitionsToTxnTransaction {
+impl TransactionClaim {
+    fn to_request<'a>(
+        &self,
+        partitions: impl Iterator<Item = &'a &'a Arc<Partition>>,
+    ) -> AddPartitionsToTxnTransaction {
         let mut topics: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
         for partition in partitions {
             topics.entry(&partition.name).or_default().insert(partition.index.0);
@@ -110,14 +115,14 @@ impl Claim {
             transactional_id: self.transactional_id.clone(),
             producer_id: self.producer.0,
             producer_epoch: self.epoch.0,
-            verify_only: !self.adds,
+            verify_only: !self.add_partitions,
             topics: topics.into_iter().map(topic).collect(),
             ..Default::default()
         }
     }
 }
 
-/// What the coordinator says of a partition, if it could be asked.
+/// Returns the coordinator's error code for a partition, or COORDINATOR_NOT_AVAILABLE if there is no result for it.
 fn code_for(partition: &Partition, result: Option<&AddPartitionsToTxnResult>) -> ErrorCode {
     let topics = result.into_iter().flat_map(|result| &result.topic_results);
     let mut partitions = topics.filter(|topic| *topic.name == *partition.name).flat_map(|it| &it.results_by_partition);
@@ -125,12 +130,12 @@ fn code_for(partition: &Partition, result: Option<&AddPartitionsToTxnResult>) ->
     found.map_or(ErrorCode::CoordinatorNotAvailable, |it| it.partition_error_code)
 }
 
-/// What a client is told whose offsets are in no transaction. It must not look for another coordinator of its group
-/// because the one of its transaction cannot be asked.
-fn offsets_refusal(version: i16, code: ErrorCode) -> ErrorCode {
+/// Maps a verification error to a TxnOffsetCommit error. An unreachable transaction coordinator must not make the
+/// client look for a new group coordinator.
+fn offset_commit_error(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
-        ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable if version >= OFFSETS_ABORTABLE_FIRST => {
+        ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable if version >= MIN_ABORTABLE_VERSION => {
             ErrorCode::TransactionAbortable
         }
         ErrorCode::TransactionAbortable => ErrorCode::InvalidTxnState,

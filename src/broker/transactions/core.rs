@@ -1,30 +1,30 @@
-//! The transaction coordinator's core as a shard runs it.
+//! Adapts the transaction coordinator's state machine so that a shard can run it.
 
 use std::sync::Arc;
 
-use super::endings::{Ending, Endings};
+use super::endings::{CompletionQueue, TxnCompletion};
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
-use crate::broker::coordinators::{Core, InternalTopic, Step, TRANSACTION_STATE};
+use crate::broker::coordinators::{InternalTopic, StateMachine, StepContext, TRANSACTION_STATE};
 use crate::broker::producer_ids::ProducerIds;
-use crate::config::Resolved;
-use crate::coordinator::transaction::{Env, Response, TransactionSettings, Transactions};
+use crate::config::ResolvedConfig;
+use crate::coordinator::transaction::{Env, Response, TransactionSettings, TxnCoordinatorShard};
 use crate::wire::DecodeError;
 
-/// What the transactions of all shards share.
+/// The resources that all transaction coordinator shards of a broker share.
 pub struct TransactionContext {
     pub settings: TransactionSettings,
     pub producer_ids: Arc<ProducerIds>,
-    pub endings: Arc<Endings>,
+    pub completions: Arc<CompletionQueue>,
 }
 
-impl Core for Transactions {
+impl StateMachine for TxnCoordinatorShard {
     const TOPIC: &'static InternalTopic = &TRANSACTION_STATE;
     type Context = TransactionContext;
     type Env<'a> = Env<'a>;
     type Response = Response;
 
-    fn step<T>(&mut self, step: Step<'_, Self>, act: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
+    fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
         let mut markers = Vec::new();
         let mut env = Env {
             now: step.moment.now,
@@ -33,16 +33,16 @@ impl Core for Transactions {
             settings: &step.context.settings,
             log: step.log,
             coordinator_epoch: step.epoch.0,
-            new_producer_id: &mut || step.context.producer_ids.take_now(),
-            answers: step.answers,
+            new_producer_id: &mut || step.context.producer_ids.take_or_refill(),
+            replies: step.responses,
             markers: &mut markers,
         };
-        let outcome = act(self, &mut env);
+        let outcome = action(self, &mut env);
         if markers.is_empty() {
             return outcome;
         }
-        let ending = |markers| Ending { partition: step.partition, epoch: step.epoch, markers };
-        step.context.endings.begin(markers.into_iter().map(ending));
+        let completion = |markers| TxnCompletion { partition: step.partition, epoch: step.epoch, markers };
+        step.context.completions.push(markers.into_iter().map(completion));
         outcome
     }
 
@@ -50,8 +50,8 @@ impl Core for Transactions {
         self.replay(at, key, value)
     }
 
-    fn take_over(&mut self, env: &mut Env<'_>) {
-        self.take_over(env);
+    fn activate(&mut self, env: &mut Env<'_>) {
+        self.activate(env);
     }
 
     fn next_deadline(&self) -> Option<Millis> {
@@ -63,7 +63,7 @@ impl Core for Transactions {
     }
 }
 
-pub fn transaction_settings(node: &Resolved) -> TransactionSettings {
+pub fn transaction_settings(node: &ResolvedConfig) -> TransactionSettings {
     TransactionSettings {
         max_timeout_ms: i32::try_from(node.number("transaction.max.timeout.ms")).unwrap_or(i32::MAX),
         id_expiration_ms: node.number("transactional.id.expiration.ms"),

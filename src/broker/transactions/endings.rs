@@ -1,38 +1,38 @@
-//! Transactions that coordinators have decided about, on their way to the partitions that are in them.
+//! The queue of committed or aborted transactions whose markers still have to be written.
 
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::Notify;
 
 use crate::base::ids::{LeaderEpoch, PartitionIndex};
-use crate::coordinator::transaction::MarkersToWrite;
+use crate::coordinator::transaction::MarkerRequest;
 
-/// Transactions that are to end, until `completing.rs` takes them.
+/// Transactions that are waiting for `completing.rs` to write their markers.
 #[derive(Default)]
-pub struct Endings {
-    begun: Mutex<Vec<Ending>>,
-    /// Told when there are some.
-    pub more: Notify,
+pub struct CompletionQueue {
+    queued: Mutex<Vec<TxnCompletion>>,
+    /// Notified when transactions are queued.
+    pub pushed: Notify,
 }
 
-/// A transaction that is to end, and who has decided so.
-pub struct Ending {
-    /// Of `__transaction_state`.
+/// A transaction whose markers must be written, and the coordinator shard that decided its outcome.
+pub struct TxnCompletion {
+    /// The coordinator's partition of `__transaction_state`.
     pub partition: PartitionIndex,
-    /// In which the coordinator leads.
+    /// The coordinator's leader epoch.
     pub epoch: LeaderEpoch,
-    pub markers: MarkersToWrite,
+    pub markers: MarkerRequest,
 }
 
-impl Endings {
-    pub fn begin(&self, endings: impl Iterator<Item = Ending>) {
-        let mut begun = self.begun.lock().unwrap_or_else(PoisonError::into_inner);
-        begun.extend(endings);
-        self.more.notify_one();
+impl CompletionQueue {
+    pub fn push(&self, completions: impl Iterator<Item = TxnCompletion>) {
+        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        queued.extend(completions);
+        self.pushed.notify_one();
     }
 
-    /// Those that have come since the last call.
-    pub fn take(&self) -> Vec<Ending> {
-        std::mem::take(&mut *self.begun.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Removes and returns all queued transactions.
+    pub fn take(&self) -> Vec<TxnCompletion> {
+        std::mem::take(&mut *self.queued.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

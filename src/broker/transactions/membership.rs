@@ -1,4 +1,4 @@
-//! What the coordinator of a transaction is asked here: which partitions are in it, by clients and by other brokers.
+//! Handles AddPartitionsToTxn at the transaction coordinator, for both clients and other brokers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::asking::PeerRequest;
 use crate::broker::{Broker, Shard};
-use crate::coordinator::transaction::{Response, Transactions, results};
+use crate::coordinator::transaction::{Response, TxnCoordinatorShard, build_result};
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTransaction,
@@ -16,33 +16,33 @@ use crate::wire::messages::add_partitions_to_txn::{
 impl PeerRequest for AddPartitionsToTxnRequest {
     const VERSION: i16 = 5;
 
-    async fn answer(self, version: i16, broker: &Broker) -> AddPartitionsToTxnResponse {
-        let results = join_all(self.transactions.into_iter().map(async |asked| {
+    async fn handle(self, version: i16, broker: &Broker) -> AddPartitionsToTxnResponse {
+        let results = join_all(self.transactions.into_iter().map(async |request| {
             let added = async {
-                let shard = broker.coordinator::<Transactions>(&asked.transactional_id)?;
-                shard.add_partitions(version, asked.clone()).await
+                let shard = broker.coordinator::<TxnCoordinatorShard>(&request.transactional_id)?;
+                shard.add_partitions(version, request.clone()).await
             };
-            added.await.unwrap_or_else(|code| results(&asked, |_, _| code))
+            added.await.unwrap_or_else(|code| build_result(&request, |_, _| code))
         }));
         AddPartitionsToTxnResponse { results_by_transaction: results.await, ..Default::default() }
     }
 }
 
-impl Shard<Transactions> {
-    /// Adds partitions to a transaction, or says whether they are in it. It does so before this returns, unless it is
-    /// being loaded.
+impl Shard<TxnCoordinatorShard> {
+    /// Adds partitions to a transaction, or verifies that they are in it. The request runs before this function
+    /// returns, unless the shard is loading.
     pub fn add_partitions(
         self: &Arc<Self>,
         version: i16,
-        asked: AddPartitionsToTxnTransaction,
+        request: AddPartitionsToTxnTransaction,
     ) -> impl Future<Output = Result<AddPartitionsToTxnResult, ErrorCode>> + use<> {
-        let answered = self.ask_and_wait(move |transactions, env, to| {
-            transactions.add_partitions(env, version, &asked, to);
+        let response = self.submit_deferred(move |transactions, env, to| {
+            transactions.add_partitions(env, version, &request, to);
         });
         async move {
-            match answered.await? {
+            match response.await? {
                 Response::AddPartitions(result) => Ok(result),
-                other => unreachable!("AddPartitionsToTxn is not answered by {other:?}"),
+                other => unreachable!("unexpected response to AddPartitionsToTxn: {other:?}"),
             }
         }
     }

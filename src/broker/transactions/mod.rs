@@ -1,15 +1,15 @@
-//! What transactions need of a broker, besides the coordinator itself, which runs like that of groups (`coordinators`).
+//! The broker's part in transactions: writing markers and verifying partitions. `coordinators` runs the coordinator.
 //!
 //! ```text
-//!   coordinator: it is decided ─► completing: which leaders? ─► markers: each appends its own ─► committed
-//!        ▲                                  ▲ again, if not                                       │
-//!        └────────── all have theirs ───────┴─────────────────────────────────────────────────────┘
+//!   coordinator decides ─► send markers to the leaders ─► each leader appends its marker ─► marker committed
+//!        ▲                           ▲ retry on failure                                          │
+//!        └── all markers written ────┴───────────────────────────────────────────────────────────┘
 //!
-//!   leader: a partition's first batch ─► confirming: is it in the transaction? ─► membership: the coordinator
+//!   leader receives a transaction's first batch ─► verification ─► AddPartitionsToTxn at the coordinator
 //! ```
 //!
-//! Brokers ask each other in Kafka's own messages (`asking`), and themselves in the same way. So an administrator who
-//! writes a marker, or a client that adds a partition, takes the same path.
+//! Brokers use Kafka requests for both flows (`asking.rs`), even to themselves. An administrator who writes a marker,
+//! or a client that adds a partition, therefore takes the same code path.
 
 mod asking;
 mod completing;
@@ -20,6 +20,6 @@ mod markers;
 mod membership;
 
 pub(super) use self::core::{TransactionContext, transaction_settings};
-pub(super) use completing::{have_producer_ids, run};
-pub use confirming::Claim;
-pub(super) use endings::Endings;
+pub(super) use completing::{refill_producer_ids, run};
+pub use confirming::TransactionClaim;
+pub(super) use endings::CompletionQueue;

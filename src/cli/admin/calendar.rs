@@ -1,4 +1,4 @@
-//! Times that people read and write: dates in UTC, and durations.
+//! Parses and formats UTC timestamps and durations for the command line.
 
 use toml::value::{Datetime, Offset, Time};
 
@@ -7,25 +7,25 @@ const MINUTE_MS: i64 = 60 * SECOND_MS;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
 const DAY_MS: i64 = 24 * HOUR_MS;
 
-/// A time as RFC 3339 writes it.
-pub(super) fn utc(ms: i64) -> String {
+/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp in UTC.
+pub(super) fn format_utc(ms: i64) -> String {
     let (days, in_day) = (ms.div_euclid(DAY_MS), ms.rem_euclid(DAY_MS));
-    let (year, month, day) = civil(days);
+    let (year, month, day) = civil_from_days(days);
     let (hours, minutes, seconds) = (in_day / HOUR_MS, in_day / MINUTE_MS % 60, in_day / 1000 % 60);
     format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{:03}Z", in_day % 1000)
 }
 
-/// Days in 400 years.
+/// The number of days in an era, the 400-year cycle of the Gregorian calendar.
 const ERA_DAYS: i64 = 146_097;
 
-/// Days from the first of March of the year 0 to 1970.
-const MARCH_OF_YEAR_0: i64 = 719_468;
+/// The number of days from 0000-03-01 to 1970-01-01.
+const EPOCH_SHIFT_DAYS: i64 = 719_468;
 
-/// Year, month and day of a number of days since 1970. Years are counted from March, so that the day which only some of
-/// them have is their last, and in eras of 400, which all have the same length.
-fn civil(days: i64) -> (i64, i64, i64) {
-    let since_march_of_year_0 = days + MARCH_OF_YEAR_0;
-    let (era, in_era) = (since_march_of_year_0.div_euclid(ERA_DAYS), since_march_of_year_0.rem_euclid(ERA_DAYS));
+/// Converts days since the Unix epoch to `(year, month, day)`. The algorithm starts each year in March, so that the
+/// leap day comes last, and groups years into 400-year eras, which all have the same length.
+fn civil_from_days(days: i64) -> (i64, i64, i64) {
+    let shifted_days = days + EPOCH_SHIFT_DAYS;
+    let (era, in_era) = (shifted_days.div_euclid(ERA_DAYS), shifted_days.rem_euclid(ERA_DAYS));
     let year_in_era = (in_era - in_era / 1_460 + in_era / 36_524 - in_era / (ERA_DAYS - 1)) / 365;
     let in_year = in_era - (365 * year_in_era + year_in_era / 4 - year_in_era / 100);
     let months_since_march = (5 * in_year + 2) / 153;
@@ -34,51 +34,51 @@ fn civil(days: i64) -> (i64, i64, i64) {
     (era * 400 + year_in_era + i64::from(month <= 2), month, day)
 }
 
-/// The number of days since 1970 of a day that exists; the other way round.
-fn days(year: i64, month: i64, day: i64) -> i64 {
+/// Converts a valid date to days since the Unix epoch. This is the inverse of `civil_from_days`.
+fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     let year = if month > 2 { year } else { year - 1 };
     let (era, in_era) = (year.div_euclid(400), year.rem_euclid(400));
     let in_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * ERA_DAYS + in_era * 365 + in_era / 4 - in_era / 100 + in_year - MARCH_OF_YEAR_0
+    era * ERA_DAYS + in_era * 365 + in_era / 4 - in_era / 100 + in_year - EPOCH_SHIFT_DAYS
 }
 
-/// Reads a time, in milliseconds since 1970. Without a zone it is UTC, as in Kafka's tools. TOML writes dates as
-/// RFC 3339 does, and allows to leave parts out, so its reader does the work.
-pub(super) fn time(text: &str) -> Result<i64, String> {
-    let expected = || "expected a time, as in 2024-03-01T12:30:00 or 2024-03-01T12:30:00+02:00".to_owned();
+/// Parses a timestamp into milliseconds since the Unix epoch. The default time zone is UTC, as in Kafka's tools.
+/// Uses the TOML parser, because TOML dates are RFC 3339 timestamps in which parts may be omitted.
+pub(super) fn parse_time(text: &str) -> Result<i64, String> {
+    let expected = || "expected a timestamp such as 2024-03-01T12:30:00 or 2024-03-01T12:30:00+02:00".to_owned();
     let Ok(Datetime { date: Some(date), time, offset }) = text.parse() else { return Err(expected()) };
     let Time { hour, minute, second, nanosecond } = time.unwrap_or(MIDNIGHT);
     let in_day = i64::from(hour) * HOUR_MS
         + i64::from(minute) * MINUTE_MS
         + i64::from(second.unwrap_or(0)) * SECOND_MS
         + i64::from(nanosecond.unwrap_or(0)) / 1_000_000;
-    let ahead = match offset {
+    let zone_offset_ms = match offset {
         Some(Offset::Custom { minutes }) => i64::from(minutes) * MINUTE_MS,
         Some(Offset::Z) | None => 0,
     };
-    Ok(days(date.year.into(), date.month.into(), date.day.into()) * DAY_MS + in_day - ahead)
+    Ok(days_from_civil(date.year.into(), date.month.into(), date.day.into()) * DAY_MS + in_day - zone_offset_ms)
 }
 
 const MIDNIGHT: Time = Time { hour: 0, minute: 0, second: None, nanosecond: None };
 
-/// Reads a duration, in milliseconds: `1d12h`, or `P1DT12H` as Kafka's tools want it.
-pub(super) fn duration(text: &str) -> Result<i64, String> {
+/// Parses a duration into milliseconds. Accepts `1d12h`, and the ISO 8601 form `P1DT12H` that Kafka's tools use.
+pub(super) fn parse_duration(text: &str) -> Result<i64, String> {
     const DAYS: (char, i64) = ('D', DAY_MS);
     const TIMES: [(char, i64); 3] = [('H', HOUR_MS), ('M', MINUTE_MS), ('S', SECOND_MS)];
     let text = text.to_ascii_uppercase();
     let total = match text.strip_prefix('P') {
         Some(iso) => {
             let (days, times) = iso.split_once('T').unwrap_or((iso, ""));
-            sum(days, &[DAYS]).zip(sum(times, &TIMES)).and_then(|(days, times)| days.checked_add(times))
+            sum_units(days, &[DAYS]).zip(sum_units(times, &TIMES)).and_then(|(days, times)| days.checked_add(times))
         }
-        None => sum(&text, &[&[DAYS][..], &TIMES].concat()),
+        None => sum_units(&text, &[&[DAYS][..], &TIMES].concat()),
     };
-    let is_said = text.contains(|character: char| character.is_ascii_digit());
-    total.filter(|_| is_said).ok_or_else(|| "expected a duration, as in 90m, 1d12h or P1DT12H".to_owned())
+    let has_digit = text.contains(|character: char| character.is_ascii_digit());
+    total.filter(|_| has_digit).ok_or_else(|| "expected a duration such as 90m, 1d12h or P1DT12H".to_owned())
 }
 
-/// Adds up whole numbers, each with its unit behind it.
-fn sum(mut text: &str, units: &[(char, i64)]) -> Option<i64> {
+/// Sums a sequence of integers with unit suffixes, such as `1H30M`, in milliseconds.
+fn sum_units(mut text: &str, units: &[(char, i64)]) -> Option<i64> {
     let mut total = 0_i64;
     while let Some(at) = text.find(|character: char| !character.is_ascii_digit()) {
         let (number, rest) = text.split_at(at);
@@ -94,34 +94,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_written_as_rfc_3339_writes_them() {
-        assert_eq!(utc(0), "1970-01-01T00:00:00.000Z");
-        assert_eq!(utc(951_782_399_999), "2000-02-28T23:59:59.999Z");
-        assert_eq!(utc(951_782_400_000), "2000-02-29T00:00:00.000Z");
-        assert_eq!(utc(1_709_251_200_000), "2024-03-01T00:00:00.000Z");
-        assert_eq!(utc(-1), "1969-12-31T23:59:59.999Z");
+    fn formats_timestamps_as_rfc_3339() {
+        assert_eq!(format_utc(0), "1970-01-01T00:00:00.000Z");
+        assert_eq!(format_utc(951_782_399_999), "2000-02-28T23:59:59.999Z");
+        assert_eq!(format_utc(951_782_400_000), "2000-02-29T00:00:00.000Z");
+        assert_eq!(format_utc(1_709_251_200_000), "2024-03-01T00:00:00.000Z");
+        assert_eq!(format_utc(-1), "1969-12-31T23:59:59.999Z");
     }
     #[test]
-    fn times_are_read_with_and_without_a_zone() {
-        assert_eq!(time("1970-01-01"), Ok(0));
+    fn parses_timestamps_with_and_without_a_zone() {
+        assert_eq!(parse_time("1970-01-01"), Ok(0));
         for day in ["1969-12-31", "1999-03-01", "2000-02-29", "2024-02-29", "2024-03-01", "2100-12-31"] {
-            assert_eq!(time(day).map(utc), Ok(format!("{day}T00:00:00.000Z")));
+            assert_eq!(parse_time(day).map(format_utc), Ok(format!("{day}T00:00:00.000Z")));
         }
-        assert_eq!(time("2024-03-01T12:30:05.250").map(utc).as_deref(), Ok("2024-03-01T12:30:05.250Z"));
-        assert_eq!(time("2024-03-01T00:30:00+02:00").map(utc).as_deref(), Ok("2024-02-29T22:30:00.000Z"));
-        for wrong in ["", "yesterday", "12:30", "2023-02-29", "2024-03-01T25:00"] {
-            assert!(time(wrong).is_err(), "{wrong}");
+        assert_eq!(parse_time("2024-03-01T12:30:05.250").map(format_utc).as_deref(), Ok("2024-03-01T12:30:05.250Z"));
+        assert_eq!(parse_time("2024-03-01T00:30:00+02:00").map(format_utc).as_deref(), Ok("2024-02-29T22:30:00.000Z"));
+        for invalid in ["", "yesterday", "12:30", "2023-02-29", "2024-03-01T25:00"] {
+            assert!(parse_time(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn durations_are_read_as_people_and_as_kafkas_tools_write_them() {
-        assert_eq!(duration("90m"), Ok(90 * MINUTE_MS));
-        assert_eq!(duration("1d12h"), Ok(36 * HOUR_MS));
-        assert_eq!(duration("P1DT12H"), Ok(36 * HOUR_MS));
-        assert_eq!(duration("PT0H30M5S"), Ok(30 * MINUTE_MS + 5 * SECOND_MS));
-        for wrong in ["", "P", "5", "h", "P1M", "1w", "-1h", "99999999999999d"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
+    fn parses_short_and_iso_8601_durations() {
+        assert_eq!(parse_duration("90m"), Ok(90 * MINUTE_MS));
+        assert_eq!(parse_duration("1d12h"), Ok(36 * HOUR_MS));
+        assert_eq!(parse_duration("P1DT12H"), Ok(36 * HOUR_MS));
+        assert_eq!(parse_duration("PT0H30M5S"), Ok(30 * MINUTE_MS + 5 * SECOND_MS));
+        for invalid in ["", "P", "5", "h", "P1M", "1w", "-1h", "99999999999999d"] {
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -2,83 +2,89 @@
 
 use clap::Args;
 
-use super::calendar::utc;
-use super::target::{Failure, Node, Target};
-use super::{json, listed, or_none};
+use super::calendar::format_utc;
+use super::target::{AdminClient, CliError, Target};
+use super::{id_or_none, join_ids, to_json};
 use crate::cli::{Console, Output};
-use crate::rpc::admin::event::What;
+use crate::rpc::admin::event::Kind;
 use crate::rpc::admin::events_client::EventsClient;
 use crate::rpc::admin::{Event, WatchRequest};
 use crate::rpc::words;
 
 #[derive(Args)]
-#[command(after_help = "A node remembers what it has seen since it started, the last few thousand events. Times are \
-UTC, by the clock of the node\nthat is asked.
+#[command(after_help = "\
+Each node keeps the last few thousand events since it started. Timestamps are in UTC, from the queried node's clock.
 
 Examples:
-  dohle events                                  what has happened lately
-  dohle events --follow                         and what happens from now on, until Ctrl-C
-  dohle events --follow -o json | jq 'select(.leader_changed)'")]
-pub(in crate::cli) struct EventsArguments {
-    /// Goes on with what happens from now on
+  dohle events                                                  # Print recent events
+  dohle events --follow                                         # Stream new events until Ctrl-C
+  dohle events --follow -o json | jq 'select(.leader_changed)'  # Stream only leader changes")]
+pub(in crate::cli) struct EventsArgs {
+    /// Keep running and print new events as they occur
     #[arg(short, long)]
     pub(super) follow: bool,
     #[command(flatten)]
     pub(super) target: Target,
 }
 
-pub(super) async fn run(arguments: &EventsArguments, node: &Node, console: &mut Console) -> Result<(), Failure> {
-    let mut client = EventsClient::new(node.channel());
-    let mut events = node.answer(client.watch(WatchRequest { follow: arguments.follow })).await?;
-    let mut last = 0;
-    while let Some(event) = events.message().await.map_err(|status| node.refused(&status))? {
-        let missed = event.number.saturating_sub(last + 1);
-        let line = match arguments.target.output {
-            Output::Json => json(&event, serde_json::to_string),
-            Output::Table if missed > 0 => format!("({missed} events are forgotten)\n{}", text(&event)),
-            Output::Table => text(&event),
+pub(super) async fn run(args: &EventsArgs, admin: &AdminClient, console: &mut Console) -> Result<(), CliError> {
+    let mut client = EventsClient::new(admin.channel());
+    let mut events = admin.call(client.watch(WatchRequest { follow: args.follow })).await?;
+    let mut last_sequence = 0;
+    while let Some(event) = events.message().await.map_err(|status| admin.status_error(&status))? {
+        let missed = event.sequence.saturating_sub(last_sequence + 1);
+        let line = match args.target.output {
+            Output::Json => to_json(&event, serde_json::to_string),
+            Output::Table if missed > 0 => {
+                format!("({missed} events are no longer available)\n{}", format_event(&event))
+            }
+            Output::Table => format_event(&event),
         };
-        if console.line(&line).is_err() {
-            return Ok(()); // the reader has gone away: it has read enough
+        if console.println(&line).is_err() {
+            return Ok(()); // stdout was closed, for example by `head`
         }
-        last = event.number;
+        last_sequence = event.sequence;
     }
     Ok(())
 }
 
-pub(super) fn text(event: &Event) -> String {
-    format!("{}  {}", utc(event.seen_ms), event.what.as_ref().map_or_else(|| "something new".to_owned(), said))
+pub(super) fn format_event(event: &Event) -> String {
+    format!(
+        "{}  {}",
+        format_utc(event.timestamp_ms),
+        event.kind.as_ref().map_or_else(|| "unknown event".to_owned(), describe)
+    )
 }
 
-fn said(what: &What) -> String {
-    match what {
-        What::LeaderChanged(it) => {
-            let (before, now) = (or_none(it.before), or_none(it.now));
-            format!("partition {}-{}: leader {before} -> {now}, epoch {}", it.topic, it.partition, it.leader_epoch)
+fn describe(kind: &Kind) -> String {
+    match kind {
+        Kind::LeaderChanged(e) => {
+            let (before, after) = (id_or_none(e.before), id_or_none(e.after));
+            format!("partition {}-{}: leader {before} -> {after}, epoch {}", e.topic, e.partition, e.leader_epoch)
         }
-        What::IsrChanged(it) => {
-            let (before, now, elr) = (set(&it.before), set(&it.now), set(&it.elr));
-            format!("partition {}-{}: ISR {before} -> {now}, ELR {elr}", it.topic, it.partition)
+        Kind::IsrChanged(e) => {
+            let (before, after, elr) = (format_ids(&e.before), format_ids(&e.after), format_ids(&e.elr));
+            format!("partition {}-{}: ISR {before} -> {after}, ELR {elr}", e.topic, e.partition)
         }
-        What::NodeChanged(it) => {
-            let [before, now] = [it.before, it.now].map(words::node_state).map(|state| match state.as_str() {
-                "unspecified" => "absent".to_owned(),
+        Kind::NodeChanged(e) => {
+            let [before, after] = [e.before, e.after].map(words::node_state).map(|state| match state.as_str() {
+                "unspecified" => "unregistered".to_owned(),
                 _ => state,
             });
-            let draining = if it.draining { ", draining" } else { "" };
-            let full: String = it.full_log_dirs.iter().map(|dir| format!(", {dir} is full")).collect();
-            format!("node {}: {before} -> {now}{draining}{full}, epoch {}", it.node_id, it.broker_epoch)
+            let draining = if e.draining { ", draining" } else { "" };
+            let full: String = e.full_log_dirs.iter().map(|dir| format!(", {dir} is full")).collect();
+            format!("node {}: {before} -> {after}{draining}{full}, epoch {}", e.node_id, e.broker_epoch)
         }
-        What::ControllerChanged(it) => {
-            format!("controller: {} -> {}, epoch {}", or_none(it.before), it.now, it.epoch)
+        Kind::ControllerChanged(e) => {
+            format!("controller: {} -> {}, epoch {}", id_or_none(e.before), e.after, e.epoch)
         }
-        What::TopicChanged(it) => {
-            let change = words::change(it.change);
-            format!("topic {}: {change}, partitions {}, id {}", it.topic, it.partitions, it.topic_id)
+        Kind::TopicChanged(e) => {
+            let change = words::change(e.change);
+            format!("topic {}: {change}, partitions {}, id {}", e.topic, e.partitions, e.topic_id)
         }
     }
 }
 
-fn set(nodes: &[i32]) -> String {
-    format!("[{}]", listed(nodes))
+fn format_ids(nodes: &[i32]) -> String {
+    format!("[{}]", join_ids(nodes))
 }

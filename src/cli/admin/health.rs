@@ -1,4 +1,4 @@
-//! `dohle health`: whether a node can serve, for supervisors that have no HTTP client at hand.
+//! `dohle health`: a readiness check for supervisors and containers that have no HTTP client.
 
 use axum::body::{Body, to_bytes};
 use clap::Args;
@@ -7,61 +7,60 @@ use serde::{Deserialize, Serialize};
 use tonic::{Response, Status};
 use tower::ServiceExt;
 
-use super::shown;
-use super::target::{Failure, Node, Target};
+use super::render;
+use super::target::{AdminClient, CliError, Target};
 use crate::cli::Exit;
 
 #[derive(Args)]
-#[command(
-    after_help = "It exits with 0 when the node is ready, with 3 when it does not answer, and else with 1 and says \
-what is missing, as GET /readyz does on the admin port.
+#[command(after_help = "\
+Runs the same check as GET /readyz on the admin port. Exits with status 0 if the node is ready and 3 if it is
+unreachable. Otherwise, prints the unmet conditions and exits with status 1.
 
 Examples:
-  dohle health                              the node on this machine, or in this container
-  dohle health --admin node-2:9094          another one"
-)]
-pub(in crate::cli) struct HealthArguments {
+  dohle health                      # Check the node on this machine or in this container
+  dohle health --admin node-2:9094  # Check another node")]
+pub(in crate::cli) struct HealthArgs {
     #[command(flatten)]
     pub(super) target: Target,
 }
 
-/// What `/readyz` answers.
+/// The JSON body of a `/readyz` response.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Readiness {
     pub(super) status: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) missing: Vec<String>,
-    /// What is wrong with a node that may be ready all the same.
+    /// Problems that do not prevent the node from being ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) degraded: Vec<String>,
 }
 
-/// An answer of a node that is well is far shorter.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// The size limit for a `/readyz` response. Valid responses are much smaller.
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
-pub(super) async fn run(arguments: &HealthArguments, node: &Node) -> Result<String, Failure> {
-    let readiness = node.answer(ask(node)).await?;
+pub(super) async fn run(args: &HealthArgs, admin: &AdminClient) -> Result<String, CliError> {
+    let readiness = admin.call(get_readiness(admin)).await?;
     if !readiness.missing.is_empty() {
-        return Err(Failure { exit: Exit::Failed, message: missing(&readiness) });
+        return Err(CliError { exit: Exit::Failed, message: format_not_ready(&readiness) });
     }
-    Ok(shown(&readiness, arguments.target.output, text))
+    Ok(render(&readiness, args.target.output, format_ready))
 }
 
-fn text(Readiness { status, degraded, .. }: &Readiness) -> String {
-    let degraded = degraded.iter().map(|what| format!(", but degraded: {what}"));
+fn format_ready(Readiness { status, degraded, .. }: &Readiness) -> String {
+    let degraded = degraded.iter().map(|problem| format!(", but degraded: {problem}"));
     format!("{status}{}\n", degraded.collect::<String>())
 }
 
-pub(super) fn missing(readiness: &Readiness) -> String {
-    format!("the node is {}: it waits for «{}»", readiness.status, readiness.missing.join("», «"))
+pub(super) fn format_not_ready(readiness: &Readiness) -> String {
+    format!("node is {}; unmet conditions: {}", readiness.status, readiness.missing.join(", "))
 }
 
-/// Over the connection that gRPC has: the admin port speaks both.
-async fn ask(node: &Node) -> Result<Response<Readiness>, Status> {
-    let request = Request::get("/readyz").body(tonic::body::Body::empty()).expect("the path is one");
-    let answer = node.channel().oneshot(request).await.map_err(|error| Status::from_error(Box::new(error)))?;
-    let body = to_bytes(Body::new(answer.into_body()), ANSWER_BYTES_MAX).await;
+/// Requests `/readyz` over the existing gRPC connection. The admin port serves both gRPC and plain HTTP.
+async fn get_readiness(admin: &AdminClient) -> Result<Response<Readiness>, Status> {
+    let request = Request::get("/readyz").body(tonic::body::Body::empty()).expect("/readyz is a valid URI");
+    let response = admin.channel().oneshot(request).await.map_err(|error| Status::from_error(Box::new(error)))?;
+    let body = to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await;
     let body = body.map_err(|error| Status::unavailable(error.to_string()))?;
     let readiness = serde_json::from_slice(&body);
-    readiness.map(Response::new).map_err(|error| Status::unknown(format!("this is no answer of a node: {error}")))
+    readiness.map(Response::new).map_err(|error| Status::unknown(format!("invalid response from /readyz: {error}")))
 }

@@ -1,32 +1,32 @@
-//! The cluster as Kafka's clients see it, for what only its brokers know. The admin port says where they are.
+//! Creates a Kafka client for commands that query brokers directly. The admin API supplies the broker addresses.
 
 use std::time::Duration;
 
-use super::target::{Failure, Node};
+use super::target::{AdminClient, CliError};
 use crate::base::World;
 use crate::base::spelling::nearest;
 use crate::cli::Exit;
 use crate::client::{ClientError, Cluster};
 use crate::config::listener::Address;
 use crate::rpc::admin::nodes_client::NodesClient;
-use crate::rpc::admin::{ListNodesRequest, Node as Member, NodeState};
+use crate::rpc::admin::{ListNodesRequest, Node, NodeState};
 use crate::wire::Text;
 
-/// How long coordinators and leaders may be changing before we give up.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+/// How long to retry a request while coordinators or partition leaders are changing.
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn cluster(node: &Node, world: &World, client_id: &str) -> Result<Cluster, Failure> {
-    let nodes = node.answer(NodesClient::new(node.channel()).list(ListNodesRequest {})).await?.nodes;
+pub(super) async fn connect(admin: &AdminClient, world: &World, client_id: &str) -> Result<Cluster, CliError> {
+    let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
     let brokers = nodes.iter().filter(|node| node.is_broker && node.state() == NodeState::Active);
     Ok(Cluster::new(world.into(), brokers.filter_map(kafka_address).collect(), client_id))
 }
 
-fn kafka_address(node: &Member) -> Option<String> {
+fn kafka_address(node: &Node) -> Option<String> {
     let listener = node.listeners.first()?;
     Some(Address { host: listener.host.clone(), port: u16::try_from(listener.port).ok()? }.to_string())
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for CliError {
     fn from(error: ClientError) -> Self {
         let exit = match &error {
             ClientError::Unreachable { .. } | ClientError::NoAddress | ClientError::Expired { .. } => {
@@ -38,9 +38,9 @@ impl From<ClientError> for Failure {
     }
 }
 
-/// There is none of this name. Perhaps another one was meant.
-pub(super) fn absent(what: &str, id: &str, there: &[Text]) -> Failure {
-    let meant = nearest(id, there.iter().map(Text::as_str)).map(|meant| format!("; did you mean {meant}?"));
-    let message = format!("there is no {what} {id}{}", meant.unwrap_or_default());
-    Failure { exit: Exit::NotFound, message }
+/// Returns a "does not exist" error for `id` that suggests the most similar name in `existing`, if any.
+pub(super) fn not_found(kind: &str, id: &str, existing: &[Text]) -> CliError {
+    let hint = nearest(id, existing.iter().map(Text::as_str)).map(|hint| format!("\nhint: did you mean {hint}?"));
+    let message = format!("{kind} {id} does not exist{}", hint.unwrap_or_default());
+    CliError { exit: Exit::NotFound, message }
 }

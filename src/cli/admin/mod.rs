@@ -1,7 +1,7 @@
-//! The commands that ask a cluster, by way of any node's admin port: one file for each noun.
+//! The commands that manage a cluster through the admin port of any node. Each command group has its own module.
 //!
-//! JSON is the message of `proto/admin.proto` as it came, with its names of fields; streams are one object per line.
-//! What is learned of groups and transactions comes in Kafka's own protocol, and has JSON of its own.
+//! JSON output mirrors the messages and field names of `proto/admin.proto`, and streams print one object per line.
+//! The group and transaction commands use the Kafka protocol instead, and define their own JSON types.
 
 mod calendar;
 mod kafka;
@@ -30,45 +30,45 @@ mod tests;
 use clap::{Args, Subcommand};
 
 pub(super) use self::operator::Operator;
-pub(super) use self::target::Failure;
+pub(super) use self::target::CliError;
 
 use super::{Console, Exit};
 use crate::base::World;
 use crate::host;
-use output::{json, listed, or_none, shown};
+use output::{id_or_none, join_ids, render, to_json};
 use quorum::QuorumCommand;
 use recovery::MetadataCommand;
-use target::{Node, Target};
+use target::{AdminClient, Target};
 
 #[derive(Subcommand)]
 pub(super) enum AdminCommand {
-    /// Shows the cluster as a whole
-    Cluster(Noun<cluster::ClusterCommand>),
-    /// Shows the controllers that agree on the cluster's metadata
-    Quorum(Noun<QuorumCommand>),
-    /// Back up or restore the cluster's metadata
-    Metadata(Noun<MetadataCommand>),
-    /// Shows nodes, empties them, and forgets them
-    Node(Noun<nodes::NodeCommand>),
-    /// Spreads partitions over the brokers again
-    Rebalance(Noun<moves::RebalanceCommand>),
-    /// Creates, shows and deletes topics
-    Topic(Noun<topics::TopicCommand>),
-    /// Adopt or purge replicas of topics that the metadata does not know
-    Stray(Noun<strays::StrayCommand>),
-    /// Shows consumer groups, moves them to other offsets, and deletes them
-    Group(Noun<groups::GroupCommand>),
-    /// Shows transactions, and aborts those that hang
-    Transaction(Noun<transactions::TransactionCommand>),
-    /// Tells what changes: leaders, in-sync replicas, nodes, controllers, topics
-    Events(events::EventsArguments),
-    /// Says whether a node is ready, and exits with 1 if it is not
-    Health(health::HealthArguments),
+    /// Check, restart and upgrade the cluster
+    Cluster(WithTarget<cluster::ClusterCommand>),
+    /// Manage the controller quorum that replicates the cluster metadata
+    Quorum(WithTarget<QuorumCommand>),
+    /// Back up or restore the cluster metadata
+    Metadata(WithTarget<MetadataCommand>),
+    /// List, drain and remove nodes
+    Node(WithTarget<nodes::NodeCommand>),
+    /// Balance partition replicas across brokers
+    Rebalance(WithTarget<moves::RebalanceCommand>),
+    /// Create, list, describe and delete topics
+    Topic(WithTarget<topics::TopicCommand>),
+    /// Adopt or purge replicas whose topic is missing from the metadata
+    Stray(WithTarget<strays::StrayCommand>),
+    /// List, describe, reset and delete consumer groups
+    Group(WithTarget<groups::GroupCommand>),
+    /// List, describe and abort transactions
+    Transaction(WithTarget<transactions::TransactionCommand>),
+    /// Print changes to leaders, ISRs, nodes, topics and the active controller
+    Events(events::EventsArgs),
+    /// Check whether a node is ready; exit with status 1 if it is not
+    Health(health::HealthArgs),
 }
 
-/// What is asked, and of whom.
+/// A subcommand together with the shared `--admin` and `--output` flags.
 #[derive(Args)]
-pub(super) struct Noun<Command: Subcommand> {
+pub(super) struct WithTarget<Command: Subcommand> {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
@@ -80,67 +80,69 @@ pub(super) fn run(command: AdminCommand, world: &World, console: &mut Console) -
     let runtime = match host::control_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            console.fail("dohle", &format!("cannot start its threads: {error}"), output);
+            console.print_error(&format!("failed to start the async runtime: {error}"), output);
             return Exit::Failed;
         }
     };
-    match runtime.block_on(perform(command, world, console)) {
-        Ok(()) => Exit::Done,
-        Err(Failure { exit, message }) => {
-            console.fail("dohle", &message, output);
+    match runtime.block_on(dispatch(command, world, console)) {
+        Ok(()) => Exit::Success,
+        Err(CliError { exit, message }) => {
+            console.print_error(&message, output);
             exit
         }
     }
 }
 
-async fn perform(command: AdminCommand, world: &World, console: &mut Console) -> Result<(), Failure> {
+async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -> Result<(), CliError> {
     let output = command.target().output;
-    // These commands need no node, or connect by themselves.
+    // These commands either work offline or open their own connections.
     match command {
-        AdminCommand::Cluster(Noun { command, target }) => return cluster::run(command, &target, world, console).await,
-        AdminCommand::Quorum(Noun { command: QuorumCommand::Recover(arguments), .. }) => {
-            return recovery::recover(&arguments, world, output, console).await;
+        AdminCommand::Cluster(WithTarget { command, target }) => {
+            return cluster::run(command, &target, world, console).await;
         }
-        AdminCommand::Metadata(Noun { command: MetadataCommand::Restore(arguments), .. }) => {
-            return recovery::restore(&arguments, world, output, console).await;
+        AdminCommand::Quorum(WithTarget { command: QuorumCommand::Recover(args), .. }) => {
+            return recovery::recover(&args, world, output, console).await;
+        }
+        AdminCommand::Metadata(WithTarget { command: MetadataCommand::Restore(args), .. }) => {
+            return recovery::restore(&args, world, output, console).await;
         }
         _ => {}
     }
-    let node = Node::connect(command.target().address(host::environment()), world).await?;
+    let admin = AdminClient::connect(command.target().address(host::environment()), world).await?;
     let text = match command {
-        AdminCommand::Metadata(Noun { command: MetadataCommand::Backup { file }, .. }) => {
-            recovery::backup(&file, &node, world, output).await?
+        AdminCommand::Metadata(WithTarget { command: MetadataCommand::Backup { file }, .. }) => {
+            recovery::backup(&file, &admin, world, output).await?
         }
         AdminCommand::Cluster(_) | AdminCommand::Metadata(_) => unreachable!("these commands were handled above"),
-        AdminCommand::Quorum(noun) => quorum::run(noun.command, &node, output, console).await?,
-        AdminCommand::Node(noun) => nodes::run(noun.command, &node, output, console).await?,
-        AdminCommand::Rebalance(noun) => moves::run(noun.command, &node, world, output, console).await?,
-        AdminCommand::Topic(noun) => topics::run(noun.command, &node, output).await?,
-        AdminCommand::Stray(noun) => strays::run(noun.command, &node, output).await?,
-        AdminCommand::Group(noun) => groups::run(noun.command, &node, world, output).await?,
-        AdminCommand::Transaction(noun) => transactions::run(noun.command, &node, world, output).await?,
-        AdminCommand::Events(arguments) => return events::run(&arguments, &node, console).await,
-        AdminCommand::Health(arguments) => health::run(&arguments, &node).await?,
+        AdminCommand::Quorum(args) => quorum::run(args.command, &admin, output, console).await?,
+        AdminCommand::Node(args) => nodes::run(args.command, &admin, output, console).await?,
+        AdminCommand::Rebalance(args) => moves::run(args.command, &admin, world, output, console).await?,
+        AdminCommand::Topic(args) => topics::run(args.command, &admin, output).await?,
+        AdminCommand::Stray(args) => strays::run(args.command, &admin, output).await?,
+        AdminCommand::Group(args) => groups::run(args.command, &admin, world, output).await?,
+        AdminCommand::Transaction(args) => transactions::run(args.command, &admin, world, output).await?,
+        AdminCommand::Events(args) => return events::run(&args, &admin, console).await,
+        AdminCommand::Health(args) => health::run(&args, &admin).await?,
     };
-    console.answer(&text);
-    node.warn_if_stale(console);
+    console.print(&text);
+    admin.warn_if_stale(console);
     Ok(())
 }
 
 impl AdminCommand {
     fn target(&self) -> &Target {
         match self {
-            Self::Cluster(noun) => &noun.target,
-            Self::Quorum(noun) => &noun.target,
-            Self::Metadata(noun) => &noun.target,
-            Self::Node(noun) => &noun.target,
-            Self::Rebalance(noun) => &noun.target,
-            Self::Topic(noun) => &noun.target,
-            Self::Stray(noun) => &noun.target,
-            Self::Group(noun) => &noun.target,
-            Self::Transaction(noun) => &noun.target,
-            Self::Events(arguments) => &arguments.target,
-            Self::Health(arguments) => &arguments.target,
+            Self::Cluster(args) => &args.target,
+            Self::Quorum(args) => &args.target,
+            Self::Metadata(args) => &args.target,
+            Self::Node(args) => &args.target,
+            Self::Rebalance(args) => &args.target,
+            Self::Topic(args) => &args.target,
+            Self::Stray(args) => &args.target,
+            Self::Group(args) => &args.target,
+            Self::Transaction(args) => &args.target,
+            Self::Events(args) => &args.target,
+            Self::Health(args) => &args.target,
         }
     }
 }

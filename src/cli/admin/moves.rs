@@ -1,7 +1,7 @@
-//! Partitions that move: `dohle rebalance`, and how `dohle node drain` empties a node.
+//! `dohle rebalance`, and the partition reassignment loop that it shares with `dohle node drain`.
 //!
-//! A few partitions move at a time, and each look makes a new plan from what is. So these commands can be stopped at
-//! any moment; what they have begun is finished by the cluster, and whoever runs them again goes on from there.
+//! The loop moves a few partitions at a time and replans from the current assignment on every poll. The commands are
+//! therefore safe to interrupt: the cluster completes the reassignments in progress, and a rerun does the rest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,12 +11,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::kafka::{self, PATIENCE};
-use super::target::{Failure, Node};
-use super::{listed, shown};
+use super::kafka::{self, RETRY_TIMEOUT};
+use super::target::{AdminClient, CliError};
+use super::{join_ids, render};
 use crate::base::World;
 use crate::base::ids::NodeId;
-use crate::base::limits::REBALANCE_SIZES_MAX;
+use crate::base::limits::MAX_REBALANCE_SIZES;
 use crate::cli::table::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::client::{ClientError, Cluster};
@@ -28,214 +28,221 @@ use crate::rpc::admin::{
 };
 use crate::wire::messages::describe_log_dirs::{DescribeLogDirsPartition, DescribeLogDirsRequest};
 
-/// Between two looks at what still moves.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// The interval between polls for reassignments in progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many bytes a broker without a throttle is taken to copy in a second: about what a link of 1 Gbit/s carries.
+/// The assumed copy rate of an unthrottled broker in bytes per second, roughly that of a 1 Gbit/s link.
 const ASSUMED_RATE: u64 = 100_000_000;
 
-/// How many characters a progress bar has.
+/// The width of the progress bar, in characters.
 const BAR_WIDTH: usize = 20;
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum RebalanceCommand {
-    /// Which partitions would move for every broker to have its share, how much data that is, and how long it takes
-    #[command(after_help = "Nothing is changed. A broker that has joined gets no old partitions until `apply`.
+    /// Preview the reassignments that would balance the brokers, with their size and estimated duration
+    #[command(after_help = "\
+This command changes nothing. A new broker receives no existing partitions until you run `dohle rebalance apply`.
 
 Examples:
   dohle rebalance plan
-  dohle rebalance plan -o json | jq '.bytes, .seconds'")]
+  dohle rebalance plan -o json | jq '.bytes, .estimated_seconds'")]
     Plan,
-    /// Moves them, a few at a time, while clients go on
-    #[command(after_help = "It can be stopped with Ctrl-C: what has begun to move is finished, the rest stays. Run \
-it again to go on.
-leader.replication.throttled.rate limits what each broker sends for this, follower.replication.throttled.rate what it \
-receives.
+    /// Reassign partitions in batches until the brokers are balanced
+    #[command(after_help = "\
+Partitions stay available while they move. Ctrl-C is safe: reassignments in progress finish, and no new ones start.
+Run the command again to resume.
+
+To limit the traffic per broker, set leader.replication.throttled.rate (outgoing) and
+follower.replication.throttled.rate (incoming).
 
 Examples:
   dohle rebalance apply
   dohle rebalance apply --at-once 5")]
-    Apply(Pace),
+    Apply(MoveLimit),
 }
 
-/// How much is done at a time.
+/// The limit on concurrent partition reassignments.
 #[derive(Args, Clone, Copy)]
-pub(in crate::cli) struct Pace {
-    /// How many partitions move at the same time
+pub(in crate::cli) struct MoveLimit {
+    /// Maximum number of partitions to move concurrently
     #[arg(long, value_name = "PARTITIONS", default_value_t = Self::default().at_once)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) at_once: u32,
 }
 
-impl Default for Pace {
+impl Default for MoveLimit {
     fn default() -> Self {
         Self { at_once: 50 }
     }
 }
 
-/// What `apply` would do.
+/// The output of `dohle rebalance plan`.
 #[derive(Serialize)]
-struct Plan {
-    moves: Vec<Move>,
+struct RebalancePlan {
+    moves: Vec<PlannedMove>,
     bytes: u64,
-    /// An estimate: how long the broker takes that has most to send or to receive.
-    seconds: u64,
+    /// The estimated duration, set by the broker that needs the longest to send or receive its data.
+    estimated_seconds: u64,
 }
 
-/// A partition that would move.
+/// A planned reassignment of one partition.
 #[derive(Serialize)]
-struct Move {
+struct PlannedMove {
     topic: String,
     partition: i32,
     before: Vec<i32>,
     replicas: Vec<i32>,
-    /// What is copied: its size, for each replica that is new.
+    /// The number of bytes to copy: the partition's size times the number of new replicas.
     bytes: u64,
 }
 
-/// Tells people how far a long command is; programs get its answer only.
+/// Prints the progress of a long-running command to stderr. Prints nothing with `-o json`.
 #[derive(Default)]
 pub(super) struct Progress<'a> {
     console: Option<&'a mut Console>,
-    told: String,
+    last_line: String,
 }
 
 impl<'a> Progress<'a> {
     pub(super) fn new(console: &'a mut Console, output: Output) -> Self {
-        Self { console: (output == Output::Table).then_some(console), told: String::new() }
+        Self { console: (output == Output::Table).then_some(console), last_line: String::new() }
     }
 
-    /// Says a line that is not the one before.
-    pub(super) fn tell(&mut self, line: &str) {
-        if let Some(console) = self.console.as_mut().filter(|_| self.told != line) {
-            console.complain(line);
-            line.clone_into(&mut self.told);
+    /// Prints `line` unless it repeats the previous line.
+    pub(super) fn report(&mut self, line: &str) {
+        if let Some(console) = self.console.as_mut().filter(|_| self.last_line != line) {
+            console.eprintln(line);
+            line.clone_into(&mut self.last_line);
         }
     }
 }
 
-/// How many partitions have moved.
+/// The output of `dohle rebalance apply`.
 #[derive(Clone, Copy, Default, Serialize)]
-pub(super) struct Moved {
+pub(super) struct RebalanceResult {
     pub partitions: usize,
 }
 
 pub(super) async fn run(
     command: RebalanceCommand,
-    node: &Node,
+    admin: &AdminClient,
     world: &World,
     output: Output,
     console: &mut Console,
-) -> Result<String, Failure> {
+) -> Result<String, CliError> {
     match command {
         RebalanceCommand::Plan => {
-            let sizes = sizes(node, world).await?;
-            let plan = planned(node, &[], &sizes).await?;
-            let moves: Vec<Move> = plan.into_iter().map(|it| Move::of(it, &sizes)).collect();
-            let nodes = node.answer(NodesClient::new(node.channel()).list(ListNodesRequest {})).await?.nodes;
-            Ok(shown(&Plan::of(moves, &nodes), output, plan_text))
+            let sizes = fetch_sizes(admin, world).await?;
+            let plan = fetch_plan(admin, &[], &sizes).await?;
+            let moves: Vec<PlannedMove> = plan.into_iter().map(|m| PlannedMove::new(m, &sizes)).collect();
+            let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
+            Ok(render(&RebalancePlan::new(moves, &nodes), output, format_plan))
         }
-        RebalanceCommand::Apply(pace) => {
-            let sizes = sizes(node, world).await.unwrap_or_else(|failure| {
-                console.complain(&format!("warning: balancing replica counts only: {}", failure.message));
+        RebalanceCommand::Apply(limit) => {
+            let sizes = fetch_sizes(admin, world).await.unwrap_or_else(|error| {
+                console.eprintln(&format!("warning: balancing by replica count only: {}", error.message));
                 Sizes::new()
             });
-            let first_plan = planned(node, &[], &sizes).await?;
-            let moved = carry_out(node, &[], first_plan, pace, &mut Progress::new(console, output)).await?;
-            let text = |moved: &Moved| match moved.partitions {
-                0 => "every broker has its share already\n".to_owned(),
-                some => format!("{some} partitions have moved; every broker has its share\n"),
+            let first_plan = fetch_plan(admin, &[], &sizes).await?;
+            let moved = reassign(admin, &[], first_plan, limit, &mut Progress::new(console, output)).await?;
+            let text = |moved: &RebalanceResult| match moved.partitions {
+                0 => "the cluster is already balanced\n".to_owned(),
+                count => format!("moved {count} partition(s); the cluster is balanced\n"),
             };
-            Ok(shown(&moved, output, text))
+            Ok(render(&moved, output, text))
         }
     }
 }
 
-/// Carries out `first_plan`, and then further plans until one is empty. Reports its progress.
-pub(super) async fn carry_out(
-    node: &Node,
-    emptied: &[i32],
+/// Executes `first_plan`, then keeps requesting and executing new plans until one is empty.
+pub(super) async fn reassign(
+    admin: &AdminClient,
+    brokers_to_empty: &[i32],
     mut first_plan: Vec<Reassignment>,
-    pace: Pace,
+    limit: MoveLimit,
     progress: &mut Progress<'_>,
-) -> Result<Moved, Failure> {
-    let (mut begun, mut has_failed) = (BTreeSet::new(), false);
+) -> Result<RebalanceResult, CliError> {
+    let (mut started, mut has_failed) = (BTreeSet::new(), false);
     loop {
-        let (moving, mut plan) = (moving(node).await?, planned(node, emptied, &Sizes::new()).await?);
-        let moving: BTreeSet<_> = moving.into_iter().map(|it| (it.topic, it.partition)).collect();
-        // A new plan would undo an exchange that is half done, so it takes over early only if a move is stuck.
-        let is_stuck = plan.iter().any(|it| moving.contains(&(it.topic.clone(), it.partition)));
-        first_plan.retain(|it| !is_stuck && !begun.contains(&(it.topic.clone(), it.partition)));
+        let (moving, mut plan) = (list_moving(admin).await?, fetch_plan(admin, brokers_to_empty, &Sizes::new()).await?);
+        let moving: BTreeSet<_> = moving.into_iter().map(|m| (m.topic, m.partition)).collect();
+        // A new plan would undo a half-finished replica swap, so drop `first_plan` only if a move is stuck.
+        let is_stuck = plan.iter().any(|m| moving.contains(&(m.topic.clone(), m.partition)));
+        first_plan.retain(|m| !is_stuck && !started.contains(&(m.topic.clone(), m.partition)));
         if !first_plan.is_empty() {
             plan.clone_from(&first_plan);
         }
         if moving.is_empty() && plan.is_empty() {
-            return Ok(Moved { partitions: begun.len() });
+            return Ok(RebalanceResult { partitions: started.len() });
         }
-        progress.tell(&bar(begun.difference(&moving).count(), moving.len(), plan.len()));
-        let next = next_moves(plan, &moving, pace);
-        begun.extend(next.iter().map(|it| (it.topic.clone(), it.partition)));
-        match begin(node, next).await {
-            // The cluster may have changed since the plan was made, so a new plan gets one more chance.
+        progress.report(&progress_bar(started.difference(&moving).count(), moving.len(), plan.len()));
+        let next = next_moves(plan, &moving, limit);
+        started.extend(next.iter().map(|m| (m.topic.clone(), m.partition)));
+        match start_moves(admin, next).await {
+            // The plan may be stale because the cluster has changed, so retry once with a new plan.
             Err(_) if !std::mem::replace(&mut has_failed, true) => first_plan.clear(),
-            Err(failure) => return Err(failure),
+            Err(error) => return Err(error),
             Ok(()) => has_failed = false,
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// As many new moves as there is room for. Those that are stuck and planned anew need none: they have taken it.
-fn next_moves(plan: Vec<Reassignment>, moving: &BTreeSet<(String, i32)>, pace: Pace) -> Vec<Reassignment> {
+/// Selects the moves to start within the concurrency limit. A replanned stuck move reuses the slot it already holds.
+fn next_moves(plan: Vec<Reassignment>, moving: &BTreeSet<(String, i32)>, limit: MoveLimit) -> Vec<Reassignment> {
     let (mut next, new): (Vec<_>, Vec<_>) =
-        plan.into_iter().partition(|it| moving.contains(&(it.topic.clone(), it.partition)));
-    next.extend(new.into_iter().take((pace.at_once as usize).saturating_sub(moving.len())));
+        plan.into_iter().partition(|m| moving.contains(&(m.topic.clone(), m.partition)));
+    next.extend(new.into_iter().take((limit.at_once as usize).saturating_sub(moving.len())));
     next
 }
 
-fn bar(done: usize, moving: usize, waiting: usize) -> String {
-    let all = done + moving + waiting;
-    let filled = "#".repeat(BAR_WIDTH * done / all.max(1));
-    format!("[{filled:.<BAR_WIDTH$}] {done} of {all} partitions have moved, {moving} are under way")
+fn progress_bar(done: usize, moving: usize, waiting: usize) -> String {
+    let total = done + moving + waiting;
+    let filled = "#".repeat(BAR_WIDTH * done / total.max(1));
+    format!("[{filled:.<BAR_WIDTH$}] {done}/{total} partitions moved, {moving} in progress")
 }
 
-async fn planned(node: &Node, emptied: &[i32], sizes: &Sizes) -> Result<Vec<Reassignment>, Failure> {
+async fn fetch_plan(
+    admin: &AdminClient,
+    brokers_to_empty: &[i32],
+    sizes: &Sizes,
+) -> Result<Vec<Reassignment>, CliError> {
     let sizes = sizes.clone().into_iter().map(|((topic, partition), bytes)| PartitionSize { topic, partition, bytes });
     let mut sizes: Vec<_> = sizes.collect();
     sizes.sort_by_key(|size| Reverse(size.bytes));
-    sizes.truncate(REBALANCE_SIZES_MAX);
-    let request = PlanRequest { emptied: emptied.to_vec(), sizes };
-    node.list(PartitionsClient::new(node.channel()).plan(request)).await
+    sizes.truncate(MAX_REBALANCE_SIZES);
+    let request = PlanRequest { brokers_to_empty: brokers_to_empty.to_vec(), sizes };
+    admin.call_stream(PartitionsClient::new(admin.channel()).plan(request)).await
 }
 
-async fn moving(node: &Node) -> Result<Vec<Partition>, Failure> {
+async fn list_moving(admin: &AdminClient) -> Result<Vec<Partition>, CliError> {
     let request = ListPartitionsRequest { topic: None, condition: Condition::Reassigned.into() };
-    node.list(PartitionsClient::new(node.channel()).list(request)).await
+    admin.call_stream(PartitionsClient::new(admin.channel()).list(request)).await
 }
 
-async fn begin(node: &Node, partitions: Vec<Reassignment>) -> Result<(), Failure> {
+async fn start_moves(admin: &AdminClient, partitions: Vec<Reassignment>) -> Result<(), CliError> {
     if partitions.is_empty() {
         return Ok(());
     }
-    let reply = node.answer(PartitionsClient::new(node.channel()).reassign(ReassignRequest { partitions })).await?;
-    match reply.refused.first() {
+    let reply = admin.call(PartitionsClient::new(admin.channel()).reassign(ReassignRequest { partitions })).await?;
+    match reply.rejected.first() {
         None => Ok(()),
-        Some(refused) => {
-            let message = format!("{}-{} does not move: {}", refused.topic, refused.partition, refused.why);
-            Err(Failure { exit: Exit::Failed, message })
+        Some(rejected) => {
+            let message = format!("failed to move {}-{}: {}", rejected.topic, rejected.partition, rejected.reason);
+            Err(CliError { exit: Exit::Failed, message })
         }
     }
 }
 
 type Sizes = BTreeMap<(String, i32), u64>;
 
-/// How large each partition is, by its largest replica.
-async fn sizes(node: &Node, world: &World) -> Result<Sizes, Failure> {
-    let cluster = kafka::cluster(node, world, "dohle-rebalance").await?;
+/// Fetches the size of each partition, defined as the size of its largest replica.
+async fn fetch_sizes(admin: &AdminClient, world: &World) -> Result<Sizes, CliError> {
+    let cluster = kafka::connect(admin, world, "dohle-rebalance").await?;
     cluster.refresh(&[]).await?;
     let mut sizes = Sizes::new();
     for broker in cluster.brokers().into_keys() {
-        for (partition, size) in sizes_on(&cluster, broker).await? {
+        for (partition, size) in fetch_broker_sizes(&cluster, broker).await? {
             let largest = sizes.entry(partition).or_default();
             *largest = size.max(*largest);
         }
@@ -243,65 +250,66 @@ async fn sizes(node: &Node, world: &World) -> Result<Sizes, Failure> {
     Ok(sizes)
 }
 
-async fn sizes_on(cluster: &Cluster, broker: NodeId) -> Result<Sizes, ClientError> {
+async fn fetch_broker_sizes(cluster: &Cluster, broker: NodeId) -> Result<Sizes, ClientError> {
     let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
-    let dirs = cluster.dial(broker).await?.call(&request, PATIENCE).await?.results;
+    let dirs = cluster.dial(broker).await?.call(&request, RETRY_TIMEOUT).await?.results;
     let topics = dirs.into_iter().flat_map(|dir| dir.topics);
     let sizes = topics.flat_map(|topic| {
-        let size = |it: &DescribeLogDirsPartition| {
-            ((topic.name.to_string(), it.partition_index), u64::try_from(it.partition_size).unwrap_or(0))
+        let size = |p: &DescribeLogDirsPartition| {
+            ((topic.name.to_string(), p.partition_index), u64::try_from(p.partition_size).unwrap_or(0))
         };
         topic.partitions.iter().map(size).collect::<Vec<_>>()
     });
     Ok(sizes.collect())
 }
 
-impl Move {
-    fn of(it: Reassignment, sizes: &Sizes) -> Self {
-        let Reassignment { topic, partition, before, replicas } = it;
+impl PlannedMove {
+    fn new(reassignment: Reassignment, sizes: &Sizes) -> Self {
+        let Reassignment { topic, partition, before, replicas } = reassignment;
         let size = sizes.get(&(topic.clone(), partition)).copied().unwrap_or(0);
         let empty = Self { topic, partition, before, replicas, bytes: 0 };
-        Self { bytes: size * empty.newcomers().count() as u64, ..empty }
+        Self { bytes: size * empty.added_replicas().count() as u64, ..empty }
     }
 
-    fn newcomers(&self) -> impl Iterator<Item = i32> {
+    fn added_replicas(&self) -> impl Iterator<Item = i32> {
         self.replicas.iter().copied().filter(|node| !self.before.contains(node))
     }
 }
 
-impl Plan {
-    fn of(moves: Vec<Move>, brokers: &[Broker]) -> Self {
-        let seconds_of = |broker: &Broker| {
-            // Who is preferred leads, as a rule.
-            let sent = moves.iter().filter(|it| it.before.first() == Some(&broker.node_id)).map(|it| it.bytes);
-            let received = moves.iter().filter(|it| it.newcomers().any(|node| node == broker.node_id));
-            let received = received.map(|it| it.bytes / it.newcomers().count() as u64);
-            let at = |bytes: u64, rate: Option<u64>| bytes.div_ceil(rate.unwrap_or(ASSUMED_RATE).max(1));
-            at(sent.sum(), broker.leader_throttled_rate).max(at(received.sum(), broker.follower_throttled_rate))
+impl RebalancePlan {
+    fn new(moves: Vec<PlannedMove>, brokers: &[Broker]) -> Self {
+        let broker_seconds = |broker: &Broker| {
+            // Assume that the preferred replica is the leader, and therefore sends the data.
+            let sent = moves.iter().filter(|m| m.before.first() == Some(&broker.node_id)).map(|m| m.bytes);
+            let received = moves.iter().filter(|m| m.added_replicas().any(|node| node == broker.node_id));
+            let received = received.map(|m| m.bytes / m.added_replicas().count() as u64);
+            let duration = |bytes: u64, rate: Option<u64>| bytes.div_ceil(rate.unwrap_or(ASSUMED_RATE).max(1));
+            duration(sent.sum(), broker.leader_throttled_rate)
+                .max(duration(received.sum(), broker.follower_throttled_rate))
         };
-        let seconds = brokers.iter().map(seconds_of).max().unwrap_or(0);
-        Self { bytes: moves.iter().map(|it| it.bytes).sum(), seconds, moves }
+        let estimated_seconds = brokers.iter().map(broker_seconds).max().unwrap_or(0);
+        Self { bytes: moves.iter().map(|m| m.bytes).sum(), estimated_seconds, moves }
     }
 }
 
-fn plan_text(Plan { moves, bytes, seconds }: &Plan) -> String {
+fn format_plan(RebalancePlan { moves, bytes, estimated_seconds: seconds }: &RebalancePlan) -> String {
     if moves.is_empty() {
-        return "every broker has its share already\n".to_owned();
+        return "the cluster is already balanced\n".to_owned();
     }
-    let mut table = Table::headed(["PARTITION", "REPLICAS", "THEN", "COPIED"]);
-    for Move { topic, partition, before, replicas, bytes } in moves {
-        table.row([format!("{topic}-{partition}"), listed(before), listed(replicas), megabytes(*bytes)]);
+    let mut table = Table::new(["PARTITION", "CURRENT-REPLICAS", "NEW-REPLICAS", "TO-COPY"]);
+    for PlannedMove { topic, partition, before, replicas, bytes } in moves {
+        table.push([format!("{topic}-{partition}"), join_ids(before), join_ids(replicas), format_mb(*bytes)]);
     }
-    let (count, copied, assumed) = (moves.len(), megabytes(*bytes), ASSUMED_RATE / 1_000_000);
-    let time = if *seconds < 120 { format!("{} s", seconds.max(&1)) } else { format!("{} min", seconds.div_ceil(60)) };
+    let (count, copied, assumed) = (moves.len(), format_mb(*bytes), ASSUMED_RATE / 1_000_000);
+    let time = if *seconds < 120 { format!("{}s", seconds.max(&1)) } else { format!("{}m", seconds.div_ceil(60)) };
     format!(
-        "{}\n{count} partitions, {copied} to copy, in about {time} (at the throttled rates, or else {assumed} MB/s)\n\
-         `dohle rebalance apply` moves them\n",
-        table.text()
+        "{}\n{count} partition(s) to move, {copied} to copy, about {time} (assuming {assumed} MB/s where no throttle \
+         is set)\nhint: run `dohle rebalance apply` to execute this plan\n",
+        table.render()
     )
 }
 
-fn megabytes(bytes: u64) -> String {
+fn format_mb(bytes: u64) -> String {
     format!("{:.1} MB", bytes as f64 / 1e6)
 }
 
@@ -314,19 +322,22 @@ mod tests {
     }
 
     #[test]
-    fn a_stuck_move_is_replaced_although_it_takes_all_the_room() {
+    fn stuck_move_is_replaced_even_at_the_concurrency_limit() {
         let moving = [("orders".to_owned(), 1)].into();
-        assert_eq!(next_moves(vec![to_node_3(0, 1), to_node_3(1, 2)], &moving, Pace { at_once: 1 }), [to_node_3(1, 2)]);
+        assert_eq!(
+            next_moves(vec![to_node_3(0, 1), to_node_3(1, 2)], &moving, MoveLimit { at_once: 1 }),
+            [to_node_3(1, 2)]
+        );
     }
 
     #[test]
-    fn a_plan_takes_as_long_as_its_slowest_broker() {
+    fn slowest_broker_determines_the_estimated_duration() {
         let sizes = [0, 1].map(|partition| (("orders".to_owned(), partition), 1_000_000_000)).into();
         let seconds = |leader_throttled_rate, follower_throttled_rate| {
             let broker =
                 |node_id| Broker { node_id, leader_throttled_rate, follower_throttled_rate, ..Default::default() };
-            let moves = [to_node_3(0, 1), to_node_3(1, 2)].map(|it| Move::of(it, &sizes));
-            Plan::of(moves.into(), &[1, 2, 3].map(broker)).seconds
+            let moves = [to_node_3(0, 1), to_node_3(1, 2)].map(|m| PlannedMove::new(m, &sizes));
+            RebalancePlan::new(moves.into(), &[1, 2, 3].map(broker)).estimated_seconds
         };
         assert_eq!(
             [seconds(None, None), seconds(Some(10_000_000), None), seconds(None, Some(10_000_000))],

@@ -5,276 +5,300 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
 
-use super::moves::{Pace, Progress, carry_out};
-use super::target::{Failure, Node as Asked};
-use super::{quorum, shown};
+use super::moves::{MoveLimit, Progress, reassign};
+use super::target::{AdminClient, CliError};
+use super::{quorum, render};
 use crate::cli::table::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::cluster_client::ClusterClient;
 use crate::rpc::admin::nodes_client::NodesClient;
 use crate::rpc::admin::{
-    ChangeQuorumRequest, ClusterStatusRequest, DescribeNodeRequest, DrainNodeRequest, ForeseeStopRequest,
-    ListNodesRequest, Node, NodeState, RemoveNodeRequest, RemovedNode, StopForecast,
+    CanStopReply, CanStopRequest, ChangeQuorumRequest, ClusterStatusRequest, DescribeNodeRequest, DrainNodeRequest,
+    ListNodesRequest, Node, NodeState, RemoveNodeRequest, RemovedNode,
 };
 use crate::rpc::words;
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum NodeCommand {
-    /// All nodes: where they are, what they may do, how much is on them
+    /// List nodes with their state, roles, addresses and replica counts
     #[command(
         visible_alias = "ls",
-        after_help = "States: active; fenced (not heard, or not ready yet); shutting_down; any of them may be \
-draining, or full: a disk has no room left, and others lead what they can.
+        after_help = "States:
+  active         The node is serving requests
+  fenced         The node is unresponsive or not ready yet
+  shutting_down  The node is performing a controlled shutdown
+
+Flags shown after the state:
+  draining       The node gets no new replicas, and leads only partitions that no other node can lead
+  full           A log directory is out of space, so the node leads only partitions that no other node can lead
 
 Examples:
   dohle node list
   dohle node list -o json | jq '.[] | select(.state == \"fenced\")'"
     )]
     List,
-    /// Says whether a node can stop without anything suffering, and exits with 5 if not
-    #[command(after_help = "For scripts, Kubernetes hooks and systemd: a stop that is refused here is one to wait \
-with.
+    /// Check whether a node can be stopped safely; exit with status 5 if it cannot
+    #[command(after_help = "\
+Use this in scripts, Kubernetes hooks and systemd units. If the check fails, wait and try again.
 
 Examples:
   dohle node can-stop 3 && systemctl stop dohle")]
     CanStop { node: i32 },
-    /// Has others lead and hold what is on a node, while clients go on
-    #[command(
-        after_help = "Leaders go first, then replicas, a few at a time. It can be stopped with Ctrl-C and run again. \
-The node gets nothing\nnew, also after a restart, until `undrain`.
+    /// Move all leaders and replicas off a node
+    #[command(after_help = "\
+Moves leadership first, then replicas in batches. Partitions stay available. It is safe to press Ctrl-C and rerun.
+The node gets no new replicas, even after a restart, until you run `dohle node undrain`.
 
 Examples:
   dohle node drain 3
-  dohle node drain 3 --leaders-only    before a restart or an upgrade"
-    )]
-    Drain(DrainArguments),
-    /// Lets a node lead and hold partitions again; `dohle rebalance apply` gives it some
+  dohle node drain 3 --leaders-only  # Prepare for a restart or an upgrade")]
+    Drain(DrainArgs),
+    /// Allow a drained node to take leaders and replicas again; run `dohle rebalance apply` to move some back
     Undrain { node: i32 },
-    /// Drains a node, takes its vote, waits until it has stopped, and forgets it
-    #[command(
-        after_help = "A node that is dead already is emptied from what the others have. If it is a controller, another \
-node with that role\ntakes its place.
+    /// Drain a node, remove it from the quorum, wait for it to stop, and unregister it
+    #[command(after_help = "\
+If the node is already down, its replicas are rebuilt from the other brokers. If it is a voter, another node with
+the controller role replaces it.
 
 Examples:
-  dohle node decommission 4"
-    )]
+  dohle node decommission 4")]
     Decommission {
         node: i32,
         #[command(flatten)]
-        pace: Pace,
+        pace: MoveLimit,
     },
-    /// Forgets a node that is dead and will not come back
-    #[command(
-        after_help = "Its replicas stay assigned to it. If there are any, it says what they are missed for, and \
-exits with 5 unless --yes is given.
-A new node that is started with the same --node-id takes its place and its replicas, also with an empty disk.
+    /// Unregister a node that is permanently down
+    #[command(after_help = "\
+The node's replicas stay assigned to its id. If it has any, the command reports the impact and exits with status 5
+unless you pass --yes. A new node started with the same --node-id takes over the replicas, even with an empty disk.
 
 Examples:
   dohle node remove 3
-  dohle node remove 3 --yes    whatever it costs"
-    )]
-    Remove(RemoveArguments),
+  dohle node remove 3 --yes  # Remove the node even if it still has replicas")]
+    Remove(RemoveArgs),
 }
 
 #[derive(Args)]
-pub(in crate::cli) struct RemoveArguments {
-    /// The id of the node
+pub(in crate::cli) struct RemoveArgs {
+    /// Id of the node to remove
     #[arg(value_name = "NODE")]
     node: i32,
-    /// Removes it also if replicas are missed
+    /// Remove the node even if replicas are still assigned to it
     #[arg(long)]
     yes: bool,
 }
 
 #[derive(Args)]
-pub(in crate::cli) struct DrainArguments {
+pub(in crate::cli) struct DrainArgs {
     node: i32,
-    /// Leaves the replicas where they are
+    /// Move leadership only, and leave the replicas in place
     #[arg(long)]
     leaders_only: bool,
     #[command(flatten)]
-    pace: Pace,
+    pace: MoveLimit,
 }
 
-/// Between two looks at whether a node has stopped.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+/// The interval between checks of whether a node has stopped.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(
     command: NodeCommand,
-    node: &Asked,
+    admin: &AdminClient,
     output: Output,
     console: &mut Console,
-) -> Result<String, Failure> {
+) -> Result<String, CliError> {
     let mut progress = Progress::new(console, output);
     match command {
         NodeCommand::CanStop { node: node_id } => {
-            let request = ForeseeStopRequest { node_id };
-            let forecast = node.answer(NodesClient::new(node.channel()).foresee_stop(request)).await?;
-            match suffers(&forecast) {
-                None => Ok(shown(&forecast, output, can_stop_text)),
-                Some(why) => Err(Failure { exit: Exit::Unsafe, message: format!("if node {node_id} stops, {why}") }),
+            let request = CanStopRequest { node_id };
+            let impact = admin.call(NodesClient::new(admin.channel()).can_stop(request)).await?;
+            match unsafe_reason(&impact) {
+                None => Ok(render(&impact, output, format_can_stop)),
+                Some(reason) => Err(CliError {
+                    exit: Exit::Unsafe,
+                    message: format!(
+                        "node {node_id} cannot be stopped safely: {reason}\nhint: run `dohle cluster status` to check \
+                         for unavailable nodes and replicas"
+                    ),
+                }),
             }
         }
-        NodeCommand::Drain(DrainArguments { node: node_id, leaders_only, pace }) => {
-            let mut drained = drain(node, node_id, true).await?;
+        NodeCommand::Drain(DrainArgs { node: node_id, leaders_only, pace }) => {
+            let mut drained = drain(admin, node_id, true).await?;
             if !leaders_only {
-                drained = empty(node, node_id, pace, &mut progress).await?;
+                drained = move_replicas(admin, node_id, pace, &mut progress).await?;
             }
-            Ok(shown(&drained, output, drained_text))
+            Ok(render(&drained, output, format_drained))
         }
         NodeCommand::Undrain { node: node_id } => {
-            let undrained = drain(node, node_id, false).await?;
-            Ok(shown(&undrained, output, |it| format!("node {} is not drained any more\n", it.node_id)))
+            let undrained = drain(admin, node_id, false).await?;
+            Ok(render(&undrained, output, |n| format!("node {} is no longer draining\n", n.node_id)))
         }
         NodeCommand::Decommission { node: node_id, pace } => {
-            unless_asked(node, node_id).await?;
-            relieve(node, node_id, pace, &mut progress).await?;
-            let removed = forget(node, node_id, &mut progress).await?;
-            Ok(shown(&removed, output, removed_text))
+            ensure_other_node(admin, node_id).await?;
+            evacuate(admin, node_id, pace, &mut progress).await?;
+            let removed = unregister(admin, node_id, &mut progress).await?;
+            Ok(render(&removed, output, format_removed))
         }
         NodeCommand::List => {
-            let reply = node.answer(NodesClient::new(node.channel()).list(ListNodesRequest {})).await?;
-            Ok(shown(&reply.nodes, output, |nodes| node_table(nodes)))
+            let reply = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?;
+            Ok(render(&reply.nodes, output, |nodes| format_nodes(nodes)))
         }
-        NodeCommand::Remove(RemoveArguments { node: node_id, yes }) => {
-            let mut client = NodesClient::new(node.channel());
+        NodeCommand::Remove(RemoveArgs { node: node_id, yes }) => {
+            let mut client = NodesClient::new(admin.channel());
             if !yes {
-                let asked = RemoveNodeRequest { node_id, validate_only: true };
-                unless_missed(&node.answer(client.remove(asked)).await?)?;
+                let dry_run = RemoveNodeRequest { node_id, validate_only: true };
+                ensure_no_replicas(&admin.call(client.remove(dry_run)).await?)?;
             }
-            let removed = node.answer(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
-            Ok(shown(&removed, output, removed_text))
+            let removed = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
+            Ok(render(&removed, output, format_removed))
         }
     }
 }
 
-fn can_stop_text(forecast: &StopForecast) -> String {
-    format!("node {} can stop; then the quorum can lose {} more\n", forecast.node_id, forecast.can_lose)
+fn format_can_stop(impact: &CanStopReply) -> String {
+    format!(
+        "node {} can be stopped safely; the quorum would tolerate {} more failure(s)\n",
+        impact.node_id, impact.failure_tolerance
+    )
 }
 
-/// Has others lead and hold what is on a node, and vote instead of it: then it can stop for good.
-pub(super) async fn relieve(
-    node: &Asked,
+/// Moves all leaders and replicas off a node and removes it from the quorum, so that it can be stopped permanently.
+pub(super) async fn evacuate(
+    admin: &AdminClient,
     node_id: i32,
-    pace: Pace,
+    limit: MoveLimit,
     progress: &mut Progress<'_>,
-) -> Result<(), Failure> {
-    drain(node, node_id, true).await?;
-    empty(node, node_id, pace, progress).await?;
-    take_vote(node, node_id, progress).await
+) -> Result<(), CliError> {
+    drain(admin, node_id, true).await?;
+    move_replicas(admin, node_id, limit, progress).await?;
+    remove_voter(admin, node_id, progress).await
 }
 
-/// Waits until a node that was relieved has stopped, and forgets it.
-pub(super) async fn forget(node: &Asked, node_id: i32, progress: &mut Progress<'_>) -> Result<RemovedNode, Failure> {
-    until_stopped(node, node_id, progress).await?;
+/// Waits for an evacuated node to stop, then unregisters it.
+pub(super) async fn unregister(
+    admin: &AdminClient,
+    node_id: i32,
+    progress: &mut Progress<'_>,
+) -> Result<RemovedNode, CliError> {
+    wait_until_stopped(admin, node_id, progress).await?;
     let request = RemoveNodeRequest { node_id, validate_only: false };
-    node.answer(NodesClient::new(node.channel()).remove(request)).await
+    admin.call(NodesClient::new(admin.channel()).remove(request)).await
 }
 
-async fn drain(node: &Asked, node_id: i32, draining: bool) -> Result<Node, Failure> {
-    node.answer(NodesClient::new(node.channel()).drain(DrainNodeRequest { node_id, draining })).await
+async fn drain(admin: &AdminClient, node_id: i32, draining: bool) -> Result<Node, CliError> {
+    admin.call(NodesClient::new(admin.channel()).drain(DrainNodeRequest { node_id, draining })).await
 }
 
-async fn describe(node: &Asked, node_id: i32) -> Result<Node, Failure> {
-    node.answer(NodesClient::new(node.channel()).describe(DescribeNodeRequest { node_id })).await
+async fn describe(admin: &AdminClient, node_id: i32) -> Result<Node, CliError> {
+    admin.call(NodesClient::new(admin.channel()).describe(DescribeNodeRequest { node_id })).await
 }
 
-/// Moves every replica off a node; a failure if some have nowhere to go.
-async fn empty(node: &Asked, node_id: i32, pace: Pace, progress: &mut Progress<'_>) -> Result<Node, Failure> {
-    carry_out(node, &[node_id], Vec::new(), pace, progress).await?;
-    let emptied = describe(node, node_id).await?;
-    if emptied.replicas == 0 {
-        return Ok(emptied);
+/// Moves all replicas off a node. Fails if no other broker can take some of them.
+async fn move_replicas(
+    admin: &AdminClient,
+    node_id: i32,
+    limit: MoveLimit,
+    progress: &mut Progress<'_>,
+) -> Result<Node, CliError> {
+    reassign(admin, &[node_id], Vec::new(), limit, progress).await?;
+    let node = describe(admin, node_id).await?;
+    if node.replicas == 0 {
+        return Ok(node);
     }
     let message = format!(
-        "{} partitions stay on node {node_id}: every other broker that takes replicas has one of them already. Start \
-         another broker, or give these topics fewer replicas. Until `dohle node undrain {node_id}` it leads only what \
-         nobody else can",
-        emptied.replicas
+        "failed to move {} replica(s) off node {node_id}: every eligible broker already has a replica of those \
+         partitions\nhint: add a broker or lower the replication factor of those topics\nhint: until you run `dohle \
+         node undrain {node_id}`, the node leads only partitions that no other node can lead",
+        node.replicas
     );
-    Err(Failure { exit: Exit::Unsafe, message })
+    Err(CliError { exit: Exit::Unsafe, message })
 }
 
-/// Refuses to have a node forget itself: it will be gone before the end.
-async fn unless_asked(node: &Asked, node_id: i32) -> Result<(), Failure> {
-    let status = node.answer(ClusterClient::new(node.channel()).status(ClusterStatusRequest {})).await?;
-    if status.answered_by != Some(node_id) {
+/// Fails if `admin` is connected to the node being decommissioned, which stops before the command finishes.
+async fn ensure_other_node(admin: &AdminClient, node_id: i32) -> Result<(), CliError> {
+    let status = admin.call(ClusterClient::new(admin.channel()).status(ClusterStatusRequest {})).await?;
+    if status.responder_id != Some(node_id) {
         return Ok(());
     }
-    let message = format!("this asks node {node_id} itself, which is to stop: name another node with --admin");
-    Err(Failure { exit: Exit::Unsafe, message })
+    let message = format!(
+        "cannot decommission node {node_id} through its own admin port, because the node must stop first\nhint: use \
+         --admin to connect to another node"
+    );
+    Err(CliError { exit: Exit::Unsafe, message })
 }
 
-/// Has another controller vote instead of this node, if it is one.
-async fn take_vote(node: &Asked, node_id: i32, progress: &mut Progress<'_>) -> Result<(), Failure> {
-    let quorum = quorum::settled(node, &ChangeQuorumRequest::default(), progress).await?;
+/// Removes the node from the quorum if it is a voter. Another controller replaces it if one is available.
+async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
+    let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;
     if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
-        let leaves = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id] };
-        let left = quorum::change(node, &leaves, progress).await?;
-        if left.voters.len() < quorum.voters.len() {
-            let (count, can_lose) = (left.voters.len(), quorum::can_lose(&left));
-            progress.tell(&format!("no node has taken its place: {count} controllers vote, and can lose {can_lose}"));
+        let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id] };
+        let updated = quorum::change_voters(admin, &request, progress).await?;
+        if updated.voters.len() < quorum.voters.len() {
+            let (count, tolerance) = (updated.voters.len(), quorum::format_tolerance(&updated));
+            progress
+                .report(&format!("the voter was not replaced; {count} voters remain, failure tolerance: {tolerance}"));
         }
     }
     Ok(())
 }
 
-async fn until_stopped(node: &Asked, node_id: i32, progress: &mut Progress<'_>) -> Result<(), Failure> {
-    while describe(node, node_id).await?.state() != NodeState::Fenced {
-        progress.tell(&format!("node {node_id} holds nothing any more: stop it now, and it is forgotten"));
-        sleep(LOOK_PAUSE).await;
+async fn wait_until_stopped(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
+    while describe(admin, node_id).await?.state() != NodeState::Fenced {
+        progress.report(&format!("node {node_id} is empty; stop it now to finish decommissioning"));
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// What would be worse if the node stopped.
-fn suffers(forecast: &StopForecast) -> Option<String> {
-    let StopForecast { under_min_isr, offline, keeps_quorum, .. } = forecast;
+/// Returns the reason why stopping the node is unsafe, or `None` if it is safe.
+fn unsafe_reason(impact: &CanStopReply) -> Option<String> {
+    let CanStopReply { under_min_isr, offline, keeps_quorum, .. } = impact;
     if !keeps_quorum {
-        return Some("the other controllers are too few to decide anything".to_owned());
+        return Some("the remaining controllers would not form a majority".to_owned());
     }
     (*under_min_isr > 0 || *offline > 0).then(|| {
-        format!("{under_min_isr} partitions fall below min.insync.replicas and {offline} have nobody to lead them")
+        format!("{under_min_isr} partition(s) would fall below min.insync.replicas and {offline} would have no leader")
     })
 }
 
-fn drained_text(node: &Node) -> String {
-    let Node { node_id, replicas, leads, .. } = node;
-    format!("node {node_id} is drained: it leads {leads} partitions and has {replicas} replicas\n")
+fn format_drained(node: &Node) -> String {
+    let Node { node_id, replicas, leaders, .. } = node;
+    format!("drained node {node_id}: it leads {leaders} partition(s) and holds {replicas} replica(s)\n")
 }
 
-/// Refuses to remove a node that something is missed of.
-fn unless_missed(node: &RemovedNode) -> Result<(), Failure> {
-    let Some(missed) = missed(node) else { return Ok(()) };
+/// Fails if the node to be removed still has replicas assigned to it.
+fn ensure_no_replicas(node: &RemovedNode) -> Result<(), CliError> {
+    let Some(impact) = removal_impact(node) else { return Ok(()) };
     let id = node.node_id;
     let message = format!(
-        "removing node {id} has its price: {missed}. Start a node with --node-id {id} in its place, also with an empty \
-         disk, and nothing is missed; or say --yes"
+        "node {id} still has replicas; removing it leaves {impact}\nhint: start a replacement with --node-id {id} (an \
+         empty disk is fine), or add --yes to remove the node anyway"
     );
-    Err(Failure { exit: Exit::Unsafe, message })
+    Err(CliError { exit: Exit::Unsafe, message })
 }
 
-pub(super) fn removed_text(node: &RemovedNode) -> String {
-    let price = missed(node).map(|missed| format!("; {missed}")).unwrap_or_default();
-    format!("node {} is removed{price}\n", node.node_id)
+pub(super) fn format_removed(node: &RemovedNode) -> String {
+    let suffix = removal_impact(node).map(|impact| format!(", leaving {impact}")).unwrap_or_default();
+    format!("removed node {}{suffix}\n", node.node_id)
 }
 
-/// What is missed for as long as a node does not come back.
-fn missed(node: &RemovedNode) -> Option<String> {
+/// Describes how partitions are affected until the removed node is replaced. Returns `None` if it has no replicas.
+fn removal_impact(node: &RemovedNode) -> Option<String> {
     let RemovedNode { replicas, under_min_isr, offline, .. } = node;
     (*replicas > 0).then(|| {
         format!(
-            "{replicas} partitions stay one replica short, {under_min_isr} of them below min.insync.replicas and \
-             {offline} without a leader"
+            "{replicas} partition(s) under-replicated ({under_min_isr} below min.insync.replicas, {offline} without a \
+             leader)"
         )
     })
 }
 
-pub(super) fn node_table(nodes: &[Node]) -> String {
-    let mut table = Table::headed(["NODE", "STATE", "ROLES", "KAFKA", "PEER", "ADMIN", "RACK", "REPLICAS", "LEADS"]);
+pub(super) fn format_nodes(nodes: &[Node]) -> String {
+    let mut table = Table::new(["NODE", "STATE", "ROLES", "KAFKA", "PEER", "ADMIN", "RACK", "REPLICAS", "LEADERS"]);
     for node in nodes {
-        let listeners = node.listeners.iter().map(|it| format!("{}:{}", it.host, it.port));
-        table.row([
+        let listeners = node.listeners.iter().map(|l| format!("{}:{}", l.host, l.port));
+        table.push([
             node.node_id.to_string(),
             state(node),
             roles(node),
@@ -283,10 +307,10 @@ pub(super) fn node_table(nodes: &[Node]) -> String {
             node.admin_address.clone(),
             node.rack.clone().unwrap_or_default(),
             node.replicas.to_string(),
-            node.leads.to_string(),
+            node.leaders.to_string(),
         ]);
     }
-    table.text()
+    table.render()
 }
 
 fn state(node: &Node) -> String {
@@ -297,6 +321,6 @@ fn state(node: &Node) -> String {
 
 fn roles(node: &Node) -> String {
     let roles = [("controller", node.is_controller), ("broker", node.is_broker)];
-    let roles: Vec<&str> = roles.into_iter().filter(|(_, has)| *has).map(|(role, _)| role).collect();
+    let roles: Vec<&str> = roles.into_iter().filter(|(_, has_role)| *has_role).map(|(role, _)| role).collect();
     roles.join(",")
 }

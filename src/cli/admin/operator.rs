@@ -1,83 +1,86 @@
-//! What operators do by commands, for the lab to do it to its own cluster.
+//! A programmatic interface to the admin commands, which `dohle lab` uses to manage its own cluster.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::moves::{Pace, Progress, carry_out};
+use super::moves::{MoveLimit, Progress, reassign};
 use super::nodes;
-use super::target::{Failure, Node};
+use super::target::{AdminClient, CliError};
 use super::whole;
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::cli::Exit;
 use crate::rpc::admin::ClusterStatus;
 
-/// Between two attempts at what the cluster was not ready for.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The delay before retrying a command that failed.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Asks one node, and tells nobody how far it is.
+/// Runs admin commands against one node, with retries and without progress output.
 pub(in crate::cli) struct Operator {
     world: World,
     address: String,
-    /// How long the cluster may not be ready for what is asked of it.
-    patience: Duration,
+    /// How long to keep waiting or retrying while the cluster is not ready.
+    timeout: Duration,
 }
 
 impl Operator {
-    /// `address`: the admin port of a node that stays there meanwhile.
-    pub(in crate::cli) fn at(address: String, world: &World, patience: Duration) -> Self {
-        Self { world: world.clone(), address, patience }
+    /// Creates an operator for the admin port at `address`. That node must stay up while commands run.
+    pub(in crate::cli) fn new(address: String, world: &World, timeout: Duration) -> Self {
+        Self { world: world.clone(), address, timeout }
     }
 
-    /// As `dohle cluster status --wait`: waits until everybody is there, and has nothing `else_missing`.
-    pub(in crate::cli) async fn whole(
+    /// Waits until the cluster is healthy and `extra_check` reports no problem, like `dohle cluster status --wait`.
+    pub(in crate::cli) async fn wait_healthy(
         &self,
-        else_missing: impl Fn(&ClusterStatus) -> Option<String>,
-    ) -> Result<ClusterStatus, Failure> {
-        whole::wait(&self.address, &self.world, self.patience, else_missing).await
+        extra_check: impl Fn(&ClusterStatus) -> Option<String>,
+    ) -> Result<ClusterStatus, CliError> {
+        whole::wait(&self.address, &self.world, self.timeout, extra_check).await
     }
 
-    /// Waits until a node that was started has joined the others; then as `dohle rebalance apply`.
-    pub(in crate::cli) async fn take_in(&self, node: NodeId) -> Result<(), Failure> {
-        let is_there = |status: &ClusterStatus| status.nodes.iter().any(|it| it.node_id == node.0);
-        self.whole(|status| (!is_there(status)).then(|| format!("node {node} has not joined it"))).await?;
-        let rebalance = async |asked: &Node| {
-            carry_out(asked, &[], Vec::new(), Pace::default(), &mut Progress::default()).await.map(drop)
+    /// Waits for a newly started node to join the cluster, then rebalances like `dohle rebalance apply`.
+    pub(in crate::cli) async fn add_node(&self, node: NodeId) -> Result<(), CliError> {
+        let has_joined = |status: &ClusterStatus| status.nodes.iter().any(|n| n.node_id == node.0);
+        self.wait_healthy(|status| (!has_joined(status)).then(|| format!("node {node} has not joined the cluster")))
+            .await?;
+        let rebalance = async |admin: &AdminClient| {
+            reassign(admin, &[], Vec::new(), MoveLimit::default(), &mut Progress::default()).await.map(drop)
         };
-        self.insist(rebalance).await
+        self.retry(rebalance).await
     }
 
-    /// As `dohle node decommission`, until the node is to be stopped.
-    pub(in crate::cli) async fn relieve(&self, node: NodeId) -> Result<(), Failure> {
-        let relieve =
-            async |asked: &Node| nodes::relieve(asked, node.0, Pace::default(), &mut Progress::default()).await;
-        self.insist(relieve).await
+    /// Runs the first half of `dohle node decommission`, after which the node can be stopped.
+    pub(in crate::cli) async fn evacuate(&self, node: NodeId) -> Result<(), CliError> {
+        let evacuate = async |admin: &AdminClient| {
+            nodes::evacuate(admin, node.0, MoveLimit::default(), &mut Progress::default()).await
+        };
+        self.retry(evacuate).await
     }
 
-    /// The rest of it.
-    pub(in crate::cli) async fn forget(&self, node: NodeId) -> Result<(), Failure> {
-        let forget = async |asked: &Node| nodes::forget(asked, node.0, &mut Progress::default()).await.map(drop);
-        match self.insist(forget).await {
-            Err(Failure { exit: Exit::NotFound, .. }) => Ok(()), // the answer to an attempt before was lost
-            forgotten => forgotten,
+    /// Runs the second half of `dohle node decommission`: waits for the node to stop, then unregisters it.
+    pub(in crate::cli) async fn unregister(&self, node: NodeId) -> Result<(), CliError> {
+        let unregister =
+            async |admin: &AdminClient| nodes::unregister(admin, node.0, &mut Progress::default()).await.map(drop);
+        match self.retry(unregister).await {
+            Err(CliError { exit: Exit::NotFound, .. }) => Ok(()), // an earlier attempt's response was lost
+            result => result,
         }
     }
 
-    /// Runs a command again as long as the cluster is not ready for it, such as without an active controller. What it
-    /// has done by then stays done.
-    async fn insist(&self, command: impl AsyncFn(&Node) -> Result<(), Failure>) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.patience;
+    /// Retries `command` until the timeout while the cluster is not ready, for example during a controller election.
+    /// The effects of failed attempts are not rolled back.
+    async fn retry(&self, command: impl AsyncFn(&AdminClient) -> Result<(), CliError>) -> Result<(), CliError> {
+        let deadline = Instant::now() + self.timeout;
         loop {
-            let done = match Node::connect(self.address.clone(), &self.world).await {
-                Ok(node) => command(&node).await,
-                Err(failure) => Err(failure),
+            let result = match AdminClient::connect(self.address.clone(), &self.world).await {
+                Ok(admin) => command(&admin).await,
+                Err(error) => Err(error),
             };
-            match done {
-                Err(Failure { exit: Exit::CannotConnect | Exit::Failed, .. }) if Instant::now() < deadline => {
-                    sleep(RETRY_PAUSE).await;
+            match result {
+                Err(CliError { exit: Exit::CannotConnect | Exit::Failed, .. }) if Instant::now() < deadline => {
+                    sleep(RETRY_DELAY).await;
                 }
-                done => return done,
+                result => return result,
             }
         }
     }

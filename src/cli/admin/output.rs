@@ -1,27 +1,27 @@
-//! How answers are written: as tables for people, or as JSON.
+//! Helpers that format command output as text or JSON.
 
 use serde::Serialize;
 
 use crate::cli::Output;
 
-/// An answer, in the form that was asked for.
-pub(super) fn shown<T: Serialize>(answer: &T, output: Output, as_text: impl FnOnce(&T) -> String) -> String {
+/// Formats `value` in the requested output format, using `as_text` for tables.
+pub(super) fn render<T: Serialize>(value: &T, output: Output, as_text: impl FnOnce(&T) -> String) -> String {
     match output {
-        Output::Table => as_text(answer),
-        Output::Json => format!("{}\n", json(answer, serde_json::to_string_pretty)),
+        Output::Table => as_text(value),
+        Output::Json => format!("{}\n", to_json(value, serde_json::to_string_pretty)),
     }
 }
 
-pub(super) fn json<T: Serialize>(answer: &T, write: impl FnOnce(&T) -> serde_json::Result<String>) -> String {
-    write(answer).expect("messages are plain trees with text for keys")
+pub(super) fn to_json<T: Serialize>(value: &T, serialize: impl FnOnce(&T) -> serde_json::Result<String>) -> String {
+    serialize(value).expect("output types have string keys, so JSON serialization cannot fail")
 }
 
-/// Node ids, as a cell.
-pub(super) fn listed(nodes: &[i32]) -> String {
+/// Formats node ids as a comma-separated list.
+pub(super) fn join_ids(nodes: &[i32]) -> String {
     nodes.iter().map(i32::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// A node id as a cell, or `none`.
-pub(super) fn or_none(node: Option<i32>) -> String {
+/// Formats a node id, or returns "none" if there is no id.
+pub(super) fn id_or_none(node: Option<i32>) -> String {
     node.map_or_else(|| "none".to_owned(), |node| node.to_string())
 }

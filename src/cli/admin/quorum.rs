@@ -6,9 +6,9 @@ use clap::Subcommand;
 use tokio::time::sleep;
 
 use super::moves::Progress;
-use super::recovery::RecoverArguments;
-use super::target::{Failure, Node};
-use super::{listed, or_none, shown};
+use super::recovery::RecoverArgs;
+use super::target::{AdminClient, CliError};
+use super::{id_or_none, join_ids, render};
 use crate::cli::table::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::quorum_client::QuorumClient;
@@ -16,155 +16,149 @@ use crate::rpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum QuorumCommand {
-    /// Who leads the quorum, in which term, and who votes
-    #[command(after_help = "Any node can be asked; the active controller knows.
+    /// Show the quorum's leader, term, voters and learners
+    #[command(after_help = "You can query any node. The request is forwarded to the active controller.
 
 Examples:
   dohle quorum status
-  dohle quorum status -o json | jq .can_lose    how many more controllers may fail?")]
+  dohle quorum status -o json | jq .failure_tolerance  # Print how many more voters can fail")]
     Status,
-    /// Has a node vote, also beyond `dohle.quorum.voters`
-    #[command(after_help = "A node with the controller role takes a free place by itself. This is for one more than \
-that, or to take `remove` back.
+    /// Add a voter, even if that exceeds `dohle.quorum.voters`
+    #[command(after_help = "\
+Nodes with the controller role fill vacant voter slots automatically. Use this command to add a voter beyond the
+configured number, or to undo `dohle quorum remove`.
 
 Examples:
   dohle quorum add 4")]
     Add { node: i32 },
-    /// Has a node vote no longer: another one takes its place, if there is one with the controller role
-    #[command(
-        after_help = "Leadership is handed over first. What would leave too few controllers to decide anything is \
-refused.
+    /// Remove a voter; another node with the controller role replaces it if one is available
+    #[command(after_help = "\
+If the voter is the leader, leadership is transferred first. The request is rejected if too few voters would remain
+to form a majority.
 
 Examples:
-  dohle quorum remove 1"
-    )]
+  dohle quorum remove 1")]
     Remove { node: i32 },
-    /// Has one node vote instead of another, in one step
-    #[command(after_help = "Examples:
-  dohle quorum replace 1 4    node 4 comes, node 1 goes")]
+    /// Replace one voter with another in a single step
+    #[command(after_help = "Examples:\n  dohle quorum replace 1 4  # Replace node 1 with node 4")]
     Replace { old: i32, new: i32 },
-    /// Make a stopped controller the only voter, after the majority was lost for good
-    #[command(after_help = "Run this on one survivor only, as the user that runs the node. See docs/recovery.md.
+    /// Make a stopped controller the only voter after a permanent loss of quorum
+    #[command(after_help = "\
+Run this on exactly one surviving controller, as the user that runs the node. See docs/recovery.md.
 
 Examples:
-  dohle quorum recover --data-dir /var/lib/dohle          show what may be lost
-  dohle quorum recover --data-dir /var/lib/dohle --yes")]
-    Recover(RecoverArguments),
+  dohle quorum recover --data-dir /var/lib/dohle        # Preview what may be lost
+  dohle quorum recover --data-dir /var/lib/dohle --yes  # Perform the recovery")]
+    Recover(RecoverArgs),
 }
 
-/// Between two looks at who votes.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// The interval between polls of the quorum status during a membership change.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(
     command: QuorumCommand,
-    node: &Node,
+    admin: &AdminClient,
     output: Output,
     console: &mut Console,
-) -> Result<String, Failure> {
+) -> Result<String, CliError> {
     let change = match command {
         QuorumCommand::Status => {
-            let status = node.answer(QuorumClient::new(node.channel()).status(QuorumStatusRequest {})).await?;
-            let text = shown(&status, output, text);
-            return check_leader(&status).inspect_err(|_| console.answer(&text)).map(|()| text);
+            let status = admin.call(QuorumClient::new(admin.channel()).status(QuorumStatusRequest {})).await?;
+            let text = render(&status, output, format_quorum);
+            return check_leader(&status).inspect_err(|_| console.print(&text)).map(|()| text);
         }
         QuorumCommand::Add { node } => ChangeQuorumRequest { add: vec![node], remove: Vec::new() },
         QuorumCommand::Remove { node } => ChangeQuorumRequest { add: Vec::new(), remove: vec![node] },
         QuorumCommand::Replace { old, new } => ChangeQuorumRequest { add: vec![new], remove: vec![old] },
         QuorumCommand::Recover(_) => unreachable!("the caller runs this command without connecting to a node"),
     };
-    let status = self::change(node, &change, &mut Progress::new(console, output)).await?;
-    Ok(shown(&status, output, text))
+    let status = change_voters(admin, &change, &mut Progress::new(console, output)).await?;
+    Ok(render(&status, output, format_quorum))
 }
 
-/// Fails if the quorum has no leader, and names the nodes that are unreachable.
-pub(super) fn check_leader(status: &QuorumStatus) -> Result<(), Failure> {
+/// Fails if the quorum has no leader. The error lists the unreachable nodes.
+pub(super) fn check_leader(status: &QuorumStatus) -> Result<(), CliError> {
     if status.leader.is_some() {
         return Ok(());
     }
-    let unreachable = if status.unreachable.is_empty() { "none".to_owned() } else { listed(&status.unreachable) };
+    let unreachable = if status.unreachable.is_empty() { "none".to_owned() } else { join_ids(&status.unreachable) };
     let message = format!(
-        "no controller is active, so this data may be stale. Unreachable nodes: {unreachable}. Start a majority of the \
-         voters, or see docs/recovery.md if they are lost for good"
+        "no controller is active, so this data may be stale (unreachable nodes: {unreachable})\nhint: start a majority \
+         of the voters, or see docs/recovery.md if they are permanently lost"
     );
-    Err(Failure { exit: Exit::Failed, message })
+    Err(CliError { exit: Exit::Failed, message })
 }
 
-/// Says who is to vote, and waits until it is so.
-pub(super) async fn change(
-    node: &Node,
+/// Requests a change of voters and waits until it has been applied.
+pub(super) async fn change_voters(
+    admin: &AdminClient,
     change: &ChangeQuorumRequest,
     progress: &mut Progress<'_>,
-) -> Result<QuorumStatus, Failure> {
-    node.answer(QuorumClient::new(node.channel()).change(change.clone())).await?;
-    settled(node, change, progress).await
+) -> Result<QuorumStatus, CliError> {
+    admin.call(QuorumClient::new(admin.channel()).change(change.clone())).await?;
+    wait_for_change(admin, change, progress).await
 }
 
-/// Waits until the quorum has a leader, which knows who votes, and is as a change wants it.
-pub(super) async fn settled(
-    node: &Node,
+/// Waits until the quorum has a leader and its voters reflect `change`.
+pub(super) async fn wait_for_change(
+    admin: &AdminClient,
     change: &ChangeQuorumRequest,
     progress: &mut Progress<'_>,
-) -> Result<QuorumStatus, Failure> {
+) -> Result<QuorumStatus, CliError> {
     loop {
-        let status = node.answer(QuorumClient::new(node.channel()).status(QuorumStatusRequest {})).await?;
-        let Some(missing) = missing(change, &status) else { return Ok(status) };
-        progress.tell(&missing);
-        sleep(LOOK_PAUSE).await;
+        let status = admin.call(QuorumClient::new(admin.channel()).status(QuorumStatusRequest {})).await?;
+        let Some(step) = pending_step(change, &status) else { return Ok(status) };
+        progress.report(&step);
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What is not yet as it should be.
-fn missing(change: &ChangeQuorumRequest, status: &QuorumStatus) -> Option<String> {
+/// Returns a progress message for the part of `change` that is still pending, or `None` once it is complete.
+fn pending_step(change: &ChangeQuorumRequest, status: &QuorumStatus) -> Option<String> {
     if status.leader.is_none() {
-        return Some("the controllers elect a leader".to_owned());
+        return Some("waiting for the controllers to elect a leader".to_owned());
     }
-    let votes = |node: &&i32| status.voters.iter().any(|voter| voter.node_id == **node);
-    let learns = |node: &i32| status.learners.iter().any(|learner| learner.node_id == *node);
-    if let Some(node) = change.add.iter().find(|node| !votes(node)) {
-        let doing = if learns(node) { "gets the metadata log" } else { "is about to join the controllers" };
-        return Some(format!("node {node} {doing}"));
+    let is_voter = |node: &&i32| status.voters.iter().any(|voter| voter.node_id == **node);
+    let is_learner = |node: &i32| status.learners.iter().any(|learner| learner.node_id == *node);
+    if let Some(node) = change.add.iter().find(|node| !is_voter(node)) {
+        let action = if is_learner(node) { "catch up on the metadata log" } else { "join the quorum" };
+        return Some(format!("waiting for node {node} to {action}"));
     }
-    let leaving = change.remove.iter().find(votes)?;
-    Some(format!("node {leaving} still votes: for a few seconds, another node may come to take its place"))
+    let leaving = change.remove.iter().find(is_voter)?;
+    Some(format!("waiting for node {leaving} to leave the quorum (a replacement has a few seconds to join first)"))
 }
 
-pub(super) fn text(status: &QuorumStatus) -> String {
-    let mut facts = Table::default();
-    facts.row(["leader".into(), or_none(status.leader)]);
-    facts.row(["term".into(), status.term.to_string()]);
-    facts.row(["applied".into(), status.applied.to_string()]);
-    facts.row(["can lose".into(), can_lose(status)]);
-    let mut voters = Table::headed(["NODE", "ROLE", "PEER", "DIRECTORY", "PROBLEM"]);
+pub(super) fn format_quorum(status: &QuorumStatus) -> String {
+    let mut info = Table::default();
+    info.push(["leader".into(), id_or_none(status.leader)]);
+    info.push(["term".into(), status.term.to_string()]);
+    info.push(["applied index".into(), status.applied_index.to_string()]);
+    info.push(["failure tolerance".into(), format_tolerance(status)]);
+    let mut voters = Table::new(["NODE", "ROLE", "PEER", "DIRECTORY-ID", "PROBLEM"]);
     for voter in &status.voters {
         let role = match voter.problem {
-            Some(_) => "absent",
+            Some(_) => "unavailable",
             None if status.leader == Some(voter.node_id) => "leader",
             None if status.leader.is_none() => "candidate",
             None => "follower",
         };
-        let (peer, directory) = (voter.peer_address.clone(), voter.directory_id.clone());
-        voters.row([
-            voter.node_id.to_string(),
-            role.into(),
-            peer,
-            directory,
-            voter.problem.clone().unwrap_or_default(),
-        ]);
+        let (peer, dir_id) = (voter.peer_address.clone(), voter.directory_id.clone());
+        voters.push([voter.node_id.to_string(), role.into(), peer, dir_id, voter.problem.clone().unwrap_or_default()]);
     }
     for learner in &status.learners {
-        let (peer, directory) = (learner.peer_address.clone(), learner.directory_id.clone());
+        let (peer, dir_id) = (learner.peer_address.clone(), learner.directory_id.clone());
         let problem = learner.problem.clone().unwrap_or_default();
-        voters.row([learner.node_id.to_string(), "learner".into(), peer, directory, problem]);
+        voters.push([learner.node_id.to_string(), "learner".into(), peer, dir_id, problem]);
     }
-    format!("{}\n{}", facts.text(), voters.text())
+    format!("{}\n{}", info.render(), voters.render())
 }
 
-/// How much of it may fail, in words.
-pub(super) fn can_lose(status: &QuorumStatus) -> String {
-    match (status.leader, status.can_lose) {
-        (None, _) => "no controller is active: a majority of them is missing".to_owned(),
-        (Some(_), 0) => "none: when the next controller fails, nothing can be changed or elected".to_owned(),
+/// Describes how many more voters can fail before the quorum is lost.
+pub(super) fn format_tolerance(status: &QuorumStatus) -> String {
+    match (status.leader, status.failure_tolerance) {
+        (None, _) => "none (no active controller; a majority of voters is unavailable)".to_owned(),
+        (Some(_), 0) => "none (one more controller failure would lose the quorum)".to_owned(),
         (Some(_), 1) => "1 controller".to_owned(),
-        (Some(_), some) => format!("{some} controllers"),
+        (Some(_), count) => format!("{count} controllers"),
     }
 }

@@ -6,81 +6,83 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::calendar::utc;
-use super::target::{Failure, Node};
-use super::{listed, shown};
+use super::calendar::format_utc;
+use super::target::{AdminClient, CliError};
+use super::{join_ids, render};
 use crate::base::World;
 use crate::base::ids::NodeId;
-use crate::base::limits::PARTITIONS_NAMED_MAX;
+use crate::base::limits::MAX_LOGGED_PARTITIONS;
 use crate::cli::table::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::host;
-use crate::node::recovery::{Backup, Recovery, RecoveryError, Summary};
+use crate::node::recovery::{Backup, PreparedRecovery, RecoveryError, RecoverySummary};
 use crate::rpc::admin::BackupRequest;
 use crate::rpc::admin::metadata_client::MetadataClient;
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum MetadataCommand {
-    /// Write the metadata of a running cluster to a file
-    #[command(
-        after_help = "The file holds topics, assignments, settings and nodes. It holds no records or group offsets.
+    /// Back up the metadata of a running cluster to a file
+    #[command(after_help = "\
+The backup contains topics, replica assignments, configuration and nodes, but no records or group offsets.
 
 Examples:
-  dohle metadata backup /var/backups/dohle.metadata"
-    )]
+  dohle metadata backup /var/backups/dohle.metadata")]
     Backup {
-        /// The file to write
+        /// Path of the backup file to write
         file: PathBuf,
     },
-    /// Make a stopped node the only voter, with the metadata of a backup
-    #[command(
-        after_help = "Use this when no controller has its metadata any more. Run it on one node only, as the user \
-that runs the node.
+    /// Restore a metadata backup to a stopped node and make that node the only voter
+    #[command(after_help = "\
+Use this when every controller has lost its metadata. Run it on exactly one node, as the user that runs the node.
 See docs/recovery.md.
 
 Examples:
-  dohle metadata restore /var/backups/dohle.metadata --data-dir /var/lib/dohle"
-    )]
-    Restore(RestoreArguments),
+  dohle metadata restore /var/backups/dohle.metadata --data-dir /var/lib/dohle")]
+    Restore(RestoreArgs),
 }
 
 #[derive(Args)]
-pub(in crate::cli) struct RestoreArguments {
-    /// A file that `dohle metadata backup` wrote
+pub(in crate::cli) struct RestoreArgs {
+    /// Backup file written by `dohle metadata backup`
     file: PathBuf,
-    /// The data directory of the stopped node
+    /// Data directory of the stopped node
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The node's id, if the data directory no longer records it
+    /// Node id to use if the data directory no longer records one
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     node_id: Option<i32>,
-    /// Confirm that the backup replaces metadata that is still in the data directory
+    /// Overwrite any metadata that is still in the data directory
     #[arg(long)]
     yes: bool,
 }
 
 #[derive(Args)]
-pub(in crate::cli) struct RecoverArguments {
-    /// The data directory of the stopped survivor
+pub(in crate::cli) struct RecoverArgs {
+    /// Data directory of the surviving controller, which must be stopped
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Other voters that still have their records and will be started again
+    /// Ids of other voters that still have their partition data and will be restarted
     #[arg(long, value_name = "N,…", value_delimiter = ',')]
     wait_for: Vec<i32>,
-    /// Confirm the recovery. Without this flag, the command only shows what may be lost
+    /// Perform the recovery instead of previewing what may be lost
     #[arg(long)]
     yes: bool,
 }
 
-pub(super) async fn backup(file: &Path, node: &Node, world: &World, output: Output) -> Result<String, Failure> {
-    let chunks = node.list(MetadataClient::new(node.channel()).backup(BackupRequest {})).await?;
+pub(super) async fn backup(
+    file: &Path,
+    admin: &AdminClient,
+    world: &World,
+    output: Output,
+) -> Result<String, CliError> {
+    let chunks = admin.call_stream(MetadataClient::new(admin.channel()).backup(BackupRequest {})).await?;
     let bytes: Vec<u8> = chunks.into_iter().flat_map(|chunk| chunk.data).collect();
     let failed = |error| failure(Exit::Failed, format!("failed to write the backup {}: {error}", file.display()));
     let Backup { cluster, metadata } = Backup::decode(&bytes).map_err(failed)?;
     let (path, index) = (host::absolute(file), metadata.image.applied());
-    // A scheduled job must not replace a good backup with that of a cluster that was bootstrapped by accident.
+    // Prevent a scheduled job from overwriting a good backup with one from an accidentally bootstrapped cluster.
     if let Some(existing) = world.disk.read(&path).map_err(failed)?.filter(|existing| !existing.is_empty()) {
-        let is_older = |it: Backup| it.cluster.has_same_origin(cluster) && it.metadata.image.applied() <= index;
+        let is_older = |old: Backup| old.cluster.has_same_origin(cluster) && old.metadata.image.applied() <= index;
         if !Backup::decode(&existing).is_ok_and(is_older) {
             let problem = format!("{} exists and is not an older backup of this cluster", file.display());
             return Err(failure(Exit::Unsafe, format!("{problem}\nhint: choose another file, or delete this one")));
@@ -93,54 +95,55 @@ pub(super) async fn backup(file: &Path, node: &Node, world: &World, output: Outp
     });
     let text =
         format!("wrote {}: metadata index {index}, topic count {topics}, {} bytes\n", file.display(), bytes.len());
-    Ok(shown(&report, output, |_| text))
+    Ok(render(&report, output, |_| text))
 }
 
 pub(super) async fn restore(
-    RestoreArguments { file, data_dir, node_id, yes }: &RestoreArguments,
+    RestoreArgs { file, data_dir, node_id, yes }: &RestoreArgs,
     world: &World,
     output: Output,
     console: &mut Console,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let failed = |error| failure(Exit::Failed, format!("failed to read {}: {error}", file.display()));
     let bytes = world.disk.read(file).map_err(failed)?;
     let bytes = bytes.ok_or_else(|| failure(Exit::NotFound, format!("{} does not exist", file.display())))?;
     let backup = Backup::decode(&bytes).map_err(failed)?;
-    let recovery = Recovery::from_backup(world, &host::absolute(data_dir), &backup, node_id.map(NodeId)).await?;
+    let recovery =
+        PreparedRecovery::from_backup(world, &host::absolute(data_dir), &backup, node_id.map(NodeId)).await?;
     let unconfirmed = "the data directory still has metadata, which is probably newer than the backup\nhint: run \
                        `dohle quorum recover` to keep it, or add --yes to replace it";
     finish(&recovery, (recovery.summary.replaces_metadata && !yes).then_some(unconfirmed), world, output, console)
 }
 
 pub(super) async fn recover(
-    RecoverArguments { data_dir, wait_for, yes }: &RecoverArguments,
+    RecoverArgs { data_dir, wait_for, yes }: &RecoverArgs,
     world: &World,
     output: Output,
     console: &mut Console,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let wait_for: Vec<_> = wait_for.iter().copied().map(NodeId).collect();
-    let recovery = Recovery::from_survivor(world, &host::absolute(data_dir), &wait_for).await?;
+    let recovery = PreparedRecovery::from_survivor(world, &host::absolute(data_dir), &wait_for).await?;
     let unconfirmed = "the recovery was not confirmed, so nothing was changed\nhint: add --yes if the lost voters \
                        cannot be started again";
     finish(&recovery, (!yes).then_some(unconfirmed), world, output, console)
 }
 
-/// Prints the summary, and commits the recovery unless it is `unconfirmed`.
+/// Prints the recovery summary, then commits the recovery. If `unconfirmed` is set, fails with that message instead.
 fn finish(
-    recovery: &Recovery,
+    recovery: &PreparedRecovery,
     unconfirmed: Option<&str>,
     world: &World,
     output: Output,
     console: &mut Console,
-) -> Result<(), Failure> {
-    console.answer(&shown(&recovery.summary, output, text));
+) -> Result<(), CliError> {
+    console.print(&render(&recovery.summary, output, format_summary));
     if let Some(message) = unconfirmed {
         return Err(failure(Exit::Unsafe, message.to_owned()));
     }
     recovery.commit(world)?;
     if output == Output::Table {
         let node = recovery.summary.node_id;
-        console.answer(&format!(
+        console.print(&format!(
             "\nNode {node} is now the only voter. Start it first, then start or restart the other nodes.\n\
              Afterwards, check `dohle cluster status` and `dohle stray list`, and take a new backup.\n"
         ));
@@ -148,38 +151,44 @@ fn finish(
     Ok(())
 }
 
-fn text(summary: &Summary) -> String {
-    let nodes = |nodes: &[i32]| if nodes.is_empty() { "none".to_owned() } else { listed(nodes) };
-    let time = summary.metadata_time_ms.map_or_else(|| "unknown".to_owned(), utc);
+fn format_summary(summary: &RecoverySummary) -> String {
+    let nodes = |nodes: &[i32]| if nodes.is_empty() { "none".to_owned() } else { join_ids(nodes) };
+    let time = summary.metadata_time_ms.map_or_else(|| "unknown".to_owned(), format_utc);
     let mut table = Table::default();
-    table.row(["cluster".into(), summary.cluster_id.clone()]);
-    table.row(["new sole voter".into(), summary.node_id.to_string()]);
-    table.row(["metadata index".into(), summary.metadata_index.to_string()]);
-    table.row(["metadata time".into(), time]);
-    table.row(["topics".into(), summary.topics.to_string()]);
-    table.row(["gives up nodes".into(), nodes(&summary.lost_nodes)]);
-    table.row(["waits for nodes".into(), nodes(&summary.awaited_brokers)]);
-    let mut text = table.text();
-    text += "\nLater changes to the metadata are lost, including topic settings such as retention.\n";
+    table.push(["cluster id".into(), summary.cluster_id.clone()]);
+    table.push(["new sole voter".into(), summary.node_id.to_string()]);
+    table.push(["metadata index".into(), summary.metadata_index.to_string()]);
+    table.push(["metadata time".into(), time]);
+    table.push(["topics".into(), summary.topics.to_string()]);
+    table.push(["abandoned nodes".into(), nodes(&summary.lost_nodes)]);
+    table.push(["awaited brokers".into(), nodes(&summary.awaited_brokers)]);
+    let mut text = table.render();
+    text += "\nMetadata changes after this point will be lost, including topic settings such as retention.\n";
     for (partitions, consequence) in [
-        (&summary.partitions_losing_replicas, "resume without their lost replicas, and may lack the latest records"),
-        (&summary.partitions_offline, "stay offline, because no surviving replica was in sync"),
+        (
+            &summary.partitions_losing_replicas,
+            "will resume without their lost replicas and may be missing recent records",
+        ),
+        (&summary.partitions_offline, "will stay offline because no surviving replica was in sync"),
     ] {
         if !partitions.is_empty() {
-            let (count, named) = (partitions.len(), partitions.len().min(PARTITIONS_NAMED_MAX));
-            let more = if named < count { ", … (-o json lists all)" } else { "" };
-            let _ =
-                writeln!(text, "These partitions {consequence} ({count}):\n  {}{more}", partitions[..named].join(", "));
+            let (count, listed) = (partitions.len(), partitions.len().min(MAX_LOGGED_PARTITIONS));
+            let more = if listed < count { ", … (use -o json to list all)" } else { "" };
+            let _ = writeln!(
+                text,
+                "These partitions {consequence} ({count}):\n  {}{more}",
+                partitions[..listed].join(", ")
+            );
         }
     }
     text
 }
 
-fn failure(exit: Exit, message: String) -> Failure {
-    Failure { exit, message }
+fn failure(exit: Exit, message: String) -> CliError {
+    CliError { exit, message }
 }
 
-impl From<RecoveryError> for Failure {
+impl From<RecoveryError> for CliError {
     fn from(error: RecoveryError) -> Self {
         let exit = match error {
             RecoveryError::NoMetadata(_) => Exit::NotFound,

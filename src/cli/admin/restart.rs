@@ -1,7 +1,7 @@
-//! `dohle cluster restart --rolling`: the nodes of a lab, one after the other, each when all replicas are in sync.
+//! `dohle cluster restart --rolling`: restarts a lab's nodes one at a time, waiting for all replicas to be in sync.
 //!
-//! The command asks a node to stop; its supervisor starts it again, which here is the lab. So nothing but the processes
-//! of this machine is touched, and what is shown holds for systemd or Kubernetes as well.
+//! The command only sends SIGTERM, and relies on a supervisor (the lab) to start each node again. It therefore affects
+//! only local processes, and the same procedure works under systemd or Kubernetes.
 
 use std::time::Duration;
 
@@ -9,105 +9,106 @@ use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::target::{Failure, Target};
-use super::{json, whole};
+use super::target::{CliError, Target};
+use super::{to_json, whole};
 use crate::base::World;
-use crate::cli::lab_card::{Lab, LabNode};
+use crate::cli::lab_card::{LabManifest, ManifestNode};
 use crate::cli::{Console, Exit, Output};
 use crate::host;
 
-/// Between two looks at whether a node has stopped and is there again.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// The interval between checks of whether a node's process has been restarted.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Args)]
-pub(in crate::cli) struct RestartArguments {
-    /// One node after the other, so that clients are served all the time
+pub(in crate::cli) struct RestartArgs {
+    /// Restart one node at a time, so that the cluster stays available
     #[arg(long, required = true)]
     rolling: bool,
-    /// How long each node may take until every replica is in sync again, in seconds
+    /// Maximum time to wait for all replicas to be in sync after each restart, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u64,
 }
 
-/// How the restart of one node went.
+/// The timings of one node's restart.
 #[derive(Serialize)]
-struct Restarted {
+struct RestartReport {
     node: i32,
-    /// From the request to stop to the start of the next process.
-    down_ms: u64,
-    /// Until every replica was in sync again.
-    whole_ms: u64,
+    /// The time from SIGTERM until the new process started.
+    downtime_ms: u64,
+    /// The time from SIGTERM until all replicas were in sync again.
+    recovery_ms: u64,
 }
 
 pub(super) async fn run(
-    arguments: &RestartArguments,
+    args: &RestartArgs,
     target: &Target,
     world: &World,
     console: &mut Console,
-) -> Result<(), Failure> {
-    let lab = Lab::find(world, target.named(host::environment()).as_deref()).map_err(|why| {
-        not_found(format!("{why}. This restarts the nodes of a lab only; --help says how it is done elsewhere"))
+) -> Result<(), CliError> {
+    let lab = LabManifest::find(world, target.explicit_address(host::environment()).as_deref()).map_err(|reason| {
+        not_found(format!(
+            "{reason}\nhint: this command only restarts lab nodes; see --help for how to restart other clusters"
+        ))
     })?;
-    let patience = Duration::from_secs(arguments.timeout);
-    for node in in_order(&lab, world, patience).await? {
-        let restarted = restart(&lab, node, world, patience).await?;
+    let timeout = Duration::from_secs(args.timeout);
+    for node in restart_order(&lab, world, timeout).await? {
+        let report = restart(&lab, node, world, timeout).await?;
         let line = match target.output {
-            Output::Json => json(&restarted, serde_json::to_string),
+            Output::Json => to_json(&report, serde_json::to_string),
             Output::Table => format!(
-                "node {} was started again after {} ms; every replica in sync after {} ms",
-                restarted.node, restarted.down_ms, restarted.whole_ms
+                "restarted node {} after {} ms; all replicas in sync after {} ms",
+                report.node, report.downtime_ms, report.recovery_ms
             ),
         };
-        if console.line(&line).is_err() {
-            return Ok(()); // the reader has gone away: it has read enough
+        if console.println(&line).is_err() {
+            return Ok(()); // stdout was closed, for example by `head`
         }
     }
     Ok(())
 }
 
-/// The nodes, the active controller last: then another one is elected only once.
-async fn in_order(lab: &Lab, world: &World, patience: Duration) -> Result<Vec<i32>, Failure> {
+/// Returns the node ids in restart order. The active controller comes last, so that only one election is needed.
+async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> Result<Vec<i32>, CliError> {
     let first = lab.nodes.first().ok_or_else(|| not_found("the lab has no nodes".to_owned()))?;
-    let status = whole::wait(&first.admin, world, patience, |_| None).await?;
+    let status = whole::wait(&first.admin, world, timeout, |_| None).await?;
     let active = status.controller.map(|controller| controller.node_id);
     let mut nodes: Vec<i32> = lab.nodes.iter().map(|node| node.node).collect();
     nodes.sort_by_key(|node| (Some(*node) == active, *node));
     Ok(nodes)
 }
 
-async fn restart(lab: &Lab, node: i32, world: &World, patience: Duration) -> Result<Restarted, Failure> {
-    let seen = lab.again(world).map_err(not_found)?;
-    let (before, other) = (find(&seen, |it| it.node == node)?, find(&seen, |it| it.node != node)?);
-    // One that was restarted just now may not have heard the latest.
-    let status = whole::wait(&other.admin, world, patience, |_| None).await?;
-    let epoch =
-        |nodes: &[crate::rpc::admin::Node]| nodes.iter().find(|it| it.node_id == node).map(|it| it.broker_epoch);
-    let old = epoch(&status.nodes);
-    let begun = Instant::now();
+async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration) -> Result<RestartReport, CliError> {
+    let current = lab.reload(world).map_err(not_found)?;
+    let (before, other) = (find_node(&current, |n| n.node == node)?, find_node(&current, |n| n.node != node)?);
+    // Check again through this node, whose metadata may be stale if it has just been restarted.
+    let status = whole::wait(&other.admin, world, timeout, |_| None).await?;
+    let epoch = |nodes: &[crate::rpc::admin::Node]| nodes.iter().find(|n| n.node_id == node).map(|n| n.broker_epoch);
+    let old_epoch = epoch(&status.nodes);
+    let start = Instant::now();
     host::terminate(before.process)
-        .map_err(|error| not_found(format!("node {node} cannot be asked to stop: {error}")))?;
-    while find(&lab.again(world).map_err(not_found)?, |it| it.node == node)?.process == before.process {
-        if begun.elapsed() > patience {
-            let message = format!("node {node} was not started again within {} s", patience.as_secs());
-            return Err(Failure { exit: Exit::Failed, message });
+        .map_err(|error| not_found(format!("failed to send SIGTERM to node {node}: {error}")))?;
+    while find_node(&lab.reload(world).map_err(not_found)?, |n| n.node == node)?.process == before.process {
+        if start.elapsed() > timeout {
+            let message = format!("node {node} did not restart within {}s", timeout.as_secs());
+            return Err(CliError { exit: Exit::Failed, message });
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
-    let down_ms = millis(begun);
-    let is_old = |status: &crate::rpc::admin::ClusterStatus| epoch(&status.nodes) == old;
-    let returned = |status: &_| is_old(status).then(|| format!("node {node} has not registered again"));
-    whole::wait(&other.admin, world, patience, returned).await?;
-    Ok(Restarted { node, down_ms, whole_ms: millis(begun) })
+    let downtime_ms = elapsed_ms(start);
+    let is_old = |status: &crate::rpc::admin::ClusterStatus| epoch(&status.nodes) == old_epoch;
+    let epoch_check = |status: &_| is_old(status).then(|| format!("node {node} has not re-registered"));
+    whole::wait(&other.admin, world, timeout, epoch_check).await?;
+    Ok(RestartReport { node, downtime_ms, recovery_ms: elapsed_ms(start) })
 }
 
-fn find(lab: &Lab, is_wanted: impl Fn(&LabNode) -> bool) -> Result<&LabNode, Failure> {
-    lab.nodes.iter().find(|node| is_wanted(node)).ok_or_else(|| not_found("the lab has no such node".to_owned()))
+fn find_node(lab: &LabManifest, predicate: impl Fn(&ManifestNode) -> bool) -> Result<&ManifestNode, CliError> {
+    lab.nodes.iter().find(|node| predicate(node)).ok_or_else(|| not_found("node not found in the lab".to_owned()))
 }
 
-fn not_found(message: String) -> Failure {
-    Failure { exit: Exit::NotFound, message }
+fn not_found(message: String) -> CliError {
+    CliError { exit: Exit::NotFound, message }
 }
 
-fn millis(since: Instant) -> u64 {
+fn elapsed_ms(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }

@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 
-use super::target::{Failure, Node};
-use super::{listed, shown, topics};
-use crate::base::limits::PEER_MESSAGE_BYTES_MAX;
+use super::target::{AdminClient, CliError};
+use super::{join_ids, render, topics};
+use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::table::Table;
 use crate::cli::{Exit, Output};
 use crate::rpc::admin::cluster_client::ClusterClient;
@@ -13,26 +13,24 @@ use crate::rpc::admin::{AdoptStraysRequest, ClusterStatusRequest, PurgeStraysReq
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum StrayCommand {
-    /// List the replicas that brokers have set aside
+    /// List stray replicas, which brokers set aside because their topic is missing from the metadata
     #[command(after_help = "Examples:\n  dohle stray list")]
     List,
-    /// Create a topic from its stray replicas
-    #[command(
-        after_help = "Start every broker that held the topic first. The most complete replica of each partition \
-becomes its leader.
-Retention is unlimited unless you set it.
+    /// Recreate a topic from its stray replicas
+    #[command(after_help = "\
+First start every broker that held the topic. The most complete replica of each partition becomes its leader.
+Retention is unlimited unless you set it with --config.
 
 Examples:
   dohle stray adopt 4L6g3nShT-eMCtK--X86sw
-  dohle stray adopt 4L6g3nShT-eMCtK--X86sw --name orders-old --config cleanup.policy=compact"
-    )]
+  dohle stray adopt 4L6g3nShT-eMCtK--X86sw --name orders-old --config cleanup.policy=compact")]
     Adopt {
         topic_id: String,
-        /// Give the topic another name
+        /// Name of the recreated topic [default: its previous name]
         #[arg(long)]
         name: Option<String>,
-        /// Set a topic configuration; may be repeated
-        #[arg(short, long, value_name = "KEY=VALUE", value_parser = topics::pair)]
+        /// Set a topic configuration property (repeatable)
+        #[arg(short, long, value_name = "KEY=VALUE", value_parser = topics::parse_key_value)]
         config: Vec<(String, String)>,
     },
     /// Permanently delete a topic's stray replicas on all brokers
@@ -45,35 +43,36 @@ Examples:
     },
 }
 
-pub(super) async fn run(command: StrayCommand, node: &Node, output: Output) -> Result<String, Failure> {
-    let mut client = StraysClient::new(node.channel()).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
+pub(super) async fn run(command: StrayCommand, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    let mut client = StraysClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
     match command {
         StrayCommand::List => {
-            let status = node.answer(ClusterClient::new(node.channel()).status(ClusterStatusRequest {})).await?;
-            Ok(shown(&status.strays, output, |strays| table(strays)))
+            let status = admin.call(ClusterClient::new(admin.channel()).status(ClusterStatusRequest {})).await?;
+            Ok(render(&status.strays, output, |strays| format_strays(strays)))
         }
         StrayCommand::Adopt { topic_id, name, config } => {
             let request = AdoptStraysRequest { topic_id, name, configs: config.into_iter().collect() };
-            Ok(shown(&node.answer(client.adopt(request)).await?, output, topics::text))
+            Ok(render(&admin.call(client.adopt(request)).await?, output, topics::format_topic))
         }
         StrayCommand::Purge { topic_id, yes: false } => {
-            let message = format!("this permanently deletes the records of topic id {topic_id}: add --yes to confirm");
-            Err(Failure { exit: Exit::Unsafe, message })
+            let message =
+                format!("purging permanently deletes all records of topic id {topic_id}\nhint: add --yes to confirm");
+            Err(CliError { exit: Exit::Unsafe, message })
         }
         StrayCommand::Purge { topic_id, yes: true } => {
-            let reply = node.answer(client.purge(PurgeStraysRequest { topic_id })).await?;
-            Ok(shown(&reply, output, |it| {
-                format!("the brokers are deleting the replicas of topic id {}\n", it.topic_id)
+            let reply = admin.call(client.purge(PurgeStraysRequest { topic_id })).await?;
+            Ok(render(&reply, output, |reply| {
+                format!("started deleting the stray replicas of topic id {}\n", reply.topic_id)
             }))
         }
     }
 }
 
-fn table(strays: &[StrayTopic]) -> String {
-    let mut table = Table::headed(["TOPIC ID", "NAME", "NODE", "BYTES", "PARTITIONS"]);
+fn format_strays(strays: &[StrayTopic]) -> String {
+    let mut table = Table::new(["TOPIC-ID", "NAME", "NODE", "BYTES", "PARTITIONS"]);
     for stray in strays {
         let (node, bytes) = (stray.node_id.to_string(), stray.bytes.to_string());
-        table.row([stray.topic_id.clone(), stray.name.clone(), node, bytes, listed(&stray.partitions)]);
+        table.push([stray.topic_id.clone(), stray.name.clone(), node, bytes, join_ids(&stray.partitions)]);
     }
-    table.text()
+    table.render()
 }

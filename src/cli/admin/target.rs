@@ -1,4 +1,4 @@
-//! Whom a command asks: the node's address, the connection to it, and what its refusals mean for us.
+//! Resolves the admin address, connects to the node, and maps gRPC errors to messages and exit codes.
 
 use std::error::Error;
 use std::future::Future;
@@ -12,95 +12,95 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
 use crate::base::World;
-use crate::base::limits::{ADMIN_ANSWER_MS_MAX, ADMIN_CONNECT_MS_MAX};
+use crate::base::limits::{ADMIN_CONNECT_TIMEOUT_MS, ADMIN_REQUEST_TIMEOUT_MS};
 use crate::cli::{Console, Exit, Output};
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::net;
 use crate::rpc::STALE_HEADER;
 
-const VARIABLE: &str = "DOHLE_ADMIN";
-const DEFAULT: &str = "localhost:9094";
+const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";
+const DEFAULT_ADDRESS: &str = "localhost:9094";
 
 #[derive(Args, Clone, PartialEq, Eq, Debug)]
 pub(super) struct Target {
-    /// The admin address of any node [env: DOHLE_ADMIN] [default: localhost:9094, or what DOHLE_ADMIN_LISTEN says]
+    /// Admin address of any node [env: DOHLE_ADMIN] [default: DOHLE_ADMIN_LISTEN if set, otherwise localhost:9094]
     #[arg(long, global = true, value_name = "HOST:PORT")]
     admin: Option<String>,
-    /// How the answer is written
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
     pub(super) output: Output,
 }
 
 impl Target {
-    pub(super) fn address(&self, environment: impl Iterator<Item = (String, String)>) -> String {
-        let environment: Vec<_> = environment.collect();
-        self.named(environment.iter().cloned()).unwrap_or_else(|| address_here(environment))
+    pub(super) fn address(&self, env: impl Iterator<Item = (String, String)>) -> String {
+        let env: Vec<_> = env.collect();
+        self.explicit_address(env.iter().cloned()).unwrap_or_else(|| local_address(env))
     }
 
-    /// The address that somebody has named. The flag beats the environment. An empty variable is none.
-    pub(super) fn named(&self, environment: impl Iterator<Item = (String, String)>) -> Option<String> {
-        let mut environment = environment.filter(|(name, value)| name == VARIABLE && !value.is_empty());
-        self.admin.clone().or_else(|| environment.next().map(|(_, value)| value))
+    /// Returns the address from `--admin`, or else from `DOHLE_ADMIN`. An empty variable counts as unset.
+    pub(super) fn explicit_address(&self, env: impl Iterator<Item = (String, String)>) -> Option<String> {
+        let mut env = env.filter(|(name, value)| name == ADMIN_ENV_VAR && !value.is_empty());
+        self.admin.clone().or_else(|| env.next().map(|(_, value)| value))
     }
 }
 
-/// The admin port of the node that these variables start: in a container they are the same for both.
-fn address_here(environment: Vec<(String, String)>) -> String {
-    let (NodeConfig { admin_listen, .. }, _) = NodeConfig::load(None, environment, &[]);
+/// Returns the admin address of a node started with these variables, which the CLI shares inside a container.
+fn local_address(env: Vec<(String, String)>) -> String {
+    let (NodeConfig { admin_listen, .. }, _) = NodeConfig::load(None, env, &[]);
     match admin_listen {
-        Address { port: 0, .. } => DEFAULT.to_owned(),
+        Address { port: 0, .. } => DEFAULT_ADDRESS.to_owned(),
         Address { port, .. } if admin_listen.is_wildcard() => format!("localhost:{port}"),
         address => address.to_string(),
     }
 }
 
-/// Why a command failed, and what it exits with.
+/// A failed command's error message and exit code.
 #[derive(PartialEq, Eq, Debug)]
-pub(in crate::cli) struct Failure {
+pub(in crate::cli) struct CliError {
     pub(super) exit: Exit,
     pub(in crate::cli) message: String,
 }
 
-/// The node that is asked.
-pub(super) struct Node {
+/// A connection to one node's admin port.
+pub(super) struct AdminClient {
     address: String,
     channel: Channel,
     /// Whether the node marked its last response as stale.
     is_stale: AtomicBool,
 }
 
-impl Node {
-    pub(super) async fn connect(address: String, world: &World) -> Result<Self, Failure> {
-        let address = without_scheme(&address)?.to_owned();
+impl AdminClient {
+    pub(super) async fn connect(address: String, world: &World) -> Result<Self, CliError> {
+        let address = strip_scheme(&address)?.to_owned();
         let dial = async {
             let connection = world.network.connect(&address).await?;
-            net::over(connection, net::Lane::Control).await.map_err(io::Error::other)
+            net::channel_over(connection, net::Lane::Control).await.map_err(io::Error::other)
         };
-        let dialled = timeout(Duration::from_millis(ADMIN_CONNECT_MS_MAX), dial).await;
-        match dialled.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut))) {
+        let result = timeout(Duration::from_millis(ADMIN_CONNECT_TIMEOUT_MS), dial).await;
+        match result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut))) {
             Ok(channel) => Ok(Self { address, channel, is_stale: AtomicBool::new(false) }),
-            Err(why) => Err(unreachable(&address, &why)),
+            Err(error) => Err(connect_error(&address, &error)),
         }
     }
 
-    /// What the client of a service is made of.
+    /// Returns the channel for constructing gRPC service clients.
     pub(super) fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
-    /// Waits for an answer.
-    pub(super) async fn answer<T>(
+    /// Awaits a gRPC call with a timeout, and records whether the response was marked as stale.
+    pub(super) async fn call<T>(
         &self,
-        call: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, Failure> {
-        match timeout(Duration::from_millis(ADMIN_ANSWER_MS_MAX), call).await {
+        request: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, CliError> {
+        match timeout(Duration::from_millis(ADMIN_REQUEST_TIMEOUT_MS), request).await {
             Ok(Ok(response)) => {
                 self.is_stale.store(response.metadata().contains_key(STALE_HEADER), Ordering::Relaxed);
                 Ok(response.into_inner())
             }
-            Ok(Err(status)) => Err(self.refused(&status)),
-            Err(_) => Err(self.silent()),
+            Ok(Err(status)) => Err(self.status_error(&status)),
+            Err(_) => Err(self.timeout_error()),
         }
     }
 
@@ -108,41 +108,42 @@ impl Node {
     pub(super) fn warn_if_stale(&self, console: &mut Console) {
         if self.is_stale.load(Ordering::Relaxed) {
             let address = &self.address;
-            console.complain(&format!("warning: this data may be stale, because {address} cannot reach the quorum"));
+            console.eprintln(&format!("warning: this data may be stale, because {address} cannot reach the quorum"));
         }
     }
 
-    /// Waits for a list that is sent in parts, to its end.
-    pub(super) async fn list<T>(
+    /// Awaits a streaming gRPC call and collects all of its messages.
+    pub(super) async fn call_stream<T>(
         &self,
-        call: impl Future<Output = Result<Response<Streaming<T>>, Status>>,
-    ) -> Result<Vec<T>, Failure> {
-        let mut stream = self.answer(call).await?;
-        let mut all = Vec::new();
+        request: impl Future<Output = Result<Response<Streaming<T>>, Status>>,
+    ) -> Result<Vec<T>, CliError> {
+        let mut stream = self.call(request).await?;
+        let mut messages = Vec::new();
         loop {
-            let next = timeout(Duration::from_millis(ADMIN_ANSWER_MS_MAX), stream.message()).await;
-            match next.map_err(|_| self.silent())?.map_err(|status| self.refused(&status))? {
-                Some(part) => all.push(part),
-                None => return Ok(all),
+            let next = timeout(Duration::from_millis(ADMIN_REQUEST_TIMEOUT_MS), stream.message()).await;
+            match next.map_err(|_| self.timeout_error())?.map_err(|status| self.status_error(&status))? {
+                Some(message) => messages.push(message),
+                None => return Ok(messages),
             }
         }
     }
 
-    fn silent(&self) -> Failure {
+    fn timeout_error(&self) -> CliError {
         let address = &self.address;
-        let message = format!("{address} has not answered within {} s", ADMIN_ANSWER_MS_MAX / 1000);
-        Failure { exit: Exit::CannotConnect, message }
+        let message =
+            format!("timed out after {}s waiting for a response from {address}", ADMIN_REQUEST_TIMEOUT_MS / 1000);
+        CliError { exit: Exit::CannotConnect, message }
     }
 
-    /// A node's refusal, in its own words.
-    pub(super) fn refused(&self, status: &Status) -> Failure {
+    /// Converts a gRPC error status to a `CliError`, keeping the node's message if there is one.
+    pub(super) fn status_error(&self, status: &Status) -> CliError {
         let address = &self.address;
-        // A status that has a cause did not come from the node: the connection failed.
+        // A status with a source is a transport error, not a response from the node.
         if let Some(cause) = status.source() {
-            let cause = innermost(cause);
-            let hint = format!("is it a node's admin port? set --admin or {VARIABLE}");
-            let message = format!("no answer from {address}: {cause}: {hint}");
-            return Failure { exit: Exit::CannotConnect, message };
+            let cause = root_cause(cause);
+            let hint = format!("check that this is an admin port, or change it with --admin or {ADMIN_ENV_VAR}");
+            let message = format!("no response from {address}: {cause}\nhint: {hint}");
+            return CliError { exit: Exit::CannotConnect, message };
         }
         let exit = match status.code() {
             Code::NotFound => Exit::NotFound,
@@ -151,42 +152,47 @@ impl Node {
             _ => Exit::Failed,
         };
         let message = match (status.code(), status.message()) {
-            (Code::Unimplemented, "") => format!("{address} does not know this command: ask a node of a newer release"),
-            (code, "") => format!("{address} refused: {code}"),
-            (Code::Unavailable, said) => format!("{address} cannot do it now: {said}"),
-            (_, said) => said.to_owned(),
+            (Code::Unimplemented, "") => format!(
+                "{address} does not support this command\nhint: use --admin to connect to a node that runs a newer \
+                 release"
+            ),
+            (code, "") => format!("{address} rejected the request: {code}"),
+            (Code::Unavailable, detail) => format!("{address} is temporarily unavailable: {detail}"),
+            (_, detail) => detail.to_owned(),
         };
-        Failure { exit, message }
+        CliError { exit, message }
     }
 }
 
-/// An address as probes and browsers write it, `http://HOST:PORT/`, is one too.
-fn without_scheme(address: &str) -> Result<&str, Failure> {
+/// Converts `http://HOST:PORT/`, as used by health probes and browsers, to `HOST:PORT`. Rejects other schemes.
+fn strip_scheme(address: &str) -> Result<&str, CliError> {
     match address.split_once("://") {
         None => Ok(address),
         Some(("http", rest)) => Ok(rest.trim_end_matches('/')),
-        Some(_) => Err(no_address(address)),
+        Some(_) => Err(invalid_address(address)),
     }
 }
 
-fn no_address(text: &str) -> Failure {
-    let message = format!("{text:?} is no address: --admin and {VARIABLE} want HOST:PORT, as in {DEFAULT}");
-    Failure { exit: Exit::Usage, message }
+fn invalid_address(text: &str) -> CliError {
+    let message = format!(
+        "invalid admin address {text:?}\nhint: set --admin or {ADMIN_ENV_VAR} to HOST:PORT, such as {DEFAULT_ADDRESS}"
+    );
+    CliError { exit: Exit::Usage, message }
 }
 
-fn unreachable(address: &str, why: &io::Error) -> Failure {
-    if why.kind() == io::ErrorKind::InvalidInput {
-        return no_address(address);
+fn connect_error(address: &str, error: &io::Error) -> CliError {
+    if error.kind() == io::ErrorKind::InvalidInput {
+        return invalid_address(address);
     }
-    let hint = format!("is a node running there? set --admin or {VARIABLE}");
-    Failure { exit: Exit::CannotConnect, message: format!("cannot connect to {address}: {why}: {hint}") }
+    let hint = format!("check that the node is running, or set another address with --admin or {ADMIN_ENV_VAR}");
+    CliError { exit: Exit::CannotConnect, message: format!("cannot connect to {address}: {error}\nhint: {hint}") }
 }
 
-/// The innermost cause of an error: those around it only name the layers that it passed through.
-fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+/// Returns the root cause of an error. The wrapping errors only name the layers that it passed through.
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     let mut cause = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
     cause
 }
@@ -196,34 +202,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_flag_beats_the_environment_which_beats_the_default() {
+    fn flag_overrides_environment_which_overrides_default() {
         let target = |admin: Option<&str>| Target { admin: admin.map(str::to_owned), output: Output::Table };
-        let with = |value: &str| vec![("HOME".to_owned(), "/".to_owned()), (VARIABLE.to_owned(), value.to_owned())];
+        let with =
+            |value: &str| vec![("HOME".to_owned(), "/".to_owned()), (ADMIN_ENV_VAR.to_owned(), value.to_owned())];
         assert_eq!(target(Some("a:1")).address(with("b:2").into_iter()), "a:1");
         assert_eq!(target(None).address(with("b:2").into_iter()), "b:2");
-        assert_eq!(target(None).address(with("").into_iter()), DEFAULT);
-        assert_eq!(target(None).address(std::iter::empty()), DEFAULT);
-        let of_node = [("DOHLE_ADMIN_LISTEN", ":9994"), ("KAFKA_LISTENERS", "PLAINTEXT://:9094")];
-        let of_node = of_node.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(target(None).address(of_node.clone().into_iter()), "localhost:9994");
-        assert_eq!(target(None).address(of_node.into_iter().skip(1)), "localhost:9095");
+        assert_eq!(target(None).address(with("").into_iter()), DEFAULT_ADDRESS);
+        assert_eq!(target(None).address(std::iter::empty()), DEFAULT_ADDRESS);
+        let node_env = [("DOHLE_ADMIN_LISTEN", ":9994"), ("KAFKA_LISTENERS", "PLAINTEXT://:9094")];
+        let node_env = node_env.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(target(None).address(node_env.clone().into_iter()), "localhost:9994");
+        assert_eq!(target(None).address(node_env.into_iter().skip(1)), "localhost:9095");
     }
 
     #[test]
-    fn an_address_may_be_written_as_probes_write_it() {
-        assert_eq!(without_scheme("localhost:9094"), Ok("localhost:9094"));
-        assert_eq!(without_scheme("http://localhost:9094/"), Ok("localhost:9094"));
-        assert_eq!(without_scheme("https://localhost:9094"), Err(no_address("https://localhost:9094")));
+    fn accepts_an_http_url_as_the_address() {
+        assert_eq!(strip_scheme("localhost:9094"), Ok("localhost:9094"));
+        assert_eq!(strip_scheme("http://localhost:9094/"), Ok("localhost:9094"));
+        assert_eq!(strip_scheme("https://localhost:9094"), Err(invalid_address("https://localhost:9094")));
     }
 
     #[test]
-    fn nobody_there_and_no_address_are_two_different_mistakes() {
-        let refused = unreachable("localhost:9094", &io::Error::from(io::ErrorKind::ConnectionRefused));
-        let said = "cannot connect to localhost:9094: connection refused: is a node running there? \
-                    set --admin or DOHLE_ADMIN";
-        assert_eq!(refused, Failure { exit: Exit::CannotConnect, message: said.to_owned() });
-        let wrong = unreachable("9094", &io::Error::from(io::ErrorKind::InvalidInput));
-        let said = "\"9094\" is no address: --admin and DOHLE_ADMIN want HOST:PORT, as in localhost:9094";
-        assert_eq!(wrong, Failure { exit: Exit::Usage, message: said.to_owned() });
+    fn distinguishes_connection_errors_from_invalid_addresses() {
+        let refused = connect_error("localhost:9094", &io::Error::from(io::ErrorKind::ConnectionRefused));
+        let expected = "cannot connect to localhost:9094: connection refused\nhint: check that the node is running, or \
+             set another address with --admin or DOHLE_ADMIN";
+        assert_eq!(refused, CliError { exit: Exit::CannotConnect, message: expected.to_owned() });
+        let invalid = connect_error("9094", &io::Error::from(io::ErrorKind::InvalidInput));
+        let expected =
+            "invalid admin address \"9094\"\nhint: set --admin or DOHLE_ADMIN to HOST:PORT, such as localhost:9094";
+        assert_eq!(invalid, CliError { exit: Exit::Usage, message: expected.to_owned() });
     }
 }

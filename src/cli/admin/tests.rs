@@ -1,33 +1,33 @@
-//! What the commands accept, and what they print.
+//! Tests the argument parsing and output of the admin commands.
 
 use clap::{CommandFactory, Parser};
 
 use super::{AdminCommand, cluster, events, nodes, quorum, topics};
-use crate::cli::{Arguments, Command, Output};
+use crate::cli::{Cli, Command, Output};
 use crate::rpc::admin as proto;
-use proto::event::What;
+use proto::event::Kind;
 
-/// The command that a line asks for.
-pub(super) fn parsed(line: &str) -> Result<AdminCommand, String> {
-    let arguments = Arguments::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
+/// Parses a command line into an admin command, or returns clap's error message.
+pub(super) fn parse(line: &str) -> Result<AdminCommand, String> {
+    let arguments = Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
     match arguments.command {
         Command::Admin(command) => Ok(command),
-        _ => panic!("{line} asks no cluster"),
+        _ => panic!("not an admin command: {line}"),
     }
 }
 
-pub(super) fn complaint(line: &str) -> String {
-    parsed(line).err().unwrap_or_else(|| panic!("{line} was accepted"))
+pub(super) fn parse_error(line: &str) -> String {
+    parse(line).err().unwrap_or_else(|| panic!("expected a parse error for: {line}"))
 }
 
-fn create(line: &str) -> topics::Create {
-    match parsed(line) {
+fn parse_create(line: &str) -> topics::CreateArgs {
+    match parse(line) {
         Ok(AdminCommand::Topic(noun)) => match noun.command {
-            topics::TopicCommand::Create(create) => create,
-            _ => panic!("{line} creates nothing"),
+            topics::TopicCommand::Create(args) => args,
+            _ => panic!("not a create command: {line}"),
         },
-        Ok(_) => panic!("{line} is about something else"),
-        Err(complaint) => panic!("{complaint}"),
+        Ok(_) => panic!("not a topic command: {line}"),
+        Err(error) => panic!("{error}"),
     }
 }
 
@@ -42,7 +42,7 @@ fn node(number: i32) -> proto::Node {
         peer_address: format!("node-{number}:9093"),
         admin_address: format!("node-{number}:9094"),
         replicas: 12,
-        leads: 4,
+        leaders: 4,
         ..Default::default()
     }
 }
@@ -75,42 +75,42 @@ fn orders() -> proto::Topic {
 }
 
 #[test]
-fn the_command_line_is_sound() {
-    Arguments::command().debug_assert();
+fn clap_definition_is_valid() {
+    Cli::command().debug_assert();
 }
 
 #[test]
-fn every_command_says_how_it_is_used_with_examples() {
+fn help_includes_examples_and_shared_flags() {
     for line in ["cluster status", "quorum status", "node list", "node remove", "topic create", "topic list"]
         .into_iter()
         .chain(["topic describe", "topic delete", "group list", "group describe", "group reset", "group delete"])
         .chain(["events", "health", "quorum recover", "metadata backup", "metadata restore"])
     {
-        let help = complaint(&format!("dohle {line} --help"));
+        let help = parse_error(&format!("dohle {line} --help"));
         assert!(help.contains(&format!("dohle {line}")) && help.contains("Examples:"), "{help}");
         assert!(help.contains("--admin <HOST:PORT>") && help.contains("--output <OUTPUT>"), "{help}");
     }
 }
 
 #[test]
-fn a_target_can_stand_at_either_end_of_a_command() {
+fn shared_flags_work_before_and_after_the_subcommand() {
     for line in ["dohle cluster --admin a:1 -o json status", "dohle cluster status --admin a:1 -o json"] {
-        let command = parsed(line).expect("it is accepted");
+        let command = parse(line).expect("the command line should parse");
         assert_eq!(command.target().address(std::iter::empty()), "a:1");
         assert_eq!(command.target().output, Output::Json);
     }
 }
 
 #[test]
-fn a_topic_is_created_as_the_flags_say() {
-    let bare = create("dohle topic create orders");
-    assert_eq!((bare.partitions, bare.replication_factor, bare.if_not_exists), (None, None, false));
-    let full = create(
+fn parses_topic_create_flags() {
+    let minimal = parse_create("dohle topic create orders");
+    assert_eq!((minimal.partitions, minimal.replication_factor, minimal.if_not_exists), (None, None, false));
+    let full = parse_create(
         "dohle topic create orders --partitions 6 --replication-factor 3 --config retention.ms=1 --config a=b=c \
          --if-not-exists",
     );
     let configs = [("retention.ms", "1"), ("a", "b=c")].map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let expected = topics::Create {
+    let expected = topics::CreateArgs {
         topic: "orders".into(),
         partitions: Some(6),
         replication_factor: Some(3),
@@ -121,17 +121,17 @@ fn a_topic_is_created_as_the_flags_say() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_before_anybody_is_asked() {
-    let no_value = complaint("dohle topic create orders --config retention.ms");
-    assert!(no_value.contains("expected KEY=VALUE, as in retention.ms=86400000"), "{no_value}");
-    let none = complaint("dohle topic create orders --partitions 0");
-    assert!(none.contains("0 is not in 1.."), "{none}");
-    let nothing = complaint("dohle topic describe");
-    assert!(nothing.contains("<TOPIC>"), "{nothing}");
+fn rejects_invalid_arguments_before_connecting() {
+    let no_value = parse_error("dohle topic create orders --config retention.ms");
+    assert!(no_value.contains("expected KEY=VALUE, such as retention.ms=86400000"), "{no_value}");
+    let zero_partitions = parse_error("dohle topic create orders --partitions 0");
+    assert!(zero_partitions.contains("0 is not in 1.."), "{zero_partitions}");
+    let no_topic = parse_error("dohle topic describe");
+    assert!(no_topic.contains("<TOPIC>"), "{no_topic}");
 }
 
 #[test]
-fn a_cluster_as_text() {
+fn formats_cluster_status() {
     let mut second = node(2);
     second.state = proto::NodeState::Fenced.into();
     second.draining = true;
@@ -142,9 +142,9 @@ fn a_cluster_as_text() {
         cluster_id: "TWtVM09FVkJOVGN3TlRKRQ".into(),
         strays: Vec::new(),
         partitions_awaiting_recovery: 0,
-        brokers_awaited: Vec::new(),
-        answered_by: Some(1),
-        applied: 1234,
+        awaited_brokers: Vec::new(),
+        responder_id: Some(1),
+        applied_index: 1234,
         feature_level: 1,
         controller: Some(proto::Controller { node_id: 1, epoch: 42 }),
         nodes: vec![node(1), second],
@@ -153,37 +153,37 @@ fn a_cluster_as_text() {
         offline_replicas: vec![proto::OfflineReplica {
             topic: "orders".into(),
             partition: 4,
-            why: "it is damaged".into(),
+            reason: "corrupt log".into(),
         }],
         quorum: Some(proto::QuorumStatus {
             leader: Some(1),
-            voters: vec![proto::Voter { node_id: 3, problem: Some("it is down".into()), ..Default::default() }],
+            voters: vec![proto::Voter { node_id: 3, problem: Some("unreachable".into()), ..Default::default() }],
             ..Default::default()
         }),
     };
     let expected = "\
-cluster             TWtVM09FVkJOVGN3TlRKRQ
-controller          1 (epoch 42)
-  can lose          none: when the next controller fails, nothing can be changed or elected
-  absent            node 3: it is down
-metadata            up to entry 1234, feature level 1
-topics              3
-partitions          12
-  under-replicated  4
-  under min ISR     1
-  offline           0
-  offline here      orders-4: it is damaged
-full disk           node 2: /data
+cluster id           TWtVM09FVkJOVGN3TlRKRQ
+controller           1 (epoch 42)
+  failure tolerance  none (one more controller failure would lose the quorum)
+  unavailable voter  node 3: unreachable
+metadata             applied index 1234, feature level 1
+topics               3
+partitions           12
+  under-replicated   4
+  under min ISR      1
+  offline            0
+  offline replica    orders-4 on this node: corrupt log
+full log dirs        node 2: /data
 
-NODE  STATE                 ROLES              KAFKA        PEER         ADMIN        RACK    REPLICAS  LEADS
+NODE  STATE                 ROLES              KAFKA        PEER         ADMIN        RACK    REPLICAS  LEADERS
 1     active                controller,broker  node-1:9092  node-1:9093  node-1:9094  -       12        4
 2     fenced,draining,full  broker             node-2:9092  node-2:9093  node-2:9094  cellar  12        4
 ";
-    assert_eq!(cluster::text(&status), expected);
+    assert_eq!(cluster::format_status(&status), expected);
 }
 
 #[test]
-fn a_quorum_as_text() {
+fn formats_quorum_status() {
     let voter = |node_id, directory: &str, problem: Option<&str>| proto::Voter {
         node_id,
         directory_id: directory.into(),
@@ -192,45 +192,45 @@ fn a_quorum_as_text() {
     };
     let status = proto::QuorumStatus {
         unreachable: Vec::new(),
-        is_changing: false,
+        is_reconfiguring: false,
         leader: Some(2),
         term: 7,
         voters: vec![
             voter(1, "AQEBAQEBAQEBAQEBAQEBAQ", None),
             voter(2, "AgICAgICAgICAgICAgICAg", None),
-            voter(3, "AwMDAwMDAwMDAwMDAwMDAw", Some("it is down")),
+            voter(3, "AwMDAwMDAwMDAwMDAwMDAw", Some("unreachable")),
         ],
-        applied: 1234,
-        can_lose: 1,
+        applied_index: 1234,
+        failure_tolerance: 1,
         learners: vec![voter(4, "BAQEBAQEBAQEBAQEBAQEBA", None)],
     };
     let expected = "\
-leader    2
-term      7
-applied   1234
-can lose  1 controller
+leader             2
+term               7
+applied index      1234
+failure tolerance  1 controller
 
-NODE  ROLE      PEER         DIRECTORY               PROBLEM
-1     follower  node-1:9093  AQEBAQEBAQEBAQEBAQEBAQ  -
-2     leader    node-2:9093  AgICAgICAgICAgICAgICAg  -
-3     absent    node-3:9093  AwMDAwMDAwMDAwMDAwMDAw  it is down
-4     learner   node-4:9093  BAQEBAQEBAQEBAQEBAQEBA  -
+NODE  ROLE         PEER         DIRECTORY-ID            PROBLEM
+1     follower     node-1:9093  AQEBAQEBAQEBAQEBAQEBAQ  -
+2     leader       node-2:9093  AgICAgICAgICAgICAgICAg  -
+3     unavailable  node-3:9093  AwMDAwMDAwMDAwMDAwMDAw  unreachable
+4     learner      node-4:9093  BAQEBAQEBAQEBAQEBAQEBA  -
 ";
-    assert_eq!(quorum::text(&status), expected);
+    assert_eq!(quorum::format_quorum(&status), expected);
 }
 
 #[test]
-fn a_node_is_removed_with_a_word_about_its_price() {
+fn node_removal_reports_its_impact() {
     let mut removed = proto::RemovedNode { node_id: 3, ..Default::default() };
-    assert_eq!(nodes::removed_text(&removed), "node 3 is removed\n");
+    assert_eq!(nodes::format_removed(&removed), "removed node 3\n");
     (removed.replicas, removed.under_min_isr, removed.offline) = (12, 4, 1);
-    let expected = "node 3 is removed; 12 partitions stay one replica short, 4 of them below min.insync.replicas and 1 \
-                    without a leader\n";
-    assert_eq!(nodes::removed_text(&removed), expected);
+    let expected =
+        "removed node 3, leaving 12 partition(s) under-replicated (4 below min.insync.replicas, 1 without a leader)\n";
+    assert_eq!(nodes::format_removed(&removed), expected);
 }
 
 #[test]
-fn topics_as_text() {
+fn formats_topics() {
     let expected = "\
 topic               orders
 id                  BwcHBwcHBwcHBwcHBwcHBw
@@ -242,82 +242,91 @@ PARTITION  LEADER  EPOCH  REPLICAS  ISR    ELR  OFFLINE
 0          1       5      1,2,3     1,2,3  -    -
 1          none    5      1,2,3     -      2    3
 ";
-    assert_eq!(topics::text(&orders()), expected);
+    assert_eq!(topics::format_topic(&orders()), expected);
     let expected = "\
-TOPIC   PARTITIONS  REPLICATION  UNDER-REPLICATED  UNDER-MIN-ISR  OFFLINE
-orders  2           3            1                 1              1
+TOPIC   PARTITIONS  REPLICAS  UNDER-REPLICATED  UNDER-MIN-ISR  OFFLINE
+orders  2           3         1                 1              1
 ";
-    assert_eq!(topics::list_text(&[orders().summary.expect("it has one")]), expected);
+    assert_eq!(topics::format_list(&[orders().summary.expect("the fixture has a summary")]), expected);
 }
 
 #[test]
-fn events_as_text() {
-    let line = |what| events::text(&proto::Event { number: 1, seen_ms: 951_782_400_000, applied: 9, what: Some(what) });
-    let story = [
-        What::NodeChanged(proto::NodeChanged {
+fn formats_events() {
+    let line = |kind| {
+        events::format_event(&proto::Event {
+            sequence: 1,
+            timestamp_ms: 951_782_400_000,
+            applied_index: 9,
+            kind: Some(kind),
+        })
+    };
+    let kinds = [
+        Kind::NodeChanged(proto::NodeChanged {
             node_id: 3,
             before: proto::NodeState::Active.into(),
-            now: proto::NodeState::Fenced.into(),
+            after: proto::NodeState::Fenced.into(),
             broker_epoch: 30,
             draining: false,
             full_log_dirs: vec!["/data".into()],
         }),
-        What::LeaderChanged(proto::LeaderChanged {
+        Kind::LeaderChanged(proto::LeaderChanged {
             topic: "orders".into(),
             partition: 2,
             before: Some(3),
-            now: None,
+            after: None,
             leader_epoch: 5,
         }),
-        What::IsrChanged(proto::IsrChanged {
+        Kind::IsrChanged(proto::IsrChanged {
             topic: "orders".into(),
             partition: 2,
             before: vec![1, 3],
-            now: vec![1],
+            after: vec![1],
             elr: vec![],
             partition_epoch: 9,
         }),
-        What::ControllerChanged(proto::ControllerChanged { before: None, now: 2, epoch: 60 }),
-        What::NodeChanged(proto::NodeChanged {
+        Kind::ControllerChanged(proto::ControllerChanged { before: None, after: 2, epoch: 60 }),
+        Kind::NodeChanged(proto::NodeChanged {
             node_id: 3,
             before: proto::NodeState::ShuttingDown.into(),
-            now: proto::NodeState::Unspecified.into(),
+            after: proto::NodeState::Unspecified.into(),
             broker_epoch: 30,
             draining: true,
             full_log_dirs: vec![],
         }),
-        What::TopicChanged(proto::TopicChanged {
+        Kind::TopicChanged(proto::TopicChanged {
             topic: "orders".into(),
             topic_id: "BwcHBwcHBwcHBwcHBwcHBw".into(),
             change: proto::Change::Deleted.into(),
             partitions: 3,
         }),
     ];
-    let told: Vec<String> = story.into_iter().map(line).collect();
+    let lines: Vec<String> = kinds.into_iter().map(line).collect();
     let expected = [
         "2000-02-29T00:00:00.000Z  node 3: active -> fenced, /data is full, epoch 30",
         "2000-02-29T00:00:00.000Z  partition orders-2: leader 3 -> none, epoch 5",
         "2000-02-29T00:00:00.000Z  partition orders-2: ISR [1,3] -> [1], ELR []",
         "2000-02-29T00:00:00.000Z  controller: none -> 2, epoch 60",
-        "2000-02-29T00:00:00.000Z  node 3: shutting_down -> absent, draining, epoch 30",
+        "2000-02-29T00:00:00.000Z  node 3: shutting_down -> unregistered, draining, epoch 30",
         "2000-02-29T00:00:00.000Z  topic orders: deleted, partitions 3, id BwcHBwcHBwcHBwcHBwcHBw",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(lines, expected);
 }
 
 #[test]
-fn json_has_the_names_of_the_proto_file_and_words_for_enums() {
-    let json = |value: serde_json::Result<serde_json::Value>| value.expect("messages are plain trees");
+fn json_uses_proto_field_names_and_enum_strings() {
+    let json = |value: serde_json::Result<serde_json::Value>| value.expect("the message should serialize to JSON");
     let node = json(serde_json::to_value(node(1)));
     assert_eq!((&node["node_id"], &node["state"], &node["rack"]), (&1.into(), &"active".into(), &().into()));
-    let what = What::LeaderChanged(proto::LeaderChanged { topic: "orders".into(), now: Some(1), ..Default::default() });
-    let event = json(serde_json::to_value(proto::Event { number: 4, seen_ms: 5, applied: 6, what: Some(what) }));
+    let kind =
+        Kind::LeaderChanged(proto::LeaderChanged { topic: "orders".into(), after: Some(1), ..Default::default() });
+    let event =
+        json(serde_json::to_value(proto::Event { sequence: 4, timestamp_ms: 5, applied_index: 6, kind: Some(kind) }));
     let expected = serde_json::json!({
-        "number": 4, "seen_ms": 5, "applied": 6,
-        "leader_changed": {"topic": "orders", "partition": 0, "before": null, "now": 1, "leader_epoch": 0},
+        "sequence": 4, "timestamp_ms": 5, "applied_index": 6,
+        "leader_changed": {"topic": "orders", "partition": 0, "before": null, "after": 1, "leader_epoch": 0},
     });
     assert_eq!(event, expected);
     let topic = json(serde_json::to_value(orders()));
     assert_eq!(topic["configs"], serde_json::json!({"retention.ms": "1000"}));
-    assert_eq!(nodes::node_table(&[]).lines().count(), 1, "no nodes are only headings");
+    assert_eq!(nodes::format_nodes(&[]).lines().count(), 1, "an empty node table should have only a header");
 }

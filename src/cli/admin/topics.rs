@@ -4,9 +4,9 @@ use clap::{Args, Subcommand};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::target::{Failure, Node};
-use super::{listed, or_none, shown};
-use crate::base::limits::PEER_MESSAGE_BYTES_MAX;
+use super::target::{AdminClient, CliError};
+use super::{id_or_none, join_ids, render};
+use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::Output;
 use crate::cli::table::Table;
 use crate::rpc::admin::topics_client::TopicsClient;
@@ -17,33 +17,33 @@ use crate::rpc::admin::{
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum TopicCommand {
-    /// Creates a topic
-    Create(Create),
-    /// All topics
+    /// Create a topic
+    Create(CreateArgs),
+    /// List topics
     #[command(
         visible_alias = "ls",
         after_help = "Examples:
   dohle topic list
-  dohle topic list --internal                   with those of the cluster itself
-  dohle topic list -o json | jq -r '.[].name'"
+  dohle topic list --internal                  # Include internal topics
+  dohle topic list -o json | jq -r '.[].name'  # Print only the names"
     )]
     List {
-        /// The cluster's own topics too
+        /// Include internal topics such as `__consumer_offsets`
         #[arg(long)]
         internal: bool,
     },
-    /// One topic: its partitions, who leads them, who is in sync
-    #[command(
-        after_help = "Epochs count leaders. ISR: replicas that have everything that is committed. ELR: replicas \
-that are not in sync\nbut lack nothing that is committed, so that they may lead too. OFFLINE: replicas whose nodes \
-cannot use them, because\na disk failed or a log is damaged; `dohle cluster status` on such a node says why.
+    /// Show a topic's configuration and the leader, replicas and ISR of each partition
+    #[command(after_help = "Columns:
+  EPOCH    The leader epoch, incremented on every leader change
+  ISR      In-sync replicas, which have all committed records
+  ELR      Eligible leader replicas, which are out of sync but have all committed records and can become leader
+  OFFLINE  Replicas on a failed disk or with a corrupt log; run `dohle cluster status` on that node for the reason
 
 Examples:
   dohle topic describe orders
-  dohle topic describe orders -o json | jq '.partitions[] | {partition, leader, isr}'"
-    )]
+  dohle topic describe orders -o json | jq '.partitions[] | {partition, leader, isr}'")]
     Describe { topic: String },
-    /// Deletes a topic and its records, for good
+    /// Permanently delete a topic and its records
     #[command(after_help = "Examples:\n  dohle topic delete orders")]
     Delete { topic: String },
 }
@@ -53,96 +53,95 @@ Examples:
   dohle topic create orders
   dohle topic create orders --partitions 6 --replication-factor 3
   dohle topic create orders --config retention.ms=86400000 --config cleanup.policy=compact
-  dohle topic create orders --if-not-exists     for scripts: nothing is wrong if it is there")]
-pub(in crate::cli) struct Create {
+  dohle topic create orders --if-not-exists  # Succeed even if the topic already exists")]
+pub(in crate::cli) struct CreateArgs {
     pub(super) topic: String,
-    /// How many partitions [default: the cluster's num.partitions]
+    /// Number of partitions [default: the cluster's num.partitions]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(super) partitions: Option<i32>,
-    /// How many replicas each partition has [default: the cluster's default.replication.factor]
+    /// Number of replicas per partition [default: the cluster's default.replication.factor]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(super) replication_factor: Option<i32>,
-    /// Sets a configuration of the topic; may be given again
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = pair)]
+    /// Set a topic configuration property (repeatable)
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(super) config: Vec<(String, String)>,
-    /// Is content with a topic of this name that is there already, whatever it is like
+    /// Succeed if the topic already exists, even with different settings
     #[arg(long)]
     pub(super) if_not_exists: bool,
 }
 
-pub(super) fn pair(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse_key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.to_owned())),
-        _ => Err("expected KEY=VALUE, as in retention.ms=86400000".to_owned()),
+        _ => Err("expected KEY=VALUE, such as retention.ms=86400000".to_owned()),
     }
 }
 
-pub(super) async fn run(command: TopicCommand, node: &Node, output: Output) -> Result<String, Failure> {
-    let mut client = client(node);
+pub(super) async fn run(command: TopicCommand, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    let mut client = new_client(admin);
     match command {
-        TopicCommand::Create(wanted) => create(wanted, node, output).await,
+        TopicCommand::Create(args) => create(args, admin, output).await,
         TopicCommand::List { internal } => {
             let request = ListTopicsRequest { include_internal: internal };
-            let topics = node.list(client.list(request)).await?;
-            Ok(shown(&topics, output, |topics| list_text(topics)))
+            let topics = admin.call_stream(client.list(request)).await?;
+            Ok(render(&topics, output, |topics| format_list(topics)))
         }
         TopicCommand::Describe { topic } => {
-            let topic = node.answer(client.describe(DescribeTopicRequest { name: topic })).await?;
-            Ok(shown(&topic, output, text))
+            let topic = admin.call(client.describe(DescribeTopicRequest { name: topic })).await?;
+            Ok(render(&topic, output, format_topic))
         }
         TopicCommand::Delete { topic } => {
-            let gone = node.answer(client.delete(DeleteTopicRequest { name: topic })).await?;
-            let say = |gone: &DeletedTopic| format!("deleted {}, id {}\n", gone.name, gone.topic_id);
-            Ok(shown(&gone, output, say))
+            let deleted = admin.call(client.delete(DeleteTopicRequest { name: topic })).await?;
+            let format = |deleted: &DeletedTopic| format!("deleted topic {} (id {})\n", deleted.name, deleted.topic_id);
+            Ok(render(&deleted, output, format))
         }
     }
 }
 
-/// A topic of many partitions is one long message.
-fn client(node: &Node) -> TopicsClient<Channel> {
-    TopicsClient::new(node.channel()).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+/// Returns a client with a raised message size limit, since a topic with many partitions is sent as one message.
+fn new_client(admin: &AdminClient) -> TopicsClient<Channel> {
+    TopicsClient::new(admin.channel()).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-async fn create(wanted: Create, node: &Node, output: Output) -> Result<String, Failure> {
-    let mut client = client(node);
+async fn create(args: CreateArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    let mut client = new_client(admin);
     let request = CreateTopicRequest {
-        name: wanted.topic.clone(),
-        partitions: wanted.partitions,
-        replication_factor: wanted.replication_factor,
-        configs: wanted.config.into_iter().collect(),
+        name: args.topic.clone(),
+        partitions: args.partitions,
+        replication_factor: args.replication_factor,
+        configs: args.config.into_iter().collect(),
         validate_only: false,
     };
-    let created = node.answer(async {
+    let created = admin.call(async {
         match client.create(request).await {
-            Err(status) if wanted.if_not_exists && status.code() == Code::AlreadyExists => Ok(None.into()),
-            answer => answer.map(|created| created.map(Some)),
+            Err(status) if args.if_not_exists && status.code() == Code::AlreadyExists => Ok(None.into()),
+            result => result.map(|created| created.map(Some)),
         }
     });
     if let Some(created) = created.await? {
-        return Ok(shown(&created, output, |topic| format!("created {}", shape(topic))));
+        return Ok(render(&created, output, |topic| format!("created topic {}", format_created(topic))));
     }
-    let there = node.answer(client.describe(DescribeTopicRequest { name: wanted.topic })).await?;
-    let summary = there.summary.unwrap_or_default();
-    let there = CreatedTopic {
+    let existing = admin.call(client.describe(DescribeTopicRequest { name: args.topic })).await?;
+    let summary = existing.summary.unwrap_or_default();
+    let existing = CreatedTopic {
         name: summary.name,
         topic_id: summary.topic_id,
-        partitions: there.partitions.len() as u32,
+        partitions: existing.partitions.len() as u32,
         replication_factor: summary.replication_factor,
     };
-    Ok(shown(&there, output, |topic| format!("there is {}", shape(topic))))
+    Ok(render(&existing, output, |topic| format!("found existing topic {}", format_created(topic))))
 }
 
-pub(super) fn shape(topic: &CreatedTopic) -> String {
+pub(super) fn format_created(topic: &CreatedTopic) -> String {
     let CreatedTopic { name, topic_id, partitions, replication_factor } = topic;
-    format!("{name}: partitions {partitions}, replication factor {replication_factor}, id {topic_id}\n")
+    format!("{name} (partitions {partitions}, replication factor {replication_factor}, id {topic_id})\n")
 }
 
-pub(super) fn list_text(topics: &[TopicSummary]) -> String {
-    let mut table =
-        Table::headed(["TOPIC", "PARTITIONS", "REPLICATION", "UNDER-REPLICATED", "UNDER-MIN-ISR", "OFFLINE"]);
+pub(super) fn format_list(topics: &[TopicSummary]) -> String {
+    let mut table = Table::new(["TOPIC", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "UNDER-MIN-ISR", "OFFLINE"]);
     for topic in topics {
         let counts = topic.partitions.unwrap_or_default();
-        table.row([
+        table.push([
             topic.name.clone(),
             counts.total.to_string(),
             topic.replication_factor.to_string(),
@@ -151,36 +150,36 @@ pub(super) fn list_text(topics: &[TopicSummary]) -> String {
             counts.offline.to_string(),
         ]);
     }
-    table.text()
+    table.render()
 }
 
-/// The replicas, and which of them come and go: `2,3,4,1 +4 -1`.
-fn replicas(partition: &Partition) -> String {
+/// Formats the replica list, marking the replicas that a reassignment adds or removes: `2,3,4,1 +4 -1`.
+fn format_replicas(partition: &Partition) -> String {
     let marked = |nodes: &[i32], mark| nodes.iter().map(|node| format!(" {mark}{node}")).collect::<String>();
-    listed(&partition.replicas) + &marked(&partition.adding, '+') + &marked(&partition.removing, '-')
+    join_ids(&partition.replicas) + &marked(&partition.adding, '+') + &marked(&partition.removing, '-')
 }
 
-pub(super) fn text(topic: &Topic) -> String {
+pub(super) fn format_topic(topic: &Topic) -> String {
     let summary = topic.summary.clone().unwrap_or_default();
-    let mut facts = Table::default();
-    facts.row(["topic".into(), summary.name]);
-    facts.row(["id".into(), summary.topic_id]);
-    facts.row(["partitions".into(), topic.partitions.len().to_string()]);
-    facts.row(["replication factor".into(), summary.replication_factor.to_string()]);
+    let mut info = Table::default();
+    info.push(["topic".into(), summary.name]);
+    info.push(["id".into(), summary.topic_id]);
+    info.push(["partitions".into(), topic.partitions.len().to_string()]);
+    info.push(["replication factor".into(), summary.replication_factor.to_string()]);
     for (key, value) in &topic.configs {
-        facts.row(["config".into(), format!("{key}={value}")]);
+        info.push(["config".into(), format!("{key}={value}")]);
     }
-    let mut partitions = Table::headed(["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR", "OFFLINE"]);
+    let mut partitions = Table::new(["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR", "OFFLINE"]);
     for partition in &topic.partitions {
-        partitions.row([
+        partitions.push([
             partition.partition.to_string(),
-            or_none(partition.leader),
+            id_or_none(partition.leader),
             partition.leader_epoch.to_string(),
-            replicas(partition),
-            listed(&partition.isr),
-            listed(&partition.elr),
-            listed(&partition.offline),
+            format_replicas(partition),
+            join_ids(&partition.isr),
+            join_ids(&partition.elr),
+            join_ids(&partition.offline),
         ]);
     }
-    format!("{}\n{}", facts.text(), partitions.text())
+    format!("{}\n{}", info.render(), partitions.render())
 }

@@ -1,234 +1,233 @@
-//! `dohle transaction list|describe|abort`, asked of the brokers that coordinate transactions, as clients do.
+//! `dohle transaction list|describe|abort`. These commands query transaction coordinators over the Kafka protocol.
 
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::calendar::utc;
-use super::kafka::{PATIENCE, absent, cluster};
-use super::shown;
-use super::target::{Failure, Node};
+use super::calendar::format_utc;
+use super::kafka::{RETRY_TIMEOUT, connect, not_found};
+use super::render;
+use super::target::{AdminClient, CliError};
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::cli::Output;
 use crate::cli::table::Table;
-use crate::client::{ClientError, Cluster, Coordinator, OpenFrom, TransactionView};
+use crate::client::{ClientError, Cluster, Coordinator, TransactionView, TxnStartOffsets};
 use crate::wire::Text;
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum TransactionCommand {
-    /// All transactional ids: whose they are, and since when their transaction is open
+    /// List transactional ids with their producer, state and open duration
     #[command(
         visible_alias = "ls",
-        after_help = "STATE: Ongoing while the producer writes; PrepareCommit and PrepareAbort while the outcome is \
-brought to the partitions.
+        after_help = "\
+STATE is Ongoing while the producer is writing, and PrepareCommit or PrepareAbort while the coordinator is writing
+transaction markers to the partitions.
 
 Examples:
   dohle transaction list
-  dohle transaction list -o json | jq -r '.[] | select(.open_ms > 60000).transactional_id'"
+  dohle transaction list -o json | jq -r '.[] | select(.duration_ms > 60000).transactional_id'"
     )]
     List,
-    /// One transaction: its producer, its partitions, and what it waits for
-    #[command(
-        after_help = "OPEN FROM: where the transaction begins in the partition; consumers that read only what is \
-committed stop there.
+    /// Show a transaction's producer and partitions, and what it is waiting for
+    #[command(after_help = "\
+START-OFFSET is the transaction's first offset in the partition. Consumers with isolation.level=read_committed
+cannot read past it until the transaction ends.
 
 Examples:
-  dohle transaction describe payments-1"
-    )]
+  dohle transaction describe payments-1")]
     Describe {
         #[arg(value_name = "TRANSACTIONAL_ID")]
         id: String,
     },
-    /// Aborts a transaction, and shuts its producer out
-    #[command(
-        after_help = "A producer that still uses the id gets an error, as if another one had taken its place. The \
-records of the\ntransaction are not read by consumers that read only what is committed.
+    /// Abort a transaction and fence its producer
+    #[command(after_help = "\
+A producer that still uses the transactional id is fenced, as if a new producer had replaced it. Consumers with
+isolation.level=read_committed skip the aborted records.
 
 Examples:
-  dohle transaction abort payments-1"
-    )]
+  dohle transaction abort payments-1")]
     Abort {
         #[arg(value_name = "TRANSACTIONAL_ID")]
         id: String,
     },
 }
 
-/// A transactional id in the list.
+/// One row of `dohle transaction list`.
 #[derive(Serialize)]
-struct Summary {
+struct TxnSummary {
     transactional_id: String,
     state: String,
     producer_id: i64,
     producer_epoch: i16,
-    /// For how long its transaction is open; nothing if there is none.
-    open_ms: Option<i64>,
+    /// How long the current transaction has been open, or `None` if there is no open transaction.
+    duration_ms: Option<i64>,
     partitions: usize,
 }
 
 #[derive(Serialize)]
-struct Transaction {
+struct TxnDetails {
     #[serde(flatten)]
-    summary: Summary,
-    started: Option<String>,
+    summary: TxnSummary,
+    start_time: Option<String>,
     timeout_ms: i32,
-    /// The broker that looks after it.
+    /// The address of the transaction's coordinator.
     coordinator: String,
-    /// What has to happen before it is over.
-    waits_for: String,
-    open_in: Vec<Partition>,
+    /// A description of what must happen before the transaction can complete.
+    waiting_for: String,
+    topic_partitions: Vec<TxnPartition>,
 }
 
-/// A partition that belongs to a transaction.
+/// A partition that is part of a transaction.
 #[derive(Serialize)]
-struct Partition {
+struct TxnPartition {
     topic: String,
     partition: i32,
-    /// Nothing if the transaction has not written there yet, or has ended there.
-    open_from: Option<i64>,
-    /// Why that is not known.
+    /// The transaction's first offset, or `None` if it has not written to this partition or has already ended in it.
+    start_offset: Option<i64>,
+    /// The error that prevented looking up the start offset, if any.
     problem: Option<String>,
 }
 
 pub(super) async fn run(
     command: TransactionCommand,
-    node: &Node,
+    admin: &AdminClient,
     world: &World,
     output: Output,
-) -> Result<String, Failure> {
-    let (cluster, now) = (cluster(node, world, "dohle-transaction").await?, world.clock.now());
+) -> Result<String, CliError> {
+    let (cluster, now) = (connect(admin, world, "dohle-transaction").await?, world.clock.now());
     match command {
         TransactionCommand::List => {
-            let mut all = cluster.ask_coordinators(PATIENCE, Coordinator::transactions).await?;
-            all.sort_by(|one, other| one.id.cmp(&other.id));
-            let all: Vec<_> = all.iter().map(|transaction| Summary::new(transaction, now)).collect();
-            Ok(shown(&all, output, |all| list_text(all)))
+            let mut all = cluster.with_all_coordinators(RETRY_TIMEOUT, Coordinator::transactions).await?;
+            all.sort_by(|a, b| a.id.cmp(&b.id));
+            let all: Vec<_> = all.iter().map(|transaction| TxnSummary::new(transaction, now)).collect();
+            Ok(render(&all, output, |all| format_list(all)))
         }
         TransactionCommand::Describe { id } => {
-            let transaction = existing(&cluster, &id).await?;
-            let open = cluster.open_from(transaction.producer, &transaction.partitions).await?;
-            Ok(shown(&Transaction::new(&transaction, &open, now), output, text))
+            let transaction = require_transaction(&cluster, &id).await?;
+            let open = cluster.txn_start_offsets(transaction.producer, &transaction.partitions).await?;
+            Ok(render(&TxnDetails::new(&transaction, &open, now), output, format_details))
         }
         TransactionCommand::Abort { id } => {
-            let before = existing(&cluster, &id).await?;
+            let before = require_transaction(&cluster, &id).await?;
             let fence = async |coordinator: &Coordinator| coordinator.fence(&before.id).await;
-            cluster.ask_transaction_coordinator(&before.id, PATIENCE, fence).await?;
-            Ok(shown(&Summary::new(&before, now), output, aborted_text))
+            cluster.with_txn_coordinator(&before.id, RETRY_TIMEOUT, fence).await?;
+            Ok(render(&TxnSummary::new(&before, now), output, format_aborted))
         }
     }
 }
 
-async fn existing(cluster: &Cluster, id: &str) -> Result<TransactionView, Failure> {
+async fn require_transaction(cluster: &Cluster, id: &str) -> Result<TransactionView, CliError> {
     let id = Text::from(id);
     let describe = async |coordinator: &Coordinator| coordinator.describe_transactions(vec![id.clone()]).await;
-    match cluster.ask_transaction_coordinator(&id, PATIENCE, describe).await?.pop() {
+    match cluster.with_txn_coordinator(&id, RETRY_TIMEOUT, describe).await?.pop() {
         Some(transaction) => Ok(transaction),
         None => {
-            let there = cluster.ask_coordinators(PATIENCE, Coordinator::transactional_ids).await?;
-            Err(absent("transactional id", &id, &there))
+            let known_ids = cluster.with_all_coordinators(RETRY_TIMEOUT, Coordinator::transactional_ids).await?;
+            Err(not_found("transactional id", &id, &known_ids))
         }
     }
 }
 
-impl Summary {
+impl TxnSummary {
     fn new(transaction: &TransactionView, now: WallMillis) -> Self {
         Self {
             transactional_id: transaction.id.to_string(),
             state: transaction.state.to_string(),
             producer_id: transaction.producer.0,
             producer_epoch: transaction.epoch,
-            open_ms: open_ms(transaction, now),
+            duration_ms: open_duration_ms(transaction, now),
             partitions: transaction.partitions.len(),
         }
     }
 }
 
-fn open_ms(transaction: &TransactionView, now: WallMillis) -> Option<i64> {
+fn open_duration_ms(transaction: &TransactionView, now: WallMillis) -> Option<i64> {
     let is_open = matches!(transaction.state.as_str(), "Ongoing" | "PrepareCommit" | "PrepareAbort");
     transaction.started.filter(|_| is_open).map(|started| now.0.saturating_sub(started).max(0))
 }
 
-impl Transaction {
-    fn new(transaction: &TransactionView, open: &OpenFrom, now: WallMillis) -> Self {
-        let partition = |at| {
-            let known = open.get(at).cloned().unwrap_or(Err(ClientError::Unanswered));
-            Partition {
-                topic: at.topic.to_string(),
-                partition: at.index.0,
-                open_from: known.as_ref().ok().and_then(|from| from.map(|offset| offset.0)),
-                problem: known.err().map(|error| error.to_string()),
+impl TxnDetails {
+    fn new(transaction: &TransactionView, open: &TxnStartOffsets, now: WallMillis) -> Self {
+        let partition = |key| {
+            let result = open.get(key).cloned().unwrap_or(Err(ClientError::NoResponse));
+            TxnPartition {
+                topic: key.topic.to_string(),
+                partition: key.index.0,
+                start_offset: result.as_ref().ok().and_then(|from| from.map(|offset| offset.0)),
+                problem: result.err().map(|error| error.to_string()),
             }
         };
-        let open_in: Vec<Partition> = transaction.partitions.iter().map(partition).collect();
+        let topic_partitions: Vec<TxnPartition> = transaction.partitions.iter().map(partition).collect();
         Self {
-            summary: Summary::new(transaction, now),
-            started: transaction.started.map(utc),
+            summary: TxnSummary::new(transaction, now),
+            start_time: transaction.started.map(format_utc),
             timeout_ms: transaction.timeout_ms,
             coordinator: transaction.coordinator.clone(),
-            waits_for: waits_for(transaction, &open_in, now),
-            open_in,
+            waiting_for: describe_wait(transaction, &topic_partitions, now),
+            topic_partitions,
         }
     }
 }
 
-fn waits_for(transaction: &TransactionView, partitions: &[Partition], now: WallMillis) -> String {
-    let left_ms = i64::from(transaction.timeout_ms) - open_ms(transaction, now).unwrap_or(0);
+fn describe_wait(transaction: &TransactionView, partitions: &[TxnPartition], now: WallMillis) -> String {
+    let left_ms = i64::from(transaction.timeout_ms) - open_duration_ms(transaction, now).unwrap_or(0);
     match transaction.state.as_str() {
-        "Ongoing" => format!("its producer, which has {} s left to end it", left_ms.max(0) / 1_000),
+        "Ongoing" => format!("the producer to commit or abort (times out in {}s)", left_ms.max(0) / 1_000),
         "PrepareCommit" | "PrepareAbort" => {
-            let open = partitions.iter().filter(|it| it.open_from.is_some() || it.problem.is_some());
-            let open: Vec<_> = open.map(|it| format!("{}-{}", it.topic, it.partition)).collect();
-            format!("the leaders of its partitions to write how it has ended: {}", open.join(", "))
+            let open = partitions.iter().filter(|p| p.start_offset.is_some() || p.problem.is_some());
+            let open: Vec<_> = open.map(|p| format!("{}-{}", p.topic, p.partition)).collect();
+            format!("partition leaders to write transaction markers: {}", open.join(", "))
         }
         _ => "nothing".to_owned(),
     }
 }
 
-fn list_text(all: &[Summary]) -> String {
-    let mut table = Table::headed(["TRANSACTIONAL ID", "STATE", "PRODUCER", "EPOCH", "OPEN FOR", "PARTITIONS"]);
-    for Summary { transactional_id, state, producer_id, producer_epoch, open_ms, partitions } in all {
+fn format_list(all: &[TxnSummary]) -> String {
+    let mut table = Table::new(["TRANSACTIONAL-ID", "STATE", "PRODUCER-ID", "EPOCH", "DURATION", "PARTITIONS"]);
+    for TxnSummary { transactional_id, state, producer_id, producer_epoch, duration_ms, partitions } in all {
         let [producer, epoch] = [producer_id.to_string(), producer_epoch.to_string()];
-        table.row([
+        table.push([
             transactional_id.clone(),
             state.clone(),
             producer,
             epoch,
-            seconds(*open_ms),
+            format_seconds(*duration_ms),
             partitions.to_string(),
         ]);
     }
-    table.text()
+    table.render()
 }
 
-fn seconds(ms: Option<i64>) -> String {
-    ms.map(|ms| format!("{} s", ms / 1_000)).unwrap_or_default()
+fn format_seconds(ms: Option<i64>) -> String {
+    ms.map(|ms| format!("{}s", ms / 1_000)).unwrap_or_default()
 }
 
-fn text(transaction: &Transaction) -> String {
-    let Transaction { summary, started, timeout_ms, coordinator, waits_for, open_in } = transaction;
-    let mut facts = Table::default();
-    facts.row(["transactional id".into(), summary.transactional_id.clone()]);
-    facts.row(["state".into(), summary.state.clone()]);
-    facts.row(["producer".into(), format!("{}, epoch {}", summary.producer_id, summary.producer_epoch)]);
-    facts.row(["coordinator".into(), coordinator.clone()]);
-    facts.row(["began".into(), started.clone().unwrap_or_default()]);
-    facts.row(["timeout".into(), seconds(Some((*timeout_ms).into()))]);
-    facts.row(["waits for".into(), waits_for.clone()]);
-    if open_in.is_empty() {
-        return facts.text();
+fn format_details(transaction: &TxnDetails) -> String {
+    let TxnDetails { summary, start_time, timeout_ms, coordinator, waiting_for, topic_partitions } = transaction;
+    let mut info = Table::default();
+    info.push(["transactional id".into(), summary.transactional_id.clone()]);
+    info.push(["state".into(), summary.state.clone()]);
+    info.push(["producer".into(), format!("{}, epoch {}", summary.producer_id, summary.producer_epoch)]);
+    info.push(["coordinator".into(), coordinator.clone()]);
+    info.push(["start time".into(), start_time.clone().unwrap_or_default()]);
+    info.push(["timeout".into(), format_seconds(Some((*timeout_ms).into()))]);
+    info.push(["waiting for".into(), waiting_for.clone()]);
+    if topic_partitions.is_empty() {
+        return info.render();
     }
-    let mut table = Table::headed(["TOPIC", "PARTITION", "OPEN FROM", "PROBLEM"]);
-    for Partition { topic, partition, open_from, problem } in open_in {
-        let open_from = open_from.map(|offset| offset.to_string()).unwrap_or_default();
-        table.row([topic.clone(), partition.to_string(), open_from, problem.clone().unwrap_or_default()]);
+    let mut table = Table::new(["TOPIC", "PARTITION", "START-OFFSET", "PROBLEM"]);
+    for TxnPartition { topic, partition, start_offset, problem } in topic_partitions {
+        let start_offset = start_offset.map(|offset| offset.to_string()).unwrap_or_default();
+        table.push([topic.clone(), partition.to_string(), start_offset, problem.clone().unwrap_or_default()]);
     }
-    format!("{}\n{}", facts.text(), table.text())
+    format!("{}\n{}", info.render(), table.render())
 }
 
-fn aborted_text(before: &Summary) -> String {
-    let Summary { transactional_id, producer_id, open_ms, .. } = before;
-    match open_ms {
-        Some(_) => format!("aborted the transaction of {transactional_id}; producer {producer_id} is shut out\n"),
-        None => format!("{transactional_id} had no open transaction; producer {producer_id} is shut out\n"),
+fn format_aborted(before: &TxnSummary) -> String {
+    let TxnSummary { transactional_id, producer_id, duration_ms, .. } = before;
+    match duration_ms {
+        Some(_) => format!("aborted the transaction of {transactional_id} and fenced producer {producer_id}\n"),
+        None => format!("{transactional_id} had no open transaction; fenced producer {producer_id}\n"),
     }
 }
 
@@ -257,45 +256,46 @@ mod tests {
     }
 
     #[test]
-    fn transactions_as_a_list() {
+    fn formats_transaction_list() {
         let all = [payments("Ongoing"), payments("CompleteCommit")];
         let expected = "\
-TRANSACTIONAL ID  STATE           PRODUCER  EPOCH  OPEN FOR  PARTITIONS
-payments-1        Ongoing         4000      3      12 s      2
-payments-1        CompleteCommit  4000      3      -         2
+TRANSACTIONAL-ID  STATE           PRODUCER-ID  EPOCH  DURATION  PARTITIONS
+payments-1        Ongoing         4000         3      12s       2
+payments-1        CompleteCommit  4000         3      -         2
 ";
-        assert_eq!(list_text(&all.map(|transaction| Summary::new(&transaction, NOW))), expected);
+        assert_eq!(format_list(&all.map(|transaction| TxnSummary::new(&transaction, NOW))), expected);
     }
 
     #[test]
-    fn transaction_that_hangs_says_what_it_waits_for() {
+    fn hanging_transaction_shows_the_blocking_partitions() {
         let transaction = payments("PrepareCommit");
         let no_leader = ClientError::NoLeader("orders-1".to_owned());
         let partitions = transaction.partitions.iter().cloned();
-        let open: OpenFrom = BTreeMap::from_iter(partitions.zip([Ok(None), Err(no_leader)]));
-        let shown = text(&Transaction::new(&transaction, &open, NOW));
+        let open: TxnStartOffsets = BTreeMap::from_iter(partitions.zip([Ok(None), Err(no_leader)]));
+        let details = format_details(&TxnDetails::new(&transaction, &open, NOW));
         let expected = "\
 transactional id  payments-1
 state             PrepareCommit
 producer          4000, epoch 3
 coordinator       node-2:9092
-began             1970-01-01T00:01:28.000Z
-timeout           60 s
-waits for         the leaders of its partitions to write how it has ended: orders-1
+start time        1970-01-01T00:01:28.000Z
+timeout           60s
+waiting for       partition leaders to write transaction markers: orders-1
 
-TOPIC   PARTITION  OPEN FROM  PROBLEM
-orders  0          -          -
-orders  1          -          the leader of orders-1 is not known
+TOPIC   PARTITION  START-OFFSET  PROBLEM
+orders  0          -             -
+orders  1          -             the leader of orders-1 is not known
 ";
-        assert_eq!(shown, expected);
+        assert_eq!(details, expected);
     }
 
     #[test]
-    fn open_transaction_says_where_it_begins() {
+    fn open_transaction_shows_its_start_offsets() {
         let transaction = payments("Ongoing");
-        let open: OpenFrom = transaction.partitions.iter().cloned().map(|at| (at, Ok(Some(Offset(7))))).collect();
-        let shown = Transaction::new(&transaction, &open, NOW);
-        assert_eq!(shown.waits_for, "its producer, which has 48 s left to end it");
-        assert_eq!(shown.open_in.iter().map(|it| it.open_from).collect::<Vec<_>>(), [Some(7), Some(7)]);
+        let open: TxnStartOffsets =
+            transaction.partitions.iter().cloned().map(|key| (key, Ok(Some(Offset(7))))).collect();
+        let details = TxnDetails::new(&transaction, &open, NOW);
+        assert_eq!(details.waiting_for, "the producer to commit or abort (times out in 48s)");
+        assert_eq!(details.topic_partitions.iter().map(|p| p.start_offset).collect::<Vec<_>>(), [Some(7), Some(7)]);
     }
 }

@@ -2,54 +2,55 @@
 
 use clap::Subcommand;
 
-use super::target::{Failure, Node};
-use super::{listed, shown};
+use super::target::{AdminClient, CliError};
+use super::{join_ids, render};
 use crate::cli::Output;
 use crate::cli::table::Table;
 use crate::rpc::admin::cluster_client::ClusterClient;
-use crate::rpc::admin::{DescribeUpgradeRequest, FinalizeUpgradeRequest, Upgrade};
+use crate::rpc::admin::{DescribeUpgradeRequest, FinalizeUpgradeRequest, UpgradeStatus};
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum UpgradeCommand {
-    /// Which feature level is in force, which each node understands, and what is to be done next
+    /// Show the cluster's feature level, the level each node supports, and the next upgrade step
     #[command(after_help = "Examples:
   dohle cluster upgrade status
   dohle cluster upgrade status -o json | jq .feature_level")]
     Status,
-    /// Puts the new release's feature level in force, once every node runs it; there is no way back after that
-    #[command(after_help = "It exits with 5 as long as a node is behind, also one that does not run.
+    /// Raise the feature level once all nodes run the new release; this cannot be undone
+    #[command(after_help = "\
+Exits with status 5 if any node, including a stopped one, does not support the new feature level yet.
 
 Examples:
   dohle cluster upgrade finalize")]
     Finalize,
 }
 
-pub(super) async fn run(command: UpgradeCommand, node: &Node, output: Output) -> Result<String, Failure> {
-    let mut client = ClusterClient::new(node.channel());
+pub(super) async fn run(command: UpgradeCommand, admin: &AdminClient, output: Output) -> Result<String, CliError> {
+    let mut client = ClusterClient::new(admin.channel());
     let upgrade = match command {
-        UpgradeCommand::Status => node.answer(client.describe_upgrade(DescribeUpgradeRequest {})).await?,
-        UpgradeCommand::Finalize => node.answer(client.finalize_upgrade(FinalizeUpgradeRequest {})).await?,
+        UpgradeCommand::Status => admin.call(client.describe_upgrade(DescribeUpgradeRequest {})).await?,
+        UpgradeCommand::Finalize => admin.call(client.finalize_upgrade(FinalizeUpgradeRequest {})).await?,
     };
-    Ok(shown(&upgrade, output, text))
+    Ok(render(&upgrade, output, format_upgrade))
 }
 
-fn text(upgrade: &Upgrade) -> String {
-    let mut table = Table::headed(["NODE", "VERSION", "UNDERSTANDS"]);
+fn format_upgrade(upgrade: &UpgradeStatus) -> String {
+    let mut table = Table::new(["NODE", "VERSION", "MAX-FEATURE-LEVEL"]);
     for node in &upgrade.nodes {
         let version = node.version.clone().unwrap_or_default();
-        table.row([node.node_id.to_string(), version, format!("level {}", node.feature_level_max)]);
+        table.push([node.node_id.to_string(), version, format!("{}", node.max_feature_level)]);
     }
-    format!("{}\nfeature level {} is in force; {}\n", table.text(), upgrade.feature_level, next_step(upgrade))
+    format!("{}\nthe cluster is at feature level {}; {}\n", table.render(), upgrade.feature_level, next_step(upgrade))
 }
 
-fn next_step(Upgrade { feature_level, nodes }: &Upgrade) -> String {
-    let highest = nodes.iter().map(|node| node.feature_level_max).fold(*feature_level, u32::max);
-    let behind: Vec<_> = nodes.iter().filter(|it| it.feature_level_max < highest).map(|it| it.node_id).collect();
+fn next_step(UpgradeStatus { feature_level, nodes }: &UpgradeStatus) -> String {
+    let highest = nodes.iter().map(|node| node.max_feature_level).fold(*feature_level, u32::max);
+    let outdated: Vec<_> = nodes.iter().filter(|n| n.max_feature_level < highest).map(|n| n.node_id).collect();
     if highest == *feature_level {
-        "no node understands a higher one".to_owned()
-    } else if behind.is_empty() {
-        format!("`dohle cluster upgrade finalize` makes it {highest}, for good")
+        "no node supports a higher level".to_owned()
+    } else if outdated.is_empty() {
+        format!("run `dohle cluster upgrade finalize` to raise it to {highest} (this cannot be undone)")
     } else {
-        format!("for level {highest}, start these nodes with the new release: {}", listed(&behind))
+        format!("to reach level {highest}, restart these nodes with the new release: {}", join_ids(&outdated))
     }
 }

@@ -1,11 +1,11 @@
-//! Commits the offsets of all partitions for a group, as a consumer does that has read on in each of them.
+//! The benchmark's offset commit workload. Each request commits a group's offsets for all partitions.
 //!
-//! The group has no members, so that nothing but the commits is measured. The request is made once and sent again and
-//! again: a server does not look at whether an offset is new.
+//! The group has no members, so only the commits are measured. The request is encoded once and sent repeatedly, because
+//! brokers do not check whether an offset has changed.
 
 use bytes::{Bytes, BytesMut};
 
-use super::driver::{Done, PATIENCE, Trouble, Work};
+use super::driver::{DriverError, ResponseStats, SETUP_TIMEOUT, Workload};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::client::{ClientError, Cluster, TopicPartition};
 use crate::wire::header::ResponseHeader;
@@ -14,19 +14,19 @@ use crate::wire::messages::offset_commit::{
 };
 use crate::wire::{ApiKey, Frame, Message, RequestHeader, Text, Writer};
 
-/// It names topics by name, and every Kafka of the last years speaks it.
+/// The OffsetCommit version to send. It identifies topics by name, and all recent Kafka releases support it.
 const VERSION: i16 = 8;
 
-/// Where the correlation id is in a frame: behind length, api key and version.
-const CORRELATION_AT: usize = 8;
+/// The byte position of the correlation id in a request frame, after the length, API key and version.
+const CORRELATION_ID_POS: usize = 8;
 
-/// The committer on one connection.
-pub(super) struct Committing {
+/// The offset commit workload of one connection.
+pub(super) struct CommitWorkload {
     frame: BytesMut,
     partitions: u64,
 }
 
-impl Committing {
+impl CommitWorkload {
     pub(super) fn new(group: &Text, topic: &Text, partitions: &[PartitionIndex]) -> Self {
         let partition = |partition: &PartitionIndex| OffsetCommitRequestPartition {
             partition_index: partition.0,
@@ -40,28 +40,29 @@ impl Committing {
         };
         let request = OffsetCommitRequest { group_id: group.clone(), topics: vec![topic], ..Default::default() };
         let mut writer = Writer::new();
-        let whole = Frame::request(&mut writer, &header(0), &request).expect("a request of our own can be written");
+        let encoded =
+            Frame::request(&mut writer, &header(0), &request).expect("failed to encode the OffsetCommit request");
         let mut frame = BytesMut::new();
-        whole.segments().for_each(|segment| frame.extend_from_slice(segment.bytes()));
+        encoded.segments().for_each(|segment| frame.extend_from_slice(segment.bytes()));
         Self { frame, partitions: partitions.len() as u64 }
     }
 }
 
-impl Work for Committing {
-    fn ask(&mut self, correlation_id: i32) -> &[u8] {
-        self.frame[CORRELATION_AT..][..4].copy_from_slice(&correlation_id.to_be_bytes());
+impl Workload for CommitWorkload {
+    fn next_request(&mut self, correlation_id: i32) -> &[u8] {
+        self.frame[CORRELATION_ID_POS..][..4].copy_from_slice(&correlation_id.to_be_bytes());
         &self.frame
     }
 
-    fn judge(&mut self, answer: Bytes) -> Result<Done, Trouble> {
-        let (_, answer) = ResponseHeader::decode(ApiKey::OffsetCommit, VERSION, answer)?;
-        let answer = OffsetCommitResponse::decode(VERSION, answer)?;
-        let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+    fn check_response(&mut self, response: Bytes) -> Result<ResponseStats, DriverError> {
+        let (_, response) = ResponseHeader::decode(ApiKey::OffsetCommit, VERSION, response)?;
+        let response = OffsetCommitResponse::decode(VERSION, response)?;
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         match partitions.find(|partition| partition.error_code.is_error()) {
-            None => Ok(Done { records: self.partitions, bytes: 0 }),
+            None => Ok(ResponseStats { records: self.partitions, bytes: 0 }),
             Some(failed) => {
                 let partition = PartitionIndex(failed.partition_index);
-                Err(Trouble::Refused { partition, code: failed.error_code })
+                Err(DriverError::Rejected { partition, code: failed.error_code })
             }
         }
     }
@@ -77,7 +78,7 @@ fn header(correlation_id: i32) -> RequestHeader {
     }
 }
 
-/// Commits once, so that the group and its coordinator are ready, and says where that is.
+/// Commits once so that the group and its coordinator are ready. Returns the coordinator's address.
 pub(super) async fn prepare(
     cluster: &Cluster,
     group: &Text,
@@ -85,7 +86,7 @@ pub(super) async fn prepare(
 ) -> Result<String, ClientError> {
     let first = [(partition.clone(), Offset(0))];
     cluster
-        .ask_coordinator(group, PATIENCE, async |coordinator| {
+        .with_coordinator(group, SETUP_TIMEOUT, async |coordinator| {
             coordinator.commit(group, first.iter().cloned().collect()).await?;
             Ok(coordinator.address().to_owned())
         })
@@ -98,7 +99,7 @@ mod tests {
     use crate::wire::ErrorCode;
     use crate::wire::messages::offset_commit::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
 
-    fn answered(error_code: ErrorCode) -> Result<Done, Trouble> {
+    fn check_with_code(error_code: ErrorCode) -> Result<ResponseStats, DriverError> {
         let partition = OffsetCommitResponsePartition { partition_index: 3, error_code, ..Default::default() };
         let topic = OffsetCommitResponseTopic { partitions: vec![partition], ..Default::default() };
         let response = OffsetCommitResponse { topics: vec![topic], ..Default::default() };
@@ -106,16 +107,17 @@ mod tests {
         let frame = Frame::response(&mut writer, &header(7), &response).unwrap();
         let bytes = frame.segments().map(|segment| segment.bytes().to_vec()).collect::<Vec<_>>().concat();
         let topic = Text::from_static("orders");
-        Committing::new(&Text::from_static("readers"), &topic, &[PartitionIndex(3)])
-            .judge(Bytes::from(bytes).slice(4..))
+        CommitWorkload::new(&Text::from_static("readers"), &topic, &[PartitionIndex(3)])
+            .check_response(Bytes::from(bytes).slice(4..))
     }
 
     #[test]
-    fn each_request_goes_out_whole_with_its_own_number() {
+    fn each_request_is_complete_and_has_its_own_correlation_id() {
         let partitions = [PartitionIndex(0), PartitionIndex(1)];
-        let mut work = Committing::new(&Text::from_static("readers"), &Text::from_static("orders"), &partitions);
+        let mut workload =
+            CommitWorkload::new(&Text::from_static("readers"), &Text::from_static("orders"), &partitions);
         for id in [5, 6] {
-            let frame = Bytes::copy_from_slice(work.ask(id)).slice(4..);
+            let frame = Bytes::copy_from_slice(workload.next_request(id)).slice(4..);
             let (header, body) = RequestHeader::decode(frame).unwrap();
             let request = OffsetCommitRequest::decode(header.version, body).unwrap();
             assert_eq!((header.correlation_id, request.topics[0].partitions.len()), (id, 2));
@@ -123,9 +125,9 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_offset_ends_the_run() {
-        assert_eq!(answered(ErrorCode::None).unwrap(), Done { records: 1, bytes: 0 });
-        let refused = answered(ErrorCode::NotCoordinator);
-        assert!(matches!(refused, Err(Trouble::Refused { partition: PartitionIndex(3), .. })), "{refused:?}");
+    fn rejected_commit_fails_the_benchmark() {
+        assert_eq!(check_with_code(ErrorCode::None).unwrap(), ResponseStats { records: 1, bytes: 0 });
+        let result = check_with_code(ErrorCode::NotCoordinator);
+        assert!(matches!(result, Err(DriverError::Rejected { partition: PartitionIndex(3), .. })), "{result:?}");
     }
 }

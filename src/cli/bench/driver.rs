@@ -1,4 +1,4 @@
-//! One connection of the benchmark: so many requests in flight, each answer timed, and judged by the `Work` that asked.
+//! Drives one benchmark connection: keeps a fixed number of requests in flight, and times and checks each response.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -18,137 +18,137 @@ use crate::telemetry::Latencies;
 use crate::wire::frame::{FrameError, next_frame};
 use crate::wire::{DecodeError, ErrorCode};
 
-/// Answers to fetches are asked for to be smaller than this.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The largest accepted response. Fetch requests ask for less than this.
+const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 const RECEIVE_BYTES: usize = 1024 * 1024;
 
-/// Asks and judges.
-pub(super) trait Work {
-    /// The next request: a whole frame.
-    fn ask(&mut self, correlation_id: i32) -> &[u8];
+/// A source of benchmark requests that also validates their responses.
+pub(super) trait Workload {
+    /// Returns the next request as a complete frame.
+    fn next_request(&mut self, correlation_id: i32) -> &[u8];
 
-    /// Judges the answer to the oldest request that has none: a whole frame without its length.
-    fn judge(&mut self, answer: Bytes) -> Result<Done, Trouble>;
+    /// Validates the response to the oldest in-flight request. `response` is a frame without its length prefix.
+    fn check_response(&mut self, response: Bytes) -> Result<ResponseStats, DriverError>;
 }
 
-/// What one answer says was done.
+/// The amount of data that one request produced, fetched or committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Done {
+pub(super) struct ResponseStats {
     pub(super) records: u64,
-    /// Of the batches, as they are stored.
+    /// The total size of the record batches, as stored in the log.
     pub(super) bytes: u64,
 }
 
-/// How fast, and when it counts.
+/// The pipelining depth and measurement window of a benchmark phase.
 #[derive(Clone, Copy)]
-pub(super) struct Pace {
+pub(super) struct PhaseConfig {
     pub(super) in_flight: usize,
-    /// Asks for answers without a pause, rather than to sleep until there is one.
-    pub(super) spins: bool,
-    pub(super) from: Instant,
-    pub(super) until: Instant,
+    /// Whether to busy-poll for responses instead of sleeping until one arrives.
+    pub(super) spin: bool,
+    pub(super) start: Instant,
+    pub(super) end: Instant,
 }
 
-/// What was done while it counted.
+/// The counts and latencies recorded during the measurement window.
 #[derive(Clone, Default)]
-pub(super) struct Tally {
+pub(super) struct PhaseStats {
     pub(super) requests: u64,
     pub(super) records: u64,
     pub(super) bytes: u64,
     pub(super) latencies: Latencies,
 }
 
-impl Tally {
+impl PhaseStats {
     pub(super) fn add(&mut self, other: &Self) {
         self.requests += other.requests;
         self.records += other.records;
         self.bytes += other.bytes;
-        self.latencies.add(&other.latencies);
+        self.latencies.merge(&other.latencies);
     }
 }
 
-/// What ends a run: every answer must be the right one.
+/// An error that aborts the benchmark. Any unexpected response is fatal.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Trouble {
-    #[error("the connection to {address} failed: {cause}")]
+pub(super) enum DriverError {
+    #[error("connection to {address} failed: {cause}")]
     Connection { address: String, cause: io::Error },
-    #[error("{0} closed the connection")]
+    #[error("broker {0} closed the connection")]
     Closed(String),
-    #[error("an answer is no frame: {0}")]
+    #[error("received an invalid response frame: {0}")]
     Frame(#[from] FrameError),
-    #[error("an answer cannot be read: {0}")]
-    Answer(#[from] DecodeError),
-    #[error("an answer came that nobody asked for")]
-    Uncalled,
-    #[error("answer {came:?} came instead of {due}")]
-    OutOfOrder { came: Option<i32>, due: i32 },
-    #[error("an answer leaves out partition {0}")]
-    Unanswered(PartitionIndex),
-    #[error("partition {partition} refuses: {}", .code.message())]
-    Refused { partition: PartitionIndex, code: ErrorCode },
-    #[error("partition {partition} put a batch at offset {came}, which belongs to {due}")]
-    Misplaced { partition: PartitionIndex, came: i64, due: i64 },
-    #[error("partition {partition} gives out a broken batch: {cause}")]
-    Broken { partition: PartitionIndex, cause: RecordError },
-    #[error("a connection's driver ended without a word")]
-    Vanished,
+    #[error("failed to decode a response: {0}")]
+    Decode(#[from] DecodeError),
+    #[error("received a response with no request in flight")]
+    UnexpectedResponse,
+    #[error("expected correlation id {expected}, but the response has {actual:?}")]
+    OutOfOrder { actual: Option<i32>, expected: i32 },
+    #[error("the response does not include partition {0}")]
+    MissingPartition(PartitionIndex),
+    #[error("request for partition {partition} was rejected: {}", .code.message())]
+    Rejected { partition: PartitionIndex, code: ErrorCode },
+    #[error("partition {partition} has a batch at offset {actual}, expected offset {expected}")]
+    WrongOffset { partition: PartitionIndex, actual: i64, expected: i64 },
+    #[error("partition {partition} returned a corrupt batch: {cause}")]
+    CorruptBatch { partition: PartitionIndex, cause: RecordError },
+    #[error("a connection task exited without a result")]
+    TaskExited,
 }
 
-/// Keeps the connection busy until time is up, and takes in what is still under way then.
+/// Sends requests on one connection until the phase ends, then waits for the outstanding responses.
 pub(super) async fn drive(
     network: Arc<dyn Network>,
     address: String,
-    mut work: impl Work,
-    pace: Pace,
-) -> Result<Tally, Trouble> {
-    let failed = |cause| Trouble::Connection { address: address.clone(), cause };
-    let mut line = Line {
+    mut workload: impl Workload,
+    config: PhaseConfig,
+) -> Result<PhaseStats, DriverError> {
+    let failed = |cause| DriverError::Connection { address: address.clone(), cause };
+    let mut pipeline = Pipeline {
         connection: network.connect(&address).await.map_err(failed)?,
         received: BytesMut::new(),
-        waiting: VecDeque::new(),
-        asked: 0,
+        pending: VecDeque::new(),
+        next_id: 0,
     };
-    let mut tally = Tally::default();
+    let mut stats = PhaseStats::default();
     loop {
-        while line.waiting.len() < pace.in_flight && Instant::now() < pace.until {
-            line.ask(&mut work).await.map_err(failed)?;
+        while pipeline.pending.len() < config.in_flight && Instant::now() < config.end {
+            pipeline.send(&mut workload).await.map_err(failed)?;
         }
-        if line.waiting.is_empty() {
-            return Ok(tally);
+        if pipeline.pending.is_empty() {
+            return Ok(stats);
         }
-        if !line.receive(pace.spins).await.map_err(failed)? {
-            return Err(Trouble::Closed(address));
+        if !pipeline.receive(config.spin).await.map_err(failed)? {
+            return Err(DriverError::Closed(address));
         }
-        while let Some(answer) = next_frame(&mut line.received, ANSWER_BYTES_MAX)? {
-            line.settle(answer, &mut work, pace, &mut tally)?;
+        while let Some(response) = next_frame(&mut pipeline.received, MAX_RESPONSE_BYTES)? {
+            pipeline.on_response(response, &mut workload, config, &mut stats)?;
         }
     }
 }
 
-/// A connection, and the requests on it.
-struct Line {
+/// A connection and its in-flight requests.
+struct Pipeline {
     connection: Connection,
     received: BytesMut,
-    /// The number of each request, and when it was sent.
-    waiting: VecDeque<(i32, Instant)>,
-    asked: i32,
+    /// The correlation id and send time of each in-flight request.
+    pending: VecDeque<(i32, Instant)>,
+    next_id: i32,
 }
 
-impl Line {
-    async fn ask(&mut self, work: &mut impl Work) -> io::Result<()> {
-        self.waiting.push_back((self.asked, Instant::now()));
-        self.connection.write_all(work.ask(self.asked)).await?;
-        self.asked = self.asked.wrapping_add(1);
+impl Pipeline {
+    async fn send(&mut self, workload: &mut impl Workload) -> io::Result<()> {
+        self.pending.push_back((self.next_id, Instant::now()));
+        self.connection.write_all(workload.next_request(self.next_id)).await?;
+        self.next_id = self.next_id.wrapping_add(1);
         Ok(())
     }
 
-    /// Whether there will be more.
-    async fn receive(&mut self, spins: bool) -> io::Result<bool> {
+    /// Reads more bytes from the connection. Returns false if the broker has closed it.
+    async fn receive(&mut self, spin: bool) -> io::Result<bool> {
         self.received.reserve(RECEIVE_BYTES);
         let mut reading = pin!(self.connection.read_buf(&mut self.received));
         let received = poll_fn(|cx| {
             let read = reading.as_mut().poll(cx);
-            if spins && read.is_pending() {
+            if spin && read.is_pending() {
                 cx.waker().wake_by_ref();
             }
             read
@@ -156,23 +156,29 @@ impl Line {
         Ok(received.await? > 0)
     }
 
-    fn settle(&mut self, answer: Bytes, work: &mut impl Work, pace: Pace, tally: &mut Tally) -> Result<(), Trouble> {
-        let came = answer.first_chunk().map(|id| i32::from_be_bytes(*id));
-        let (due, sent) = self.waiting.pop_front().ok_or(Trouble::Uncalled)?;
-        if came != Some(due) {
-            return Err(Trouble::OutOfOrder { came, due });
+    fn on_response(
+        &mut self,
+        response: Bytes,
+        workload: &mut impl Workload,
+        config: PhaseConfig,
+        stats: &mut PhaseStats,
+    ) -> Result<(), DriverError> {
+        let actual = response.first_chunk().map(|id| i32::from_be_bytes(*id));
+        let (expected, sent_at) = self.pending.pop_front().ok_or(DriverError::UnexpectedResponse)?;
+        if actual != Some(expected) {
+            return Err(DriverError::OutOfOrder { actual, expected });
         }
-        let done = work.judge(answer)?;
+        let done = workload.check_response(response)?;
         let now = Instant::now();
-        if now >= pace.from && now < pace.until {
-            tally.requests += 1;
-            tally.records += done.records;
-            tally.bytes += done.bytes;
-            tally.latencies.record(now - sent);
+        if now >= config.start && now < config.end {
+            stats.requests += 1;
+            stats.records += done.records;
+            stats.bytes += done.bytes;
+            stats.latencies.record(now - sent_at);
         }
         Ok(())
     }
 }
 
-/// How long the cluster may take for each step of the preparation.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for each setup and cleanup request, such as creating the topic.
+pub(super) const SETUP_TIMEOUT: Duration = Duration::from_secs(30);

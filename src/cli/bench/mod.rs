@@ -1,19 +1,19 @@
-//! `dohle bench`: what a cluster can do, and what it costs: raw requests as fast as answers come, then all of it read.
+//! `dohle bench`: measures a cluster's throughput, latency and CPU cost.
 //!
 //! ```text
-//! driver      one connection: so many requests in flight, each answer timed and checked
-//! produce     requests made once and sent again and again, with sequence numbers where that is asked for
-//! consume     what was produced, fetched from its beginning, again and again
-//! commit      how far groups have come, noted again and again, if that is asked for
-//! report      all phases, for people and for programs
+//! driver      keeps requests in flight on one connection, and times and checks each response
+//! produce     sends pre-encoded Produce requests, optionally with sequence numbers
+//! consume     fetches the produced records repeatedly from offset 0
+//! commit      commits consumer group offsets repeatedly (optional)
+//! report      formats the results as a table or as JSON
 //! ```
 //!
-//! It drives any Kafka, so that two can be compared in one run. What a server spends is read from the accounts of its
-//! processes (`--pid`): where a machine is shared with the driver, wall time says little. What was written is in memory
-//! then; what the kernel spends to bring it to the disk is in no process's accounts, and told beside them.
+//! The benchmark works with any Kafka-compatible broker, so Dohle and Kafka can be compared directly. With `--pid` it
+//! also reports the brokers' CPU time, because wall-clock time is misleading when they share a machine with the
+//! benchmark. The kernel's page cache write-back is not charged to any process, so it is reported separately.
 //!
-//! Absent on purpose: keys (the server does not look at them), compression (what the server spends to check it depends
-//! on the codec and the data), members of consumer groups, an open loop (`dohle lab` has one).
+//! Record keys (which brokers ignore), compression (whose cost depends on the codec and the data) and consumer group
+//! membership are not covered. The load is closed-loop; `dohle lab` has an open-loop load.
 
 mod commit;
 mod consume;
@@ -30,103 +30,105 @@ use clap::Args;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use self::commit::Committing;
-use self::consume::Consuming;
-use self::driver::{PATIENCE, Pace, Tally, Trouble, Work, drive};
-use self::produce::Producing;
-use self::report::{Cost, Phase, Plan, Report};
+use self::commit::CommitWorkload;
+use self::consume::FetchWorkload;
+use self::driver::{DriverError, PhaseConfig, PhaseStats, SETUP_TIMEOUT, Workload, drive};
+use self::produce::ProduceWorkload;
+use self::report::{BenchPlan, BenchReport, PhaseResult, ResourceUsage};
 use super::console::{Console, Exit, Output, UNOPTIMISED_WARNING};
 use crate::base::World;
-use crate::base::executor::{MakeLocal, Reactor};
+use crate::base::executor::{LocalTaskFactory, Reactor};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::client::{ClientError, Cluster, OffsetSpec, TopicPartition, TopicSpec, TopicView};
 use crate::host;
 use crate::wire::Text;
 use crate::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 
-/// How long the cluster may take to be found.
-const SEARCH_PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for the first connection to the cluster.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
-#[command(after_help = "Examples:
-  dohle bench                                        one-record requests, 2 connections with 5 in flight, localhost:9092
-  dohle bench --records 16 --record-bytes 1000       requests of 16 KiB
-  dohle bench --connections 1 --in-flight 1 --spin   how long one request takes
-  dohle bench --commit-seconds 5                     what it takes to note how far consumer groups have come, too
-  dohle bench --pid $(pgrep -d, dohle) -o json       with what the server's processes spend, as JSON
+#[command(after_help = "\
+Examples:
+  dohle bench                                        Send one-record requests to localhost:9092
+  dohle bench --records 16 --record-bytes 1000       Send 16 KiB requests
+  dohle bench --connections 1 --in-flight 1 --spin   Measure the latency of a single request
+  dohle bench --commit-seconds 5                     Also measure offset commits
+  dohle bench --pid $(pgrep -d, dohle) -o json       Include broker CPU and memory, as JSON
 
-What is written goes to memory first. What the kernel spends to bring it to the disk, up to half a minute later, is in
-no process's accounts. With --pid it is told beside them: what all of this machine's kworker, jbd2 and kswapd threads
-spend while it is counted, whoever they work for.")]
+Writes go to the page cache first. The kernel flushes them up to 30 s later, and does not charge
+that CPU time to the broker. With --pid it is reported separately, as the CPU time of all kworker,
+jbd2 and kswapd threads during the measurement, including their work for other processes.")]
 pub(super) struct BenchArguments {
-    /// Where the cluster is: addresses of Kafka listeners
+    /// Kafka addresses of the brokers to connect to
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', default_value = "localhost:9092")]
     bootstrap: Vec<String>,
-    /// The server's processes on this machine, to count what they spend
+    /// Report the CPU and memory use of these local broker processes
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     pid: Vec<u32>,
-    /// Connections to each broker that leads a partition
+    /// Number of connections to each broker that leads a partition
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     connections: u16,
-    /// Requests that wait for an answer on each connection
+    /// Number of in-flight requests per connection
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     in_flight: u16,
-    /// Keeps awake while it waits for answers, so that what the machine takes to wake it is not counted as latency
+    /// Busy-poll for responses, to exclude the client's wake-up time from the latency
     #[arg(long)]
     spin: bool,
-    /// Records in a request
+    /// Number of records per produce request
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     records: u32,
-    /// Bytes in a record's value
+    /// Size of each record value in bytes
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     record_bytes: u32,
-    /// Partitions of the topic that is made for the run, and removed afterwards
+    /// Number of partitions in the temporary benchmark topic
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(i32).range(1..=10_000))]
     partitions: i32,
+    /// Replication factor of the temporary benchmark topic
     #[arg(long, default_value_t = 1)]
     replication_factor: i16,
-    /// Whose word is waited for: 1 for the leader's, all for that of every replica in sync
-    #[arg(long, default_value = "all", value_parser = acks)]
+    /// Acknowledgements to wait for: 1 (the leader) or all (every in-sync replica)
+    #[arg(long, default_value = "all", value_parser = parse_acks)]
     acks: i16,
-    /// Numbers the batches, as idempotent producers do
+    /// Send sequence numbers, as an idempotent producer does
     #[arg(long)]
     idempotent: bool,
-    /// The version of Produce that is spoken
+    /// Version of the Produce API to use
     #[arg(long, default_value_t = 13, value_parser = clap::value_parser!(i16).range(3..=13))]
     produce_version: i16,
-    /// How long before anything is counted
+    /// Warm-up time before the produce and commit phases
     #[arg(long, default_value_t = 2)]
     warm_up_seconds: u64,
-    /// How long producing is counted
+    /// Duration of the produce phase
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// How long consuming is counted; 0 leaves it out
+    /// Duration of the consume phase (0 to skip)
     #[arg(long, default_value_t = 5)]
     consume_seconds: u64,
-    /// How long commits of offsets are counted, each of one group for all partitions; 0 leaves them out
+    /// Duration of the offset commit phase, in which each request covers all partitions (0 to skip)
     #[arg(long, default_value_t = 0)]
     commit_seconds: u64,
-    /// How the report is written
+    /// Output format of the report
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
 
-fn acks(text: &str) -> Result<i16, String> {
+fn parse_acks(text: &str) -> Result<i16, String> {
     match text {
         "all" | "-1" => Ok(-1),
         "1" => Ok(1),
-        _ => Err("what is not acknowledged cannot be counted: it is 1 or all".to_owned()),
+        _ => Err("must be 1 or all, because the benchmark counts only acknowledged requests".to_owned()),
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 enum BenchError {
-    #[error("cannot {what}: {cause}")]
-    Outside { what: &'static str, cause: io::Error },
-    #[error("the cluster does not do what was asked of it: {0}")]
+    #[error("failed to {action}: {cause}")]
+    Io { action: &'static str, cause: io::Error },
+    #[error("a request to the cluster failed: {0}")]
     Client(#[from] ClientError),
     #[error("{0}")]
-    Trouble(#[from] Trouble),
+    Driver(#[from] DriverError),
 }
 
 pub(super) fn run(arguments: &BenchArguments, world: &World, console: &mut Console) -> Exit {
@@ -135,23 +137,23 @@ pub(super) fn run(arguments: &BenchArguments, world: &World, console: &mut Conso
             Output::Table => format!("warning: {UNOPTIMISED_WARNING}"),
             Output::Json => serde_json::json!({ "warning": UNOPTIMISED_WARNING }).to_string(),
         };
-        console.complain(&warning);
+        console.eprintln(&warning);
     }
     let bench = Bench { arguments, world };
-    let ended = match host::control_runtime() {
+    let result = match host::control_runtime() {
         Ok(runtime) => runtime.block_on(bench.run(console)),
-        Err(cause) => Err(BenchError::Outside { what: "start threads", cause }),
+        Err(cause) => Err(BenchError::Io { action: "start the async runtime", cause }),
     };
-    match ended {
+    match result {
         Ok(report) => {
-            console.answer(&match arguments.output {
-                Output::Table => report.text(),
-                Output::Json => report.json(),
+            console.print(&match arguments.output {
+                Output::Table => report.to_text(),
+                Output::Json => report.to_json(),
             });
-            Exit::Done
+            Exit::Success
         }
         Err(error) => {
-            console.fail("dohle bench", &error, arguments.output);
+            console.print_error(&error, arguments.output);
             match error {
                 BenchError::Client(error) if is_unreachable(&error) => Exit::CannotConnect,
                 _ => Exit::Failed,
@@ -173,34 +175,34 @@ struct Bench<'a> {
     world: &'a World,
 }
 
-/// What one connection is for: partitions of one leader, at its address.
-struct Share {
+/// The broker address and the partitions assigned to one connection.
+struct Assignment {
     address: String,
     partitions: Vec<PartitionIndex>,
 }
 
 impl Bench<'_> {
-    /// Makes a topic, measures, and removes the topic, also when measuring failed.
-    async fn run(&self, console: &mut Console) -> Result<Report, BenchError> {
+    /// Creates a topic and runs the benchmark. Deletes the topic even if the benchmark fails.
+    async fn run(&self, console: &mut Console) -> Result<BenchReport, BenchError> {
         let cluster = Cluster::new(self.world.into(), self.arguments.bootstrap.clone(), "dohle-bench");
         if let Err(error) = cluster.refresh(&[]).await {
-            console.complain(&format!("{error}; trying again for {} s", SEARCH_PATIENCE.as_secs()));
+            console.eprintln(&format!("{error}; trying again for {} s", CONNECT_TIMEOUT.as_secs()));
         }
-        cluster.brokers_up(1, SEARCH_PATIENCE).await?;
+        cluster.wait_for_brokers(1, CONNECT_TIMEOUT).await?;
         let topic = TopicSpec {
-            name: Text::from(format!("dohle-bench-{:08x}", self.world.entropy.number() as u32).as_str()),
+            name: Text::from(format!("dohle-bench-{:08x}", self.world.entropy.next_u64() as u32).as_str()),
             partitions: self.arguments.partitions,
             replication_factor: self.arguments.replication_factor,
             configs: BTreeMap::new(),
         };
-        let view = cluster.create_topic(&topic, PATIENCE).await?;
-        // Kafka tells of a leader before that one knows.
+        let view = cluster.create_topic(&topic, SETUP_TIMEOUT).await?;
+        // Kafka can advertise a leader before that broker is ready, so wait until every leader responds.
         let partitions = view.partitions.keys().map(|index| TopicPartition::new(&topic.name, *index));
-        cluster.offsets(&partitions.collect::<Vec<_>>(), OffsetSpec::Latest, PATIENCE).await?;
+        cluster.offsets(&partitions.collect::<Vec<_>>(), OffsetSpec::Latest, SETUP_TIMEOUT).await?;
         let measured = self.measure(&cluster, &topic.name, &view, console).await;
-        let removed = remove(&cluster, &topic.name).await;
+        let deleted = delete_topic(&cluster, &topic.name).await;
         let report = measured?;
-        removed?;
+        deleted?;
         Ok(report)
     }
 
@@ -210,56 +212,59 @@ impl Bench<'_> {
         topic: &Text,
         view: &TopicView,
         console: &mut Console,
-    ) -> Result<Report, BenchError> {
+    ) -> Result<BenchReport, BenchError> {
         let BenchArguments { warm_up_seconds, seconds, consume_seconds, commit_seconds, .. } = *self.arguments;
-        console.complain(&format!("producing to {topic} for {warm_up_seconds} + {seconds} s"));
-        let shares = self.shares(cluster, view);
-        let producing = self.producing(cluster, topic, view.id, &shares).await?;
-        let produced = self.phase(&shares, producing, self.arguments.in_flight, warm_up_seconds, seconds).await?;
+        console.eprintln(&format!("producing to topic {topic} for {seconds} s, after a {warm_up_seconds} s warm-up"));
+        let assignments = self.assign_partitions(cluster, view);
+        let producers = self.build_producers(cluster, topic, view.id, &assignments).await?;
+        let produced =
+            self.run_phase(&assignments, producers, self.arguments.in_flight, warm_up_seconds, seconds).await?;
         let consumed = if consume_seconds > 0 {
-            console.complain(&format!("consuming it for {consume_seconds} s"));
-            let consuming = shares.iter().map(|share| Consuming::new(topic, &share.partitions)).collect();
-            Some(self.phase(&shares, consuming, 1, 0, consume_seconds).await?)
+            console.eprintln(&format!("consuming for {consume_seconds} s"));
+            let workloads =
+                assignments.iter().map(|assignment| FetchWorkload::new(topic, &assignment.partitions)).collect();
+            Some(self.run_phase(&assignments, workloads, 1, 0, consume_seconds).await?)
         } else {
             None
         };
         let committed = if commit_seconds > 0 {
-            console.complain(&format!("committing offsets for {warm_up_seconds} + {commit_seconds} s"));
-            Some(self.commit(cluster, topic, view, warm_up_seconds, commit_seconds).await?)
+            console
+                .eprintln(&format!("committing offsets for {commit_seconds} s, after a {warm_up_seconds} s warm-up"));
+            Some(self.run_commit_phase(cluster, topic, view, warm_up_seconds, commit_seconds).await?)
         } else {
             None
         };
-        Ok(Report { plan: self.plan(), produced, consumed, committed })
+        Ok(BenchReport { plan: self.plan(), produced, consumed, committed })
     }
 
-    /// Each connection commits for a group of its own, which is gone afterwards.
-    async fn commit(
+    /// Runs the offset commit phase. Each connection uses its own group, which is deleted afterwards.
+    async fn run_commit_phase(
         &self,
         cluster: &Cluster,
         topic: &Text,
         view: &TopicView,
         warm_up: u64,
         seconds: u64,
-    ) -> Result<Phase, BenchError> {
+    ) -> Result<PhaseResult, BenchError> {
         let partitions: Vec<PartitionIndex> = view.partitions.keys().copied().collect();
-        let group = |nth: u16| Text::from(format!("{topic}-{nth}").as_str());
+        let group = |index: u16| Text::from(format!("{topic}-{index}").as_str());
         let groups: Vec<Text> = (0..self.arguments.connections).map(group).collect();
-        let (mut shares, mut works) = (Vec::new(), Vec::new());
+        let (mut assignments, mut workloads) = (Vec::new(), Vec::new());
         for group in &groups {
             let address = commit::prepare(cluster, group, &TopicPartition::new(topic, PartitionIndex(0))).await?;
-            shares.push(Share { address, partitions: partitions.clone() });
-            works.push(Committing::new(group, topic, &partitions));
+            assignments.push(Assignment { address, partitions: partitions.clone() });
+            workloads.push(CommitWorkload::new(group, topic, &partitions));
         }
-        let phase = self.phase(&shares, works, self.arguments.in_flight, warm_up, seconds).await;
+        let phase = self.run_phase(&assignments, workloads, self.arguments.in_flight, warm_up, seconds).await;
         for group in &groups {
-            cluster.ask_coordinator(group, PATIENCE, async |coordinator| coordinator.delete(group).await).await?;
+            cluster.with_coordinator(group, SETUP_TIMEOUT, async |coordinator| coordinator.delete(group).await).await?;
         }
         phase
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&self) -> BenchPlan {
         let arguments = self.arguments;
-        Plan {
+        BenchPlan {
             partitions: arguments.partitions,
             replication_factor: arguments.replication_factor,
             acks: arguments.acks,
@@ -272,36 +277,37 @@ impl Bench<'_> {
         }
     }
 
-    /// Deals each leader's partitions out to its connections.
-    fn shares(&self, cluster: &Cluster, view: &TopicView) -> Vec<Share> {
-        let mut led = BTreeMap::<NodeId, Vec<PartitionIndex>>::new();
+    /// Distributes each leader's partitions over the connections to that leader.
+    fn assign_partitions(&self, cluster: &Cluster, view: &TopicView) -> Vec<Assignment> {
+        let mut by_leader = BTreeMap::<NodeId, Vec<PartitionIndex>>::new();
         for (index, partition) in &view.partitions {
-            led.entry(partition.leader.unwrap_or(NodeId(-1))).or_default().push(*index);
+            by_leader.entry(partition.leader.unwrap_or(NodeId(-1))).or_default().push(*index);
         }
         let brokers = cluster.brokers();
-        let deal = |(leader, partitions): (NodeId, Vec<PartitionIndex>)| {
+        let distribute = |(leader, partitions): (NodeId, Vec<PartitionIndex>)| {
             let address = brokers.get(&leader).cloned().unwrap_or_default();
             let connections = usize::from(self.arguments.connections).min(partitions.len());
-            let share = move |nth| Share {
+            let assignment = move |index| Assignment {
                 address: address.clone(),
-                partitions: partitions.iter().copied().skip(nth).step_by(connections).collect(),
+                partitions: partitions.iter().copied().skip(index).step_by(connections).collect(),
             };
-            (0..connections).map(share)
+            (0..connections).map(assignment)
         };
-        led.into_iter().flat_map(deal).collect()
+        by_leader.into_iter().flat_map(distribute).collect()
     }
 
-    async fn producing(
+    async fn build_producers(
         &self,
         cluster: &Cluster,
         topic: &Text,
         id: TopicId,
-        shares: &[Share],
-    ) -> Result<Vec<Producing>, BenchError> {
-        let mut all = Vec::new();
-        for share in shares {
-            let producer = if self.arguments.idempotent { Some(produce::identity(cluster).await?) } else { None };
-            let shape = produce::Shape {
+        assignments: &[Assignment],
+    ) -> Result<Vec<ProduceWorkload>, BenchError> {
+        let mut workloads = Vec::new();
+        for assignment in assignments {
+            let producer =
+                if self.arguments.idempotent { Some(produce::init_producer_id(cluster).await?) } else { None };
+            let params = produce::ProduceParams {
                 topic: topic.clone(),
                 id,
                 producer,
@@ -311,91 +317,93 @@ impl Bench<'_> {
                 record_bytes: self.arguments.record_bytes as usize,
                 now: self.world.clock.now(),
             };
-            all.push(Producing::new(&shape, &share.partitions));
+            workloads.push(ProduceWorkload::new(&params, &assignment.partitions));
         }
-        Ok(all)
+        Ok(workloads)
     }
 
-    /// Lets every share be worked on at the same time, and counts between warm-up and end.
-    async fn phase<W: Work + Send + 'static>(
+    /// Runs all workloads concurrently, and measures from the end of the warm-up to the end of the phase.
+    async fn run_phase<W: Workload + Send + 'static>(
         &self,
-        shares: &[Share],
-        works: Vec<W>,
+        assignments: &[Assignment],
+        workloads: Vec<W>,
         in_flight: u16,
         warm_up: u64,
         seconds: u64,
-    ) -> Result<Phase, BenchError> {
-        let from = Instant::now() + Duration::from_secs(warm_up);
-        let (in_flight, spins) = (usize::from(in_flight), self.arguments.spin);
-        let pace = Pace { in_flight, spins, from, until: from + Duration::from_secs(seconds) };
-        let reactors: Vec<Arc<dyn Reactor>> =
-            (0..self.world.executor.cores().min(shares.len())).map(|_| self.world.executor.reactor("bench")).collect();
-        let mut ends = Vec::new();
-        for ((nth, share), work) in shares.iter().enumerate().zip(works) {
-            let (end, ended) = oneshot::channel();
-            let (network, address) = (self.world.network.clone(), share.address.clone());
-            let make: MakeLocal = Box::new(move || {
+    ) -> Result<PhaseResult, BenchError> {
+        let start = Instant::now() + Duration::from_secs(warm_up);
+        let (in_flight, spin) = (usize::from(in_flight), self.arguments.spin);
+        let config = PhaseConfig { in_flight, spin, start, end: start + Duration::from_secs(seconds) };
+        let reactors: Vec<Arc<dyn Reactor>> = (0..self.world.executor.cores().min(assignments.len()))
+            .map(|_| self.world.executor.reactor("bench"))
+            .collect();
+        let mut receivers = Vec::new();
+        for ((index, assignment), workload) in assignments.iter().enumerate().zip(workloads) {
+            let (sender, receiver) = oneshot::channel();
+            let (network, address) = (self.world.network.clone(), assignment.address.clone());
+            let make: LocalTaskFactory = Box::new(move || {
                 Box::pin(async move {
-                    let driven = drive(network, address, work, pace).await;
-                    let _ = end.send(driven); // the receiver is gone when the run is broken off
+                    let result = drive(network, address, workload, config).await;
+                    let _ = sender.send(result); // the receiver is dropped if the benchmark is aborted
                 })
             });
-            reactors[nth % reactors.len()].run(make).await;
-            ends.push(ended);
+            reactors[index % reactors.len()].run(make).await;
+            receivers.push(receiver);
         }
-        sleep_until(pace.from).await;
-        let before = self.spent()?;
-        sleep_until(pace.until).await;
-        let spent = self.spent()?.since(&before);
-        let mut tally = Tally::default();
-        for ended in ends {
-            tally.add(&ended.await.map_err(|_| Trouble::Vanished)??);
+        sleep_until(config.start).await;
+        let before = self.read_cpu_times()?;
+        sleep_until(config.end).await;
+        let used = self.read_cpu_times()?.since(&before);
+        let mut stats = PhaseStats::default();
+        for receiver in receivers {
+            stats.add(&receiver.await.map_err(|_| DriverError::TaskExited)??);
         }
-        let cost = if self.arguments.pid.is_empty() { None } else { Some(self.cost(&spent)?) };
-        Ok(Phase { tally, seconds, cost })
+        let usage = if self.arguments.pid.is_empty() { None } else { Some(self.read_usage(&used)?) };
+        Ok(PhaseResult { stats, seconds, usage })
     }
 
-    fn spent(&self) -> Result<Spent, BenchError> {
-        let failed = |cause| BenchError::Outside { what: "read what is spent", cause };
+    fn read_cpu_times(&self) -> Result<CpuTimes, BenchError> {
+        let failed = |cause| BenchError::Io { action: "read CPU times", cause };
         let server = self.arguments.pid.iter().map(|process| host::cpu_time(*process));
         let server = server.sum::<io::Result<Duration>>().map_err(failed)?;
-        let is_here = !self.arguments.pid.is_empty();
-        let write_back = if is_here { host::write_back_times().map_err(failed)? } else { BTreeMap::new() };
-        Ok(Spent { server, write_back })
+        let is_local = !self.arguments.pid.is_empty();
+        let write_back = if is_local { host::write_back_times().map_err(failed)? } else { BTreeMap::new() };
+        Ok(CpuTimes { server, write_back })
     }
 
-    fn cost(&self, spent: &Spent) -> Result<Cost, BenchError> {
+    fn read_usage(&self, used: &CpuTimes) -> Result<ResourceUsage, BenchError> {
         let resident = self.arguments.pid.iter().map(|process| host::resident_bytes(*process));
-        let resident_bytes =
-            resident.sum::<io::Result<u64>>().map_err(|cause| BenchError::Outside { what: "read memory", cause })?;
-        Ok(Cost { cpu: spent.server, write_back: spent.write_back.values().sum(), resident_bytes })
+        let resident_bytes = resident
+            .sum::<io::Result<u64>>()
+            .map_err(|cause| BenchError::Io { action: "read the brokers' memory usage", cause })?;
+        Ok(ResourceUsage { cpu: used.server, write_back: used.write_back.values().sum(), resident_bytes })
     }
 }
 
-/// What the server's processes have spent so far, and each thread of the kernel's write-back.
-struct Spent {
+/// The cumulative CPU time of the broker processes and of each kernel write-back thread.
+struct CpuTimes {
     server: Duration,
     write_back: BTreeMap<u32, Duration>,
 }
 
-impl Spent {
-    /// The kernel's threads come and go.
+impl CpuTimes {
+    /// Returns the CPU time used since `before`. Subtracts per thread, because kernel threads start and exit.
     fn since(mut self, before: &Self) -> Self {
         self.server = self.server.saturating_sub(before.server);
-        for (thread, spent) in &mut self.write_back {
-            *spent = spent.saturating_sub(before.write_back.get(thread).copied().unwrap_or_default());
+        for (thread, time) in &mut self.write_back {
+            *time = time.saturating_sub(before.write_back.get(thread).copied().unwrap_or_default());
         }
         self
     }
 }
 
-async fn remove(cluster: &Cluster, topic: &Text) -> Result<(), ClientError> {
-    // Version 6 names topics in one list, older ones in another.
+async fn delete_topic(cluster: &Cluster, topic: &Text) -> Result<(), ClientError> {
+    // DeleteTopics v6 uses `topics`, and older versions use `topic_names`.
     let request = DeleteTopicsRequest {
         topics: vec![DeleteTopicState { name: Some(topic.clone()), ..Default::default() }],
         topic_names: vec![topic.clone()],
-        timeout_ms: i32::try_from(PATIENCE.as_millis()).unwrap_or(i32::MAX),
+        timeout_ms: i32::try_from(SETUP_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
         ..Default::default()
     };
-    cluster.ask(&request, PATIENCE).await.map(drop)
+    cluster.call(&request, SETUP_TIMEOUT).await.map(drop)
 }

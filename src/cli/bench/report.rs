@@ -1,15 +1,15 @@
-//! What was measured, for people and for programs. Pure.
+//! Formats benchmark results as a table or as JSON.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-use super::driver::Tally;
+use super::driver::PhaseStats;
 use crate::cli::table::Table;
 
-/// What was asked for.
+/// The benchmark settings, repeated in the report.
 #[derive(Clone, Serialize)]
-pub(super) struct Plan {
+pub(super) struct BenchPlan {
     pub(super) partitions: i32,
     pub(super) replication_factor: i16,
     pub(super) acks: i16,
@@ -21,33 +21,33 @@ pub(super) struct Plan {
     pub(super) record_bytes: u32,
 }
 
-pub(super) struct Report {
-    pub(super) plan: Plan,
-    pub(super) produced: Phase,
-    pub(super) consumed: Option<Phase>,
-    pub(super) committed: Option<Phase>,
+pub(super) struct BenchReport {
+    pub(super) plan: BenchPlan,
+    pub(super) produced: PhaseResult,
+    pub(super) consumed: Option<PhaseResult>,
+    pub(super) committed: Option<PhaseResult>,
 }
 
-/// One phase.
-pub(super) struct Phase {
-    pub(super) tally: Tally,
+/// The measurements of one benchmark phase: produce, consume or commit.
+pub(super) struct PhaseResult {
+    pub(super) stats: PhaseStats,
     pub(super) seconds: u64,
-    /// Where the server's processes are known.
-    pub(super) cost: Option<Cost>,
+    /// The brokers' resource usage, if `--pid` was given.
+    pub(super) usage: Option<ResourceUsage>,
 }
 
-/// What the server spent while it counted, and the memory it had at the end.
+/// The brokers' CPU time during the measurement window, and their resident memory at its end.
 #[derive(Clone, Copy)]
-pub(super) struct Cost {
+pub(super) struct ResourceUsage {
     pub(super) cpu: Duration,
-    /// What the kernel spent meanwhile to bring what was written to the disk.
+    /// The CPU time that the kernel spent on page cache write-back during the same window.
     pub(super) write_back: Duration,
     pub(super) resident_bytes: u64,
 }
 
-/// A phase in numbers.
+/// The throughput, latency and CPU statistics computed for one phase.
 #[derive(Serialize)]
-struct Figures {
+struct PhaseSummary {
     requests: u64,
     requests_per_second: f64,
     records_per_second: f64,
@@ -61,36 +61,36 @@ struct Figures {
     server_resident_mib: Option<f64>,
 }
 
-impl Phase {
-    fn figures(&self) -> Figures {
-        let Tally { requests, records, bytes, latencies } = &self.tally;
+impl PhaseResult {
+    fn summarize(&self) -> PhaseSummary {
+        let PhaseStats { requests, records, bytes, latencies } = &self.stats;
         let per_second = |count: u64| count as f64 / self.seconds as f64;
-        let below = |thousandths| latencies.below(thousandths).map(|took| took.as_nanos() as f64 / 1e3);
-        let per = |spent: Duration, unit: f64, of: u64| spent.as_secs_f64() * unit / (of as f64).max(1.0);
-        let of_data = self.cost.filter(|_| *bytes > 0); // commits carry none
-        Figures {
+        let percentile = |thousandths| latencies.quantile(thousandths).map(|latency| latency.as_nanos() as f64 / 1e3);
+        let per = |cpu: Duration, unit: f64, count: u64| cpu.as_secs_f64() * unit / (count as f64).max(1.0);
+        let data_usage = self.usage.filter(|_| *bytes > 0); // offset commits carry no record bytes
+        PhaseSummary {
             requests: *requests,
             requests_per_second: per_second(*requests),
             records_per_second: per_second(*records),
             megabytes_per_second: per_second(*bytes) / 1e6,
-            p50_us: below(500),
-            p99_us: below(990),
-            p999_us: below(999),
-            server_cpu_us_per_request: self.cost.map(|cost| per(cost.cpu, 1e6, *requests)),
-            server_cpu_seconds_per_gigabyte: of_data.map(|cost| per(cost.cpu, 1e9, *bytes)),
-            write_back_cpu_seconds_per_gigabyte: of_data.map(|cost| per(cost.write_back, 1e9, *bytes)),
-            server_resident_mib: self.cost.map(|cost| cost.resident_bytes as f64 / (1024.0 * 1024.0)),
+            p50_us: percentile(500),
+            p99_us: percentile(990),
+            p999_us: percentile(999),
+            server_cpu_us_per_request: self.usage.map(|usage| per(usage.cpu, 1e6, *requests)),
+            server_cpu_seconds_per_gigabyte: data_usage.map(|usage| per(usage.cpu, 1e9, *bytes)),
+            write_back_cpu_seconds_per_gigabyte: data_usage.map(|usage| per(usage.write_back, 1e9, *bytes)),
+            server_resident_mib: self.usage.map(|usage| usage.resident_bytes as f64 / (1024.0 * 1024.0)),
         }
     }
 }
 
-impl Report {
-    pub(super) fn text(&self) -> String {
-        let Plan { partitions, replication_factor, acks, produce_version, idempotent, .. } = &self.plan;
-        let Plan { connections, in_flight, records, record_bytes, .. } = &self.plan;
+impl BenchReport {
+    pub(super) fn to_text(&self) -> String {
+        let BenchPlan { partitions, replication_factor, acks, produce_version, idempotent, .. } = &self.plan;
+        let BenchPlan { connections, in_flight, records, record_bytes, .. } = &self.plan;
         let acks = if *acks < 0 { "all".to_owned() } else { acks.to_string() };
-        let kind = if *idempotent { "idempotent" } else { "plain" };
-        let mut table = Table::headed([
+        let kind = if *idempotent { "idempotent" } else { "non-idempotent" };
+        let mut table = Table::new([
             "",
             "REQUESTS/S",
             "RECORDS/S",
@@ -102,69 +102,73 @@ impl Report {
             "CPU s/GB",
             "RSS MiB",
         ]);
-        let mut beside = String::new();
+        let mut footnotes = String::new();
         let phases = [
             ("produce", Some(&self.produced)),
             ("consume", self.consumed.as_ref()),
             ("commit", self.committed.as_ref()),
         ];
         for (name, phase) in phases {
-            let Some(figures) = phase.map(Phase::figures) else { continue };
-            table.row([
+            let Some(summary) = phase.map(PhaseResult::summarize) else { continue };
+            table.push([
                 name.to_owned(),
-                format!("{:.0}", figures.requests_per_second),
-                format!("{:.0}", figures.records_per_second),
-                format!("{:.1}", figures.megabytes_per_second),
-                shown(figures.p50_us, 0),
-                shown(figures.p99_us, 0),
-                shown(figures.p999_us, 0),
-                shown(figures.server_cpu_us_per_request, 2),
-                shown(figures.server_cpu_seconds_per_gigabyte, 3),
-                shown(figures.server_resident_mib, 1),
+                format!("{:.0}", summary.requests_per_second),
+                format!("{:.0}", summary.records_per_second),
+                format!("{:.1}", summary.megabytes_per_second),
+                format_cell(summary.p50_us, 0),
+                format_cell(summary.p99_us, 0),
+                format_cell(summary.p999_us, 0),
+                format_cell(summary.server_cpu_us_per_request, 2),
+                format_cell(summary.server_cpu_seconds_per_gigabyte, 3),
+                format_cell(summary.server_resident_mib, 1),
             ]);
-            if let Some(spent) = figures.write_back_cpu_seconds_per_gigabyte {
-                beside += &format!("{name}: the kernel's write-back spent {spent:.3} s/GB beside the server\n");
+            if let Some(cpu) = summary.write_back_cpu_seconds_per_gigabyte {
+                footnotes += &format!("{name}: kernel write-back used an additional {cpu:.3} CPU s/GB\n");
             }
         }
         format!(
-            "{partitions} partitions, {replication_factor} replicas, acks={acks}, Produce v{produce_version} {kind}, \
-             {connections} connections with {in_flight} in flight, {records} x {record_bytes} B a request\n\n{}",
-            table.text() + &beside
+            "{partitions} partitions, replication factor {replication_factor}, acks={acks}, Produce v{produce_version} \
+             {kind}\n{connections} connections per broker, {in_flight} requests in flight each, {records} x \
+             {record_bytes} B per request\n\n{}",
+            table.render() + &footnotes
         )
     }
 
-    pub(super) fn json(&self) -> String {
+    pub(super) fn to_json(&self) -> String {
         #[derive(Serialize)]
-        struct Told<'a> {
-            plan: &'a Plan,
-            produce: Figures,
-            consume: Option<Figures>,
-            commit: Option<Figures>,
+        struct JsonReport<'a> {
+            plan: &'a BenchPlan,
+            produce: PhaseSummary,
+            consume: Option<PhaseSummary>,
+            commit: Option<PhaseSummary>,
         }
-        let told = Told {
+        let report = JsonReport {
             plan: &self.plan,
-            produce: self.produced.figures(),
-            consume: self.consumed.as_ref().map(Phase::figures),
-            commit: self.committed.as_ref().map(Phase::figures),
+            produce: self.produced.summarize(),
+            consume: self.consumed.as_ref().map(PhaseResult::summarize),
+            commit: self.committed.as_ref().map(PhaseResult::summarize),
         };
-        serde_json::to_string_pretty(&told).expect("numbers and texts can always be written") + "\n"
+        serde_json::to_string_pretty(&report).expect("the report is always serializable") + "\n"
     }
 }
 
-fn shown(figure: Option<f64>, digits: usize) -> String {
-    figure.map(|figure| format!("{figure:.digits$}")).unwrap_or_default()
+fn format_cell(value: Option<f64>, digits: usize) -> String {
+    value.map(|value| format!("{value:.digits$}")).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn report() -> Report {
-        let mut tally = Tally { requests: 1000, records: 2000, bytes: 2_000_000_000, ..Default::default() };
-        (0..1000).for_each(|_| tally.latencies.record(Duration::from_micros(100)));
-        let cost =
-            Some(Cost { cpu: Duration::from_millis(5), write_back: Duration::from_millis(3), resident_bytes: 3 << 20 });
-        let plan = Plan {
+    fn report() -> BenchReport {
+        let mut stats = PhaseStats { requests: 1000, records: 2000, bytes: 2_000_000_000, ..Default::default() };
+        (0..1000).for_each(|_| stats.latencies.record(Duration::from_micros(100)));
+        let usage = Some(ResourceUsage {
+            cpu: Duration::from_millis(5),
+            write_back: Duration::from_millis(3),
+            resident_bytes: 3 << 20,
+        });
+        let plan = BenchPlan {
             partitions: 6,
             replication_factor: 1,
             acks: -1,
@@ -175,33 +179,33 @@ mod tests {
             records: 2,
             record_bytes: 1000,
         };
-        let consumed = Some(Phase { tally: tally.clone(), seconds: 2, cost: None });
-        let committed = Some(Phase { tally: Tally { bytes: 0, ..tally.clone() }, seconds: 2, cost });
-        Report { plan, produced: Phase { tally, seconds: 2, cost }, consumed, committed }
+        let consumed = Some(PhaseResult { stats: stats.clone(), seconds: 2, usage: None });
+        let committed = Some(PhaseResult { stats: PhaseStats { bytes: 0, ..stats.clone() }, seconds: 2, usage });
+        BenchReport { plan, produced: PhaseResult { stats, seconds: 2, usage }, consumed, committed }
     }
 
     #[test]
-    fn figures_are_per_second_per_request_and_per_gigabyte() {
-        let figures = report().produced.figures();
-        assert_eq!(figures.requests_per_second, 500.0);
-        assert_eq!(figures.megabytes_per_second, 1000.0);
-        assert_eq!(figures.server_cpu_us_per_request, Some(5.0));
-        assert_eq!(figures.server_cpu_seconds_per_gigabyte, Some(0.0025));
-        assert_eq!(figures.write_back_cpu_seconds_per_gigabyte, Some(0.0015));
-        assert_eq!(figures.server_resident_mib, Some(3.0));
+    fn summary_has_rates_per_second_request_and_gigabyte() {
+        let summary = report().produced.summarize();
+        assert_eq!(summary.requests_per_second, 500.0);
+        assert_eq!(summary.megabytes_per_second, 1000.0);
+        assert_eq!(summary.server_cpu_us_per_request, Some(5.0));
+        assert_eq!(summary.server_cpu_seconds_per_gigabyte, Some(0.0025));
+        assert_eq!(summary.write_back_cpu_seconds_per_gigabyte, Some(0.0015));
+        assert_eq!(summary.server_resident_mib, Some(3.0));
     }
 
     #[test]
-    fn where_the_server_is_not_known_its_costs_are_left_out() {
-        let text = report().text();
+    fn resource_usage_is_omitted_without_pids() {
+        let text = report().to_text();
         assert!(text.contains("acks=all, Produce v13 idempotent"), "{text}");
         let consumed = text.lines().find(|line| line.starts_with("consume")).unwrap();
         let cells: Vec<&str> = consumed.split_whitespace().collect();
         assert_eq!((cells[0], &cells[7..]), ("consume", &["-"; 3][..]), "{text}");
-        let told: Vec<&str> = text.lines().filter(|line| line.contains("write-back")).collect();
-        assert_eq!(told, ["produce: the kernel's write-back spent 0.002 s/GB beside the server"]);
+        let footnotes: Vec<&str> = text.lines().filter(|line| line.contains("write-back")).collect();
+        assert_eq!(footnotes, ["produce: kernel write-back used an additional 0.002 CPU s/GB"]);
         let committed = text.lines().find(|line| line.starts_with("commit")).unwrap();
-        assert!(committed.split_whitespace().any(|cell| cell == "5.00"), "{text}"); // microseconds a request
-        assert!(report().json().contains("\"server_cpu_us_per_request\": null"));
+        assert!(committed.split_whitespace().any(|cell| cell == "5.00"), "{text}"); // CPU microseconds per request
+        assert!(report().to_json().contains("\"server_cpu_us_per_request\": null"));
     }
 }

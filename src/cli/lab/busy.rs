@@ -1,4 +1,4 @@
-//! Other work, which leaves the cluster only its share of the processors.
+//! Generates the CPU load of the `saturated` scenario, so that the nodes must compete for processor time.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,25 +7,25 @@ use clap::Args;
 use tokio::time::{Instant, sleep_until};
 
 use super::LabError;
-use super::processes::failed;
+use super::processes::io_error;
 use crate::cli::{Console, Exit};
 use crate::host::{self, Child};
 
-/// How often the command beside is started.
-const BESIDE_PAUSE: Duration = Duration::from_secs(10);
+/// The interval at which the `--beside` command is started.
+const COMMAND_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A process that only computes.
+/// Arguments of `dohle busy`, a helper process that only burns CPU.
 #[derive(Args)]
 pub(in crate::cli) struct BusyArguments {
-    /// Ends together with this process, its parent
+    /// Exit when this parent process exits
     #[arg(long, value_name = "PROCESS")]
     die_with: u32,
 }
 
-/// Computes for ever.
+/// Spins until the process is killed or its parent exits.
 pub(in crate::cli) fn run(arguments: &BusyArguments, console: &mut Console) -> Exit {
-    if let Err(error) = host::die_with(arguments.die_with) {
-        console.complain(&format!("dohle busy: cannot live and die with process {}: {error}", arguments.die_with));
+    if let Err(error) = host::die_with_parent(arguments.die_with) {
+        console.eprintln(&format!("error: failed to watch parent process {}: {error}", arguments.die_with));
         return Exit::Failed;
     }
     loop {
@@ -33,20 +33,20 @@ pub(in crate::cli) fn run(arguments: &BusyArguments, console: &mut Console) -> E
     }
 }
 
-/// Keeps every processor busy until then, and starts a command every ten seconds if one is given.
-pub(super) async fn endure(until: Instant, beside: Option<&str>, folder: &Path) -> Result<(), LabError> {
-    let log = folder.join("beside.log");
+/// Keeps every CPU busy until the deadline. Also starts `extra_command`, if given, every ten seconds.
+pub(super) async fn saturate_cpus(deadline: Instant, extra_command: Option<&str>, dir: &Path) -> Result<(), LabError> {
+    let log = dir.join("beside.log");
     let busy = ["busy".to_owned(), "--die-with".to_owned(), host::id().to_string()];
-    let busy: Result<Vec<Child>, _> = (0..host::processors()).map(|_| Child::start(&busy, &log)).collect();
-    let _busy = busy.map_err(failed("keep the processors busy"))?;
+    let busy: Result<Vec<Child>, _> = (0..host::cpu_count()).map(|_| Child::start(&busy, &log)).collect();
+    let _busy = busy.map_err(io_error("start the CPU load processes"))?;
     let mut started = Vec::new();
     let mut next = Instant::now();
-    while next < until {
-        if let Some(command) = beside {
-            started.push(Child::shell(command, &log).map_err(failed("start the command beside"))?);
+    while next < deadline {
+        if let Some(command) = extra_command {
+            started.push(Child::shell(command, &log).map_err(io_error("start the `--beside` command"))?);
         }
-        next += BESIDE_PAUSE;
-        sleep_until(next.min(until)).await;
+        next += COMMAND_INTERVAL;
+        sleep_until(next.min(deadline)).await;
     }
     Ok(())
 }

@@ -1,76 +1,80 @@
-//! Chaos: what is done to which node when, decided by a seed. Pure.
+//! Generates the fault schedule of the `chaos` scenario from a seed.
 //!
-//! Mostly one node is away at a time, sometimes two, rarely all three: then nothing can be acknowledged, and still
-//! nothing that was may be lost.
+//! Usually one node is down at a time, sometimes two, and rarely all three. The cluster then cannot acknowledge writes,
+//! but it must still keep every record that it has acknowledged.
 //!
-//! Invariants: the same seed makes the same schedule; in the end every node is back.
+//! The same seed always produces the same schedule, and every schedule ends with all nodes running.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::dice::Dice;
-use super::report::Blow;
+use super::dice::Rng;
+use super::report::Fault;
 use crate::base::ids::NodeId;
 
-/// What is done to a node.
+/// An action that the schedule applies to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Act {
-    Strike(Blow),
-    /// Starts it again, or lets it go on.
-    Return(Blow),
+pub(super) enum ChaosAction {
+    Inject(Fault),
+    /// Restarts a killed or stopped node, or resumes a paused one.
+    Restore(Fault),
 }
 
-/// One act of a schedule.
+/// One entry of the schedule: when to apply which action to which node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Step {
+pub(super) struct ChaosStep {
     pub(super) at: Duration,
     pub(super) node: NodeId,
-    pub(super) act: Act,
+    pub(super) action: ChaosAction,
 }
 
-/// The cluster is left alone at first, so that there is something to lose.
-const QUIET_MS: u64 = 1_000;
+/// The initial period without faults, so that the cluster holds records that it could lose.
+const WARM_UP_MS: u64 = 1_000;
 
-/// Between two acts.
-const PAUSE_MS: std::ops::Range<u64> = 100..1_500;
+/// The range of the random delay between two steps.
+const STEP_DELAY_MS: std::ops::Range<u64> = 100..1_500;
 
-/// The acts of a run, in their order; those at the end bring every node back.
-pub(super) fn schedule(seed: u64, length: Duration, nodes: &[NodeId]) -> Vec<Step> {
-    let mut dice = Dice(seed);
-    let mut away: BTreeMap<NodeId, Blow> = BTreeMap::new();
+/// Returns the steps for a seed, in time order. The last steps restore every node that is still down.
+pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) -> Vec<ChaosStep> {
+    let mut rng = Rng(seed);
+    let mut down: BTreeMap<NodeId, Fault> = BTreeMap::new();
     let mut steps = Vec::new();
-    let mut at = Duration::from_millis(QUIET_MS);
-    while at < length {
-        let node = nodes[dice.below(nodes.len() as u64) as usize];
-        let act = match away.remove(&node) {
-            Some(blow) => Some(Act::Return(blow)),
-            None => may_strike(away.len(), &mut dice).then(|| {
-                let blow = blow(&mut dice);
-                away.insert(node, blow);
-                Act::Strike(blow)
+    let mut at = Duration::from_millis(WARM_UP_MS);
+    while at < duration {
+        let node = nodes[rng.below(nodes.len() as u64) as usize];
+        let action = match down.remove(&node) {
+            Some(fault) => Some(ChaosAction::Restore(fault)),
+            None => should_inject(down.len(), &mut rng).then(|| {
+                let fault = pick_fault(&mut rng);
+                down.insert(node, fault);
+                ChaosAction::Inject(fault)
             }),
         };
-        steps.extend(act.map(|act| Step { at, node, act }));
-        at += Duration::from_millis(PAUSE_MS.start + dice.below(PAUSE_MS.end - PAUSE_MS.start));
+        steps.extend(action.map(|action| ChaosStep { at, node, action }));
+        at += Duration::from_millis(STEP_DELAY_MS.start + rng.below(STEP_DELAY_MS.end - STEP_DELAY_MS.start));
     }
-    steps.extend(away.into_iter().map(|(node, blow)| Step { at: length, node, act: Act::Return(blow) }));
+    steps.extend(down.into_iter().map(|(node, fault)| ChaosStep {
+        at: duration,
+        node,
+        action: ChaosAction::Restore(fault),
+    }));
     steps
 }
 
-/// Whether one more node may be struck.
-fn may_strike(away: usize, dice: &mut Dice) -> bool {
-    match away {
+/// Randomly decides whether to take down another node, given how many are already down.
+fn should_inject(down: usize, rng: &mut Rng) -> bool {
+    match down {
         0 => true,
-        1 => dice.below(4) == 0,
-        _ => dice.below(10) == 0,
+        1 => rng.below(4) == 0,
+        _ => rng.below(10) == 0,
     }
 }
 
-fn blow(dice: &mut Dice) -> Blow {
-    match dice.below(5) {
-        0 | 1 => Blow::Killed,
-        2 | 3 => Blow::Paused,
-        _ => Blow::Stopped,
+fn pick_fault(rng: &mut Rng) -> Fault {
+    match rng.below(5) {
+        0 | 1 => Fault::Killed,
+        2 | 3 => Fault::Paused,
+        _ => Fault::Stopped,
     }
 }
 
@@ -79,46 +83,46 @@ mod tests {
     use super::*;
 
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-    const LENGTH: Duration = Duration::from_secs(120);
+    const DURATION: Duration = Duration::from_secs(120);
 
     #[test]
-    fn a_seed_decides_everything() {
-        assert_eq!(schedule(7, LENGTH, &NODES), schedule(7, LENGTH, &NODES));
-        assert_ne!(schedule(7, LENGTH, &NODES), schedule(8, LENGTH, &NODES));
+    fn schedule_is_determined_by_the_seed() {
+        assert_eq!(build_schedule(7, DURATION, &NODES), build_schedule(7, DURATION, &NODES));
+        assert_ne!(build_schedule(7, DURATION, &NODES), build_schedule(8, DURATION, &NODES));
     }
 
     #[test]
-    fn who_is_struck_was_there_and_who_returns_was_away_and_in_the_end_all_are_back() {
+    fn every_fault_hits_a_running_node_and_is_later_undone() {
         for seed in 0..50 {
-            let mut away = BTreeMap::new();
-            for Step { node, act, .. } in schedule(seed, LENGTH, &NODES) {
-                match act {
-                    Act::Strike(blow) => assert_eq!(away.insert(node, blow), None, "seed {seed}"),
-                    Act::Return(blow) => assert_eq!(away.remove(&node), Some(blow), "seed {seed}"),
+            let mut down = BTreeMap::new();
+            for ChaosStep { node, action, .. } in build_schedule(seed, DURATION, &NODES) {
+                match action {
+                    ChaosAction::Inject(fault) => assert_eq!(down.insert(node, fault), None, "seed {seed}"),
+                    ChaosAction::Restore(fault) => assert_eq!(down.remove(&node), Some(fault), "seed {seed}"),
                 }
             }
-            assert!(away.is_empty(), "seed {seed}: {away:?} are still away");
+            assert!(down.is_empty(), "seed {seed}: nodes {down:?} are still down");
         }
     }
 
     #[test]
-    fn a_long_run_has_every_blow_and_two_nodes_away_at_once() {
+    fn long_schedule_has_every_fault_kind_and_two_nodes_down_at_once() {
         for seed in 0..20 {
-            let (mut blows, mut away, mut most) = (Vec::new(), 0, 0);
-            for Step { act, .. } in schedule(seed, LENGTH, &NODES) {
-                match act {
-                    Act::Strike(blow) => {
-                        blows.push(blow);
-                        away += 1;
+            let (mut faults, mut down, mut max_down) = (Vec::new(), 0, 0);
+            for ChaosStep { action, .. } in build_schedule(seed, DURATION, &NODES) {
+                match action {
+                    ChaosAction::Inject(fault) => {
+                        faults.push(fault);
+                        down += 1;
                     }
-                    Act::Return(_) => away -= 1,
+                    ChaosAction::Restore(_) => down -= 1,
                 }
-                most = most.max(away);
+                max_down = max_down.max(down);
             }
-            for blow in [Blow::Killed, Blow::Stopped, Blow::Paused] {
-                assert!(blows.contains(&blow), "seed {seed} has no {blow}");
+            for fault in [Fault::Killed, Fault::Stopped, Fault::Paused] {
+                assert!(faults.contains(&fault), "seed {seed}: no node was {fault}");
             }
-            assert!(most >= 2, "seed {seed}");
+            assert!(max_down >= 2, "seed {seed}");
         }
     }
 }

@@ -1,28 +1,28 @@
-//! Why a lab ends by itself.
+//! Errors that abort `dohle lab`.
 
 use std::io;
 use std::time::Duration;
 
 use crate::base::ids::NodeId;
-use crate::cli::admin::Failure;
+use crate::cli::admin::CliError;
 use crate::client::ClientError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LabError {
-    #[error("cannot {what}: {cause}")]
-    Outside { what: &'static str, cause: io::Error },
-    #[error("node {node} has ended by itself ({how}); it said last:\n{log}")]
-    Ended { node: NodeId, how: String, log: String },
-    #[error("node {node} was not ready after {} s: {said}\nit said last:\n{log}", .patience.as_secs())]
-    NotReady { node: NodeId, patience: Duration, said: String, log: String },
-    #[error("the cluster does not do what was asked of it: {0}")]
+    #[error("failed to {action}: {cause}")]
+    Io { action: &'static str, cause: io::Error },
+    #[error("node {node} exited unexpectedly ({status}); its last log lines were:\n{log}")]
+    NodeExited { node: NodeId, status: String, log: String },
+    #[error("node {node} was not ready after {} s: {reason}\nits last log lines were:\n{log}", .timeout.as_secs())]
+    NotReady { node: NodeId, timeout: Duration, reason: String, log: String },
+    #[error("a request to the cluster failed: {0}")]
     Client(#[from] ClientError),
     #[error("{0}")]
-    Refused(String),
+    Admin(String),
 }
 
-impl From<Failure> for LabError {
-    fn from(failure: Failure) -> Self {
-        Self::Refused(failure.message)
+impl From<CliError> for LabError {
+    fn from(failure: CliError) -> Self {
+        Self::Admin(failure.message)
     }
 }

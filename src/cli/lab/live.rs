@@ -1,6 +1,6 @@
-//! The lab as a person plays it: the view is drawn again and again, and what is typed is done.
+//! The interactive mode of `dohle lab`: redraws the live view and executes the commands that the user types.
 //!
-//! What the cluster takes its time for, such as moving partitions, goes on while the view is drawn.
+//! Slow operations, such as moving partitions, run in the background so that the view keeps updating.
 
 use std::time::Duration;
 
@@ -11,38 +11,38 @@ use tokio::sync::mpsc;
 use tokio::time::interval;
 
 use super::LabError;
-use super::blows::{revive, strike};
+use super::blows::{inject_fault, restart};
 use super::load::{Load, REPLICAS};
-use super::processes::Nodes;
-use super::report::Blow;
-use super::view::{self, View};
+use super::processes::LabNodes;
+use super::report::Fault;
+use super::view::{self, LiveView};
 use crate::base::ids::NodeId;
 use crate::cli::Console;
-use crate::cli::admin::{Failure, Operator};
+use crate::cli::admin::{CliError, Operator};
 use crate::client::Cluster;
 use crate::host;
 
-/// Between two pages of the view, and between two lines where no terminal shows it.
-const DRAW_PAUSE: Duration = Duration::from_millis(250);
-const LINE_PAUSE: Duration = Duration::from_secs(5);
+/// The refresh interval of the view on a terminal. Without a terminal, `PRINT_INTERVAL` applies.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
+const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Between two looks at whether a node has stopped.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// The interval between checks for nodes that have exited.
+const SUPERVISE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Shows the lab and does what is typed, until that is to end it.
-pub(super) async fn play(
-    nodes: &mut Nodes,
+/// Shows the live view and executes typed commands until the user quits.
+pub(super) async fn run_interactive(
+    nodes: &mut LabNodes,
     cluster: &Cluster,
     load: &Load,
     console: &mut Console,
 ) -> Result<(), LabError> {
-    let is_watched = host::is_watched();
-    let mut lines = typed(is_watched)?;
-    let mut view = View::default();
+    let is_terminal = host::is_interactive();
+    let mut lines = open_input(is_terminal)?;
+    let mut view = LiveView::default();
     let mut message = String::new();
-    let mut pages = interval(if is_watched { DRAW_PAUSE } else { LINE_PAUSE });
-    let mut looks = interval(LOOK_PAUSE);
-    let mut player = Player { nodes, cluster, load, changes: FuturesUnordered::new() };
+    let mut redraws = interval(if is_terminal { REDRAW_INTERVAL } else { PRINT_INTERVAL });
+    let mut checks = interval(SUPERVISE_INTERVAL);
+    let mut session = LiveSession { nodes, cluster, load, changes: FuturesUnordered::new() };
     loop {
         tokio::select! {
             biased;
@@ -50,43 +50,43 @@ pub(super) async fn play(
                 view.on_typed();
                 match line.trim() {
                     "q" => return Ok(()),
-                    line => message = player.press(line).await?,
+                    line => message = session.execute(line).await?,
                 }
             }
-            Some(done) = player.changes.next() => message = player.on_done(done).await?,
-            _ = looks.tick() => match player.nodes.supervise()? {
-                Some(node) => message = format!("node {node} was asked to stop, and was started again"),
+            Some(result) = session.changes.next() => message = session.on_change_done(result).await?,
+            _ = checks.tick() => match session.nodes.supervise()? {
+                Some(node) => message = format!("node {node} was stopped from outside the lab and has been restarted"),
                 None => continue,
             },
-            _ = pages.tick() => {}
+            _ = redraws.tick() => {}
         }
-        let page = view::page(player.nodes, load, &message);
-        console.answer(&if is_watched { view.draw(&page) } else { page });
+        let page = view::render_page(session.nodes, load, &message);
+        console.print(&if is_terminal { view.draw(&page) } else { page });
     }
 }
 
-/// What a person types; nothing, where there is none.
-fn typed(is_watched: bool) -> Result<mpsc::Receiver<String>, LabError> {
-    if is_watched {
-        return host::typed_lines().map_err(|cause| LabError::Outside { what: "read the keyboard", cause });
+/// Returns a channel of typed lines. The channel is closed if there is no terminal.
+fn open_input(is_terminal: bool) -> Result<mpsc::Receiver<String>, LabError> {
+    if is_terminal {
+        return host::stdin_lines().map_err(|cause| LabError::Io { action: "read from the terminal", cause });
     }
     Ok(mpsc::channel(1).1)
 }
 
-/// What a line asks for.
+/// A command typed into the live view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Wish {
+enum LiveCommand {
     Add,
-    /// Kills a node, or starts it again.
+    /// Kills a running node, or restarts a killed one.
     Toggle(NodeId),
     Remove(NodeId),
     Wipe(NodeId),
-    /// Starts a node again at another address.
+    /// Restarts a killed node at a new address.
     Move(NodeId),
 }
 
-impl Wish {
-    fn read(line: &str) -> Option<Self> {
+impl LiveCommand {
+    fn parse(line: &str) -> Option<Self> {
         let node = |digits: &str| {
             let is_number = digits.bytes().all(|digit| digit.is_ascii_digit());
             digits.parse().ok().filter(|_| is_number).map(NodeId)
@@ -108,101 +108,105 @@ impl Wish {
     }
 }
 
-/// What is done for a node while the view is drawn.
+/// A slow membership operation that runs in the background while the view keeps updating.
 #[derive(Clone, Copy)]
 enum NodeChange {
-    /// It joins, and every node gets its share of the partitions.
+    /// Waits for the node to join, then rebalances the partitions over all nodes.
     Join,
-    /// Others lead and hold what is on it, and vote instead of it.
-    Relieve,
-    /// It has stopped for good.
-    Forget,
+    /// Moves the node's leaders, replicas and voter role to other nodes.
+    Drain,
+    /// Removes the stopped node from the cluster metadata.
+    Remove,
 }
 
-type Done = (NodeChange, NodeId, Result<(), Failure>);
+type ChangeOutcome = (NodeChange, NodeId, Result<(), CliError>);
 
-struct Player<'a> {
-    nodes: &'a mut Nodes,
+struct LiveSession<'a> {
+    nodes: &'a mut LabNodes,
     cluster: &'a Cluster,
     load: &'a Load,
-    changes: FuturesUnordered<LocalBoxFuture<'static, Done>>,
+    changes: FuturesUnordered<LocalBoxFuture<'static, ChangeOutcome>>,
 }
 
-impl Player<'_> {
-    /// Does what a line asks for, as far as that can be done at once; says what it was.
-    async fn press(&mut self, line: &str) -> Result<String, LabError> {
-        let Some(wish) = Wish::read(line) else { return Ok(format!("{line:?} means nothing here")) };
-        if let Some(unknown) = wish.node().filter(|node| !self.nodes.ids().contains(node)) {
-            return Ok(format!("there is no node {unknown}"));
+impl LiveSession<'_> {
+    /// Executes a typed command, or starts it in the background if it is slow. Returns the status message to show.
+    async fn execute(&mut self, line: &str) -> Result<String, LabError> {
+        let Some(command) = LiveCommand::parse(line) else { return Ok(format!("unknown command {line:?}")) };
+        if let Some(unknown) = command.node().filter(|node| !self.nodes.ids().contains(node)) {
+            return Ok(format!("node {unknown} does not exist"));
         }
-        Ok(match wish {
-            Wish::Add => {
+        Ok(match command {
+            LiveCommand::Add => {
                 let node = self.nodes.next_id();
                 self.nodes.add(node).await?;
-                self.begin(NodeChange::Join, node);
-                format!("node {node} joins, and gets its share of the partitions")
+                self.start_change(NodeChange::Join, node);
+                format!("node {node} is joining; partitions will be rebalanced onto it")
             }
-            Wish::Remove(_) if self.nodes.ids().len() <= REPLICAS as usize => {
-                format!("every partition needs {REPLICAS} nodes: + adds one")
+            LiveCommand::Remove(_) if self.nodes.ids().len() <= REPLICAS as usize => {
+                format!("cannot remove a node: each partition needs {REPLICAS} replicas; type + to add a node")
             }
-            Wish::Remove(_) if !self.changes.is_empty() => "a node is still joining or leaving: later".to_owned(),
-            Wish::Remove(node) => {
-                self.begin(NodeChange::Relieve, node);
-                format!("others take over what is on node {node}")
+            LiveCommand::Remove(_) if !self.changes.is_empty() => {
+                "another node is still joining or leaving; try again when it has finished".to_owned()
             }
-            Wish::Toggle(node) if self.nodes.is_running(node) => {
-                strike(node, Blow::Killed, self.cluster, self.nodes, self.load).await?;
-                format!("node {node} was killed; {node} starts it again, m{node} elsewhere; w{node} wipes its disk")
+            LiveCommand::Remove(node) => {
+                self.start_change(NodeChange::Drain, node);
+                format!("draining node {node}: moving its leaders and replicas to other nodes")
             }
-            Wish::Wipe(node) | Wish::Move(node) if self.nodes.is_running(node) => {
-                format!("node {node} is running: {node} kills it")
+            LiveCommand::Toggle(node) if self.nodes.is_running(node) => {
+                inject_fault(node, Fault::Killed, self.cluster, self.nodes, self.load).await?;
+                format!(
+                    "killed node {node}; type {node} to restart it, m{node} to move it, or w{node} to wipe its disk"
+                )
             }
-            Wish::Wipe(node) => {
+            LiveCommand::Wipe(node) | LiveCommand::Move(node) if self.nodes.is_running(node) => {
+                format!("node {node} is still running; type {node} to kill it first")
+            }
+            LiveCommand::Wipe(node) => {
                 self.nodes.wipe(node).await?;
-                format!("the disk of node {node} is empty; {node} starts it again")
+                format!("wiped the disk of node {node}; type {node} to restart it")
             }
-            Wish::Toggle(node) => {
-                revive(node, self.nodes, self.load)?;
-                format!("node {node} was started again")
+            LiveCommand::Toggle(node) => {
+                restart(node, self.nodes, self.load)?;
+                format!("restarted node {node}")
             }
-            Wish::Move(node) => {
+            LiveCommand::Move(node) => {
                 self.nodes.relocate(node).await?;
-                revive(node, self.nodes, self.load)?;
-                format!("node {node} was started again at another address")
+                restart(node, self.nodes, self.load)?;
+                format!("restarted node {node} at a new address")
             }
         })
     }
 
-    fn begin(&self, change: NodeChange, node: NodeId) {
-        self.changes.push(Box::pin(run(change, node, self.nodes.operator_beside(node))));
+    fn start_change(&self, change: NodeChange, node: NodeId) {
+        self.changes.push(Box::pin(run_change(change, node, self.nodes.operator_avoiding(node))));
     }
 
-    async fn on_done(&mut self, (change, node, done): Done) -> Result<String, LabError> {
-        if let Err(failure) = done {
+    async fn on_change_done(&mut self, (change, node, result): ChangeOutcome) -> Result<String, LabError> {
+        if let Err(failure) = result {
             return Ok(failure.message);
         }
         Ok(match change {
-            NodeChange::Join => "every node has its share of the partitions".to_owned(),
-            NodeChange::Relieve => {
+            NodeChange::Join => "finished rebalancing partitions across all nodes".to_owned(),
+            NodeChange::Drain => {
                 self.nodes.stop(node).await?;
-                self.begin(NodeChange::Forget, node);
-                format!("node {node} holds nothing any more, and has stopped")
+                self.start_change(NodeChange::Remove, node);
+                format!("drained and stopped node {node}")
             }
-            NodeChange::Forget => {
+            NodeChange::Remove => {
                 self.nodes.remove(node).await?;
-                format!("node {node} is removed")
+                format!("removed node {node} from the cluster")
             }
         })
     }
 }
 
-async fn run(change: NodeChange, node: NodeId, operator: Operator) -> Done {
-    let done = match change {
-        NodeChange::Join => operator.take_in(node).await,
-        NodeChange::Relieve => operator.relieve(node).await,
-        NodeChange::Forget => operator.forget(node).await,
+async fn run_change(change: NodeChange, node: NodeId, operator: Operator) -> ChangeOutcome {
+    let result = match change {
+        NodeChange::Join => operator.add_node(node).await,
+        NodeChange::Drain => operator.evacuate(node).await,
+        NodeChange::Remove => operator.unregister(node).await,
     };
-    (change, node, done)
+    (change, node, result)
 }
 
 #[cfg(test)]
@@ -210,14 +214,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_sign_and_a_node() {
-        let read = Wish::read;
-        assert_eq!(read("+"), Some(Wish::Add));
-        assert_eq!((read("2"), read("12")), (Some(Wish::Toggle(NodeId(2))), Some(Wish::Toggle(NodeId(12)))));
-        assert_eq!((read("-2"), read("w2")), (Some(Wish::Remove(NodeId(2))), Some(Wish::Wipe(NodeId(2)))));
-        assert_eq!(read("m2"), Some(Wish::Move(NodeId(2))));
-        for nothing in ["", "x", "-", "--2", "+2", "w", "2w", "ä"] {
-            assert_eq!(read(nothing), None, "{nothing:?}");
+    fn parses_commands_and_rejects_invalid_input() {
+        let parse = LiveCommand::parse;
+        assert_eq!(parse("+"), Some(LiveCommand::Add));
+        assert_eq!(
+            (parse("2"), parse("12")),
+            (Some(LiveCommand::Toggle(NodeId(2))), Some(LiveCommand::Toggle(NodeId(12))))
+        );
+        assert_eq!(
+            (parse("-2"), parse("w2")),
+            (Some(LiveCommand::Remove(NodeId(2))), Some(LiveCommand::Wipe(NodeId(2))))
+        );
+        assert_eq!(parse("m2"), Some(LiveCommand::Move(NodeId(2))));
+        for invalid in ["", "x", "-", "--2", "+2", "w", "2w", "ä"] {
+            assert_eq!(parse(invalid), None, "{invalid:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The load: open-loop producers, a reader that checks as it goes, and a look at who leads what.
+//! The lab's client load: producers, a consumer that checks records as they arrive, and a metadata poller.
 //!
-//! Records are sent at their times, whether those before have been acknowledged or not.
+//! The producers are open-loop: they send at a fixed rate, without waiting for earlier acknowledgements.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,8 +12,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::check::{Lane, Ledger, Live, Number, Reading, Run, Stamp};
-use super::report::{Happening, Timeline};
+use super::check::{Lane, LiveChecker, ReadHistory, RecordStamp, RunId, SeqNo, WriteHistory};
+use super::report::{LabEvent, Timeline};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{NodeId, Offset, PartitionIndex};
@@ -24,265 +24,271 @@ use crate::wire::Text;
 
 pub(super) const PARTITIONS: i32 = 12;
 pub(super) const REPLICAS: i16 = 3;
-pub(super) const MIN_IN_SYNC: u32 = 2;
+pub(super) const MIN_ISR: u32 = 2;
 
-/// Every record is sent again until this is over; a failover should take a small part of it.
-const DELIVERY_PATIENCE: Duration = Duration::from_secs(60);
+/// The time for which a producer retries a record. A failover should take only a fraction of it.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two looks at who leads what.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// The interval between metadata refreshes.
+const METADATA_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long the reading afterwards may be without anything new before it is given up.
-const READING_PATIENCE: Duration = Duration::from_secs(30);
+/// The time that the final read waits for more records before it fails.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const TOPIC: Text = Text::from_static("lab");
 
-/// The topic the load goes to, or one like it.
-pub(super) fn topic(name: Text) -> TopicSpec {
-    let min_in_sync = ("min.insync.replicas", MIN_IN_SYNC.to_string());
-    TopicSpec {
-        name,
-        partitions: PARTITIONS,
-        replication_factor: REPLICAS,
-        configs: [min_in_sync].into_iter().collect(),
-    }
+/// Returns the spec for a topic with the lab's partition count, replication factor and minimum ISR.
+pub(super) fn topic_spec(name: Text) -> TopicSpec {
+    let min_isr = ("min.insync.replicas", MIN_ISR.to_string());
+    TopicSpec { name, partitions: PARTITIONS, replication_factor: REPLICAS, configs: [min_isr].into_iter().collect() }
 }
 
 pub(super) fn partitions() -> impl Iterator<Item = TopicPartition> {
     (0..PARTITIONS).map(|index| TopicPartition::new(&TOPIC, PartitionIndex(index)))
 }
 
-/// A load that runs; it ends when it is dropped, or in good order by [`Load::finish`].
+/// A running client load. Dropping it aborts the load, and [`Load::finish`] stops it gracefully.
 pub(super) struct Load {
-    board: Board,
+    recorder: Recorder,
     cluster: Cluster,
-    producing: Vec<(oneshot::Sender<()>, Task)>,
-    _reading: Task,
-    _looking: Task,
+    producers: Vec<(oneshot::Sender<()>, Task)>,
+    _consumer: Task,
+    _poller: Task,
 }
 
-/// What the tasks of a load write down. Clones are the same one.
+/// A shared handle through which the load's tasks record their results.
 #[derive(Clone)]
-pub(super) struct Board {
-    begun: Instant,
-    marks: Arc<Mutex<Marks>>,
+pub(super) struct Recorder {
+    started: Instant,
+    state: Arc<Mutex<Observations>>,
 }
 
-pub(super) struct Marks {
-    pub(super) live: Live,
+pub(super) struct Observations {
+    pub(super) checker: LiveChecker,
     pub(super) timeline: Timeline,
-    /// What ended the reading of a partition.
-    pub(super) trouble: Option<ClientError>,
+    /// The consumer's most recent error.
+    pub(super) read_error: Option<ClientError>,
 }
 
-impl Board {
-    fn new(run: Run) -> Self {
-        let marks = Marks { live: Live::new(run), timeline: Timeline::default(), trouble: None };
-        Self { begun: Instant::now(), marks: Arc::new(Mutex::new(marks)) }
+impl Recorder {
+    fn new(run: RunId) -> Self {
+        let state = Observations { checker: LiveChecker::new(run), timeline: Timeline::default(), read_error: None };
+        Self { started: Instant::now(), state: Arc::new(Mutex::new(state)) }
     }
 
-    pub(super) fn marks(&self) -> MutexGuard<'_, Marks> {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock(&self) -> MutexGuard<'_, Observations> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time since the load began.
+    /// Returns the time since the load started.
     pub(super) fn now(&self) -> Duration {
-        self.begun.elapsed()
+        self.started.elapsed()
     }
 
-    pub(super) fn note(&self, what: Happening) {
-        self.marks().timeline.add(self.now(), what);
+    pub(super) fn record(&self, event: LabEvent) {
+        self.lock().timeline.add(self.now(), event);
     }
 }
 
 impl Load {
-    /// Begins a load on a topic that exists: so many producers, with so many records a second between them.
+    /// Starts the load on the existing lab topic. `rate` is the total records per second over all producers.
     pub(super) fn start(world: &World, cluster: &Cluster, producers: u32, rate: u32) -> Self {
-        let run = Run(world.entropy.number());
-        let board = Board::new(run);
-        board.note(Happening::LoadBegan);
-        let options = ProducerOptions { delivery_patience: DELIVERY_PATIENCE, ..ProducerOptions::default() };
+        let run = RunId(world.entropy.next_u64());
+        let recorder = Recorder::new(run);
+        recorder.record(LabEvent::LoadStarted);
+        let options = ProducerOptions { delivery_timeout: DELIVERY_TIMEOUT, ..ProducerOptions::default() };
         let spawn = |name, task| world.executor.spawn(name, task);
-        let produce = |number: u32| {
+        let produce = |index: u32| {
             let (stop, stopped) = oneshot::channel();
             let producer = Producer::new(cluster, options);
-            let source = Source { world: world.clone(), producer, number, run, board: board.clone() };
-            let pause = Duration::from_secs(1) * producers / rate;
-            (stop, spawn("lab.produce", Box::pin(source.run(pause, stopped))))
+            let source = LoadProducer { world: world.clone(), producer, index, run, recorder: recorder.clone() };
+            let interval = Duration::from_secs(1) * producers / rate;
+            (stop, spawn("lab.produce", Box::pin(source.run(interval, stopped))))
         };
         Self {
-            producing: (0..producers).map(produce).collect(),
-            _reading: spawn("lab.read", Box::pin(read_along(cluster.clone(), board.clone()))),
-            _looking: spawn("lab.look", Box::pin(look(cluster.clone()))),
+            producers: (0..producers).map(produce).collect(),
+            _consumer: spawn("lab.read", Box::pin(consume_live(cluster.clone(), recorder.clone()))),
+            _poller: spawn("lab.look", Box::pin(poll_metadata(cluster.clone()))),
             cluster: cluster.clone(),
-            board,
+            recorder,
         }
     }
 
-    pub(super) fn board(&self) -> &Board {
-        &self.board
+    pub(super) fn recorder(&self) -> &Recorder {
+        &self.recorder
     }
 
-    /// The topic as it is led now.
+    /// Returns the cached metadata of the lab topic.
     pub(super) fn view(&self) -> Option<TopicView> {
         self.cluster.topic(&TOPIC)
     }
 
-    /// The partitions a node leads.
+    /// Returns the partitions of the lab topic that `node` leads.
     pub(super) fn led_by(&self, node: NodeId) -> BTreeSet<PartitionIndex> {
         led_by(self.view(), node)
     }
 
-    /// Whether every replica of every partition is in sync, and every partition led.
-    pub(super) fn is_whole(&self) -> bool {
+    /// Returns whether every partition has a leader and all of its replicas are in sync.
+    pub(super) fn is_healthy(&self) -> bool {
         self.view().is_some_and(|view| {
             let mut partitions = view.partitions.values();
-            partitions.all(|one| one.leader.is_some() && one.in_sync.len() == one.replicas.len())
+            partitions.all(|partition| partition.leader.is_some() && partition.isr.len() == partition.replicas.len())
         })
     }
 
-    /// Sends nothing more, and waits until all that was sent is acknowledged or given up.
-    pub(super) async fn finish(self) -> Board {
-        let told = |(stop, producing): (oneshot::Sender<()>, Task)| {
-            let _ = stop.send(()); // a producer that has ended already needs no telling
-            producing
+    /// Stops the producers and waits until every sent record is acknowledged or has failed.
+    pub(super) async fn finish(self) -> Recorder {
+        let signal_stop = |(stop, task): (oneshot::Sender<()>, Task)| {
+            let _ = stop.send(()); // fails only if the producer has already exited
+            task
         };
-        for producing in self.producing.into_iter().map(told).collect::<Vec<_>>() {
-            producing.ended().await;
+        for task in self.producers.into_iter().map(signal_stop).collect::<Vec<_>>() {
+            task.join().await;
         }
-        self.board.note(Happening::LoadEnded);
-        self.board
+        self.recorder.record(LabEvent::LoadEnded);
+        self.recorder
     }
 }
 
-/// The partitions of a topic that a node leads.
+/// Returns the partitions of `topic` that `node` leads.
 pub(super) fn led_by(topic: Option<TopicView>, node: NodeId) -> BTreeSet<PartitionIndex> {
     let partitions = topic.map(|view| view.partitions).unwrap_or_default();
     partitions.into_iter().filter(|(_, partition)| partition.leader == Some(node)).map(|(index, _)| index).collect()
 }
 
-/// Where records come from.
-struct Source {
+/// One producer that sends records at a fixed rate.
+struct LoadProducer {
     world: World,
     producer: Producer,
-    number: u32,
-    run: Run,
-    board: Board,
+    index: u32,
+    run: RunId,
+    recorder: Recorder,
 }
 
-/// A record that was sent, and how it went.
-struct Settled {
+/// The outcome of sending one record.
+struct SendOutcome {
     lane: Lane,
-    number: Number,
-    sent: Duration,
+    seq: SeqNo,
+    sent_at: Duration,
     result: Result<Offset, ClientError>,
 }
 
-impl Source {
-    async fn run(self, pause: Duration, mut stopped: oneshot::Receiver<()>) {
-        let begun = Instant::now();
-        let mut under_way = FuturesUnordered::new();
+impl LoadProducer {
+    async fn run(self, interval: Duration, mut stopped: oneshot::Receiver<()>) {
+        let started = Instant::now();
+        let mut in_flight = FuturesUnordered::new();
         for count in 0_u64.. {
-            let due = begun + pause.mul_f64(count as f64);
+            let due = started + interval.mul_f64(count as f64);
             let is_stopped = loop {
                 tokio::select! {
                     biased;
                     _ = &mut stopped => break true,
-                    Some(settled) = under_way.next(), if !under_way.is_empty() => self.on_settled(settled),
+                    Some(outcome) = in_flight.next(), if !in_flight.is_empty() => self.on_outcome(outcome),
                     () = sleep_until(due) => break false,
                 }
             };
             if is_stopped {
                 break;
             }
-            under_way.push(self.send(count));
+            in_flight.push(self.send(count));
         }
-        while let Some(settled) = under_way.next().await {
-            self.on_settled(settled);
+        while let Some(outcome) = in_flight.next().await {
+            self.on_outcome(outcome);
         }
     }
 
-    /// Sends the next record, and gives back what will become of it.
-    fn send(&self, count: u64) -> impl Future<Output = Settled> + use<> {
+    /// Sends the next record and returns a future for its outcome.
+    fn send(&self, count: u64) -> impl Future<Output = SendOutcome> + use<> {
         let partition = PartitionIndex((count % PARTITIONS as u64) as i32);
-        let (lane, number) = (Lane { partition, producer: self.number }, Number(count / PARTITIONS as u64));
-        let stamp = Stamp { run: self.run, lane, number, sent: self.world.clock.now() };
-        let sent = self.board.now();
-        self.board.marks().live.ledger.on_sent();
+        let (lane, seq) = (Lane { partition, producer: self.index }, SeqNo(count / PARTITIONS as u64));
+        let stamp = RecordStamp { run: self.run, lane, seq, sent_at: self.world.clock.now() };
+        let sent_at = self.recorder.now();
+        self.recorder.lock().checker.writes.on_sent();
         let delivery = self.producer.send(&TOPIC, partition, None, Some(Bytes::from(stamp.to_string())));
-        async move { Settled { lane, number, sent, result: delivery.await } }
+        async move { SendOutcome { lane, seq, sent_at, result: delivery.await } }
     }
 
-    fn on_settled(&self, settled: Settled) {
-        let Settled { lane, number, sent, result } = settled;
-        let now = self.board.now();
-        let mut marks = self.board.marks();
+    fn on_outcome(&self, outcome: SendOutcome) {
+        let SendOutcome { lane, seq, sent_at, result } = outcome;
+        let now = self.recorder.now();
+        let mut state = self.recorder.lock();
         match result {
             Ok(offset) => {
-                marks.live.on_acked(lane, number, offset);
-                marks.timeline.on_acked(lane.partition, sent, now);
+                state.checker.on_acked(lane, seq, offset);
+                state.timeline.on_acked(lane.partition, sent_at, now);
             }
-            Err(_) => marks.live.ledger.on_given_up(),
+            Err(_) => state.checker.writes.on_failed(),
         }
     }
 }
 
-/// Reads the topic as it grows.
-async fn read_along(cluster: Cluster, board: Board) {
+/// Consumes the lab topic during the run and passes each record to the live checker.
+async fn consume_live(cluster: Cluster, recorder: Recorder) {
     let mut consumer = Consumer::assign(&cluster, partitions().map(|partition| (partition, Offset(0))));
     loop {
         match consumer.next().await {
             Ok(fetched) => {
-                let live = &mut board.marks().live;
+                let checker = &mut recorder.lock().checker;
                 for record in fetched.records {
-                    live.on_record(fetched.partition.index, record.offset, record.value.as_deref().unwrap_or_default());
+                    checker.on_record(
+                        fetched.partition.index,
+                        record.offset,
+                        record.value.as_deref().unwrap_or_default(),
+                    );
                 }
             }
             Err(ClientError::Closed) => return,
-            Err(error) => board.marks().trouble = Some(error),
+            Err(error) => recorder.lock().read_error = Some(error),
         }
     }
 }
 
-/// Keeps the cluster's view fresh.
-async fn look(cluster: Cluster) {
+/// Refreshes the cached topic metadata periodically.
+async fn poll_metadata(cluster: Cluster) {
     loop {
-        // This fails while the cluster is down; the view then shows what was known last.
+        // The refresh fails while the cluster is down. The view then shows the last known metadata.
         let _ = cluster.refresh(&[TOPIC]).await;
-        sleep(LOOK_PAUSE).await;
+        sleep(METADATA_INTERVAL).await;
     }
 }
 
-/// Reads the whole topic again from its beginning, over connections of its own. Says what kept it from the end.
-pub(super) async fn read_again(world: &World, bootstrap: Vec<String>, ledger: &Ledger) -> (Reading, Option<String>) {
+/// Reads the whole topic from offset 0 over new connections. Also returns the error if the read is incomplete.
+pub(super) async fn read_back(
+    world: &World,
+    bootstrap: Vec<String>,
+    writes: &WriteHistory,
+) -> (ReadHistory, Option<String>) {
     let cluster = Cluster::new(world.into(), bootstrap, "dohle-lab-check");
-    let mut reading = Reading::new(ledger.run());
+    let mut reads = ReadHistory::new(writes.run());
     let partitions: Vec<TopicPartition> = partitions().collect();
-    let ends = match cluster.offsets(&partitions, OffsetSpec::Latest, READING_PATIENCE).await {
+    let ends = match cluster.offsets(&partitions, OffsetSpec::Latest, READ_TIMEOUT).await {
         Ok(ends) => ends,
-        Err(error) => return (reading, Some(format!("the ends of the partitions cannot be learned: {error}"))),
+        Err(error) => return (reads, Some(format!("failed to list the end offsets of the partitions: {error}"))),
     };
     let mut consumer = Consumer::assign(&cluster, partitions.iter().map(|partition| (partition.clone(), Offset(0))));
-    // What was acknowledged must be there, even if the end that was told is before it.
-    let last_acked = ledger.last_acked();
+    // Read up to the last acknowledged record, even if the broker reported an earlier end offset.
+    let last_acked = writes.last_acked();
     let must_reach = |partition: &TopicPartition| {
         let acked = last_acked.get(&partition.index).map(|offset| offset.plus(1));
         acked.max(ends.get(partition).copied()).unwrap_or_default()
     };
-    while partitions.iter().any(|partition| reading.next(partition.index) < must_reach(partition)) {
-        match timeout(READING_PATIENCE, consumer.next()).await {
+    while partitions.iter().any(|partition| reads.next_offset(partition.index) < must_reach(partition)) {
+        match timeout(READ_TIMEOUT, consumer.next()).await {
             Ok(Ok(fetched)) => {
                 for record in fetched.records {
                     let value = record.value.as_deref().unwrap_or_default();
-                    reading.on_record(fetched.partition.index, record.offset, value);
+                    reads.on_record(fetched.partition.index, record.offset, value);
                 }
             }
-            Ok(Err(error)) => return (reading, Some(format!("the topic cannot be read to its end: {error}"))),
+            Ok(Err(error)) => return (reads, Some(format!("failed to read the topic to its end: {error}"))),
             Err(_) => {
-                let patience = READING_PATIENCE.as_secs();
-                return (reading, Some(format!("the end of the topic did not come within {patience} s")));
+                let seconds = READ_TIMEOUT.as_secs();
+                return (
+                    reads,
+                    Some(format!("failed to read the topic to its end: no records arrived for {seconds} s")),
+                );
             }
         }
     }
-    (reading, None)
+    (reads, None)
 }

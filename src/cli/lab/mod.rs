@@ -1,16 +1,16 @@
-//! `dohle lab`: a cluster of three real processes, under load, to kill and to watch.
+//! `dohle lab`: runs a local three-node cluster under load, so that users can kill nodes and watch it recover.
 //!
 //! ```text
-//! processes   three `dohle server`, in a temporary folder
-//! load        500 records/s, acks=all, open loop; a reader that checks them; a look at who leads what
-//! check       was every acknowledged record found, once, in order, at its offset?
-//! view        all of it on a terminal
-//! live        what a person types there: who is killed, who joins, who leaves
-//! scenario    the same by script (`--headless`), with a report and an exit code
+//! processes   runs three `dohle server` processes in a temporary directory
+//! load        produces 500 records/s (acks=all, open loop), consumes them and polls metadata
+//! check       verifies that every acknowledged record is read once, in order and at its offset
+//! view        renders the cluster's state on a terminal
+//! live        executes typed commands that kill, add and remove nodes
+//! scenario    runs a scripted scenario (`--headless`) with a report and an exit code
 //! ```
 //!
-//! No root, no Docker, no cleaning up: whatever ends the lab, its processes end with it.
-//! Absent on purpose: networks that break (the simulator's), clusters of others (their tools').
+//! The lab needs no root privileges, Docker or cleanup: however it exits, its processes exit with it. Network faults
+//! are tested in the simulator instead, and the lab does not run other Kafka implementations.
 
 mod blows;
 mod busy;
@@ -35,67 +35,71 @@ use clap::{Args, ValueEnum};
 pub(super) use self::busy::{BusyArguments, run as busy};
 
 use self::load::Load;
-use self::processes::Nodes;
-use self::report::Blow;
+use self::processes::LabNodes;
+use self::report::Fault;
 use super::{Console, Exit, Output};
 use crate::base::World;
 use crate::client::Cluster;
 use crate::host;
 use error::LabError;
 
-/// How long the nodes may take to become a cluster.
-const READY_PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for the nodes to start and form a cluster.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the topic may take to be there and led.
-const TOPIC_PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for creating a topic and electing its leaders.
+const TOPIC_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
-#[command(
-    after_help = "Kill nodes and watch: 1, 2 or 3 and Enter kills that node as a power cut would, and once more \
-starts it again.
-+ adds a node, -2 drains and removes node 2. Of a node that was killed, w2 wipes the disk, and m2 starts it elsewhere.
-What is acknowledged must never be lost, come twice or out of order."
-)]
+#[command(after_help = "\
+Interactive commands, shown for node 2 (press Enter after each):
+  2    Kill the node with SIGKILL, or restart it if it is down
+  -2   Drain the node and remove it from the cluster
+  w2   Wipe the disk of the killed node
+  m2   Restart the killed node at a new address
+  +    Add a node
+  q    Quit
+
+The lab checks that no acknowledged record is lost, duplicated or reordered.")]
 pub(super) struct LabArguments {
-    /// Does it by script, prints a report, and exits with 1 if an acknowledged record is lost or anything else is wrong
+    /// Run a scripted scenario and print a report; exit with 1 if a record is lost or another check fails
     #[arg(long, value_enum, value_name = "SCENARIO")]
     headless: Option<Scenario>,
-    /// How many records are sent, whatever the cluster does
+    /// Records to send per second, even while the cluster is unavailable
     #[arg(long, default_value_t = 500, value_name = "PER_SECOND")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// How long a scenario takes
+    /// Duration of the scenario
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// How many nodes a scenario kills, stops or pauses, one after the other
+    /// Number of times the scenario kills, stops or pauses a node
     #[arg(long, default_value_t = 3)]
     kills: u32,
-    /// Decides whom a scenario strikes [default: a new one, printed]
+    /// Seed that selects the nodes to fail [default: random, printed in the report]
     #[arg(long)]
     seed: Option<u64>,
-    /// A command of the shell that `saturated` starts every 10 s beside its own load
+    /// Shell command to start every 10 s as extra load in the `saturated` scenario
     #[arg(long, value_name = "COMMAND")]
     beside: Option<String>,
-    /// How the report is written
+    /// Output format of the report
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Scenario {
-    /// Kills the leader of some partition again and again, each time after all are in sync
+    /// Kill a partition leader repeatedly, waiting for all replicas to catch up each time
     LeaderKill,
-    /// Kills the active controller, which leads partitions too
+    /// Kill the active controller, which also leads partitions
     ControllerKill,
-    /// Stops one node after the other in good order, and starts it again
+    /// Gracefully stop and restart each node in turn
     RollingRestart,
-    /// Halts the leader of some partition without closing anything, until others have taken over
+    /// Pause a partition leader with SIGSTOP until other nodes take over
     PauseLeader,
-    /// Kills, stops and halts nodes as a seed says, sometimes two at once, and brings them back; three producers
+    /// Randomly kill, stop, pause and restore nodes, sometimes several at once, with three producers
     Chaos,
-    /// Three nodes become five; of the first three, one is drained and removed, one loses its disk, one moves elsewhere
+    /// Grow from three nodes to five, then remove one original node, wipe another and move the third
     Scale,
-    /// Strikes nobody, but keeps every processor busy with other work: then nobody may be fenced
+    /// Saturate every CPU with other work and check that no node is fenced
     Saturated,
 }
 
@@ -112,58 +116,58 @@ impl Scenario {
         }
     }
 
-    /// What is done to nodes, where it is always the same.
-    fn blow(self) -> Blow {
+    /// Returns the fault to inject, for scenarios that use only one kind.
+    fn fault(self) -> Fault {
         match self {
-            Self::RollingRestart => Blow::Stopped,
-            Self::PauseLeader => Blow::Paused,
-            _ => Blow::Killed,
+            Self::RollingRestart => Fault::Stopped,
+            Self::PauseLeader => Fault::Paused,
+            _ => Fault::Killed,
         }
     }
 }
 
 pub(super) fn run(arguments: &LabArguments, world: &World, console: &mut Console) -> Exit {
-    let ended = match host::control_runtime() {
-        Ok(runtime) => runtime.block_on(until_stopped(arguments, world, console)),
-        Err(cause) => Err(LabError::Outside { what: "start threads", cause }),
+    let result = match host::control_runtime() {
+        Ok(runtime) => runtime.block_on(run_until_signal(arguments, world, console)),
+        Err(cause) => Err(LabError::Io { action: "start the async runtime", cause }),
     };
-    ended.unwrap_or_else(|error| {
-        console.fail("dohle lab", &error, arguments.output);
+    result.unwrap_or_else(|error| {
+        console.print_error(&error, arguments.output);
         Exit::Failed
     })
 }
 
-/// Ctrl-C ends the lab wherever it is, and dropping it cleans up.
-async fn until_stopped(arguments: &LabArguments, world: &World, console: &mut Console) -> Result<Exit, LabError> {
+/// Runs the lab until it finishes or a signal such as Ctrl-C arrives. Dropping the lab's future cleans up.
+async fn run_until_signal(arguments: &LabArguments, world: &World, console: &mut Console) -> Result<Exit, LabError> {
     let signal = tokio::select! {
         biased;
-        signal = host::asked_to_stop() => signal,
-        ended = Box::pin(lab(arguments, world, console)) => return ended,
+        signal = host::wait_for_stop_signal() => signal,
+        result = Box::pin(run_lab(arguments, world, console)) => return result,
     };
     match signal {
         Ok(signal) if arguments.headless.is_some() => {
-            console.complain(&format!("dohle lab: broken off by {signal}, nothing was shown"));
+            console.eprintln(&format!("error: interrupted by {signal} before the scenario finished"));
             Ok(Exit::Failed)
         }
-        Ok(_) => Ok(Exit::Done),
-        Err(cause) => Err(LabError::Outside { what: "wait for signals", cause }),
+        Ok(_) => Ok(Exit::Success),
+        Err(cause) => Err(LabError::Io { action: "listen for signals", cause }),
     }
 }
 
-async fn lab(arguments: &LabArguments, world: &World, console: &mut Console) -> Result<Exit, LabError> {
-    let mut nodes = Nodes::start(world).await?;
-    console.complain(&format!("three nodes are starting in {}", nodes.folder().display()));
-    nodes.ready(READY_PATIENCE).await?;
+async fn run_lab(arguments: &LabArguments, world: &World, console: &mut Console) -> Result<Exit, LabError> {
+    let mut nodes = LabNodes::start(world).await?;
+    console.eprintln(&format!("starting 3 nodes in {}", nodes.dir().display()));
+    nodes.wait_ready(READY_TIMEOUT).await?;
     let cluster = Cluster::new(world.into(), nodes.bootstrap(), "dohle-lab");
-    cluster.brokers_up(nodes.ids().len(), READY_PATIENCE).await?;
-    cluster.create_topic(&load::topic(load::TOPIC), TOPIC_PATIENCE).await?;
-    console.complain(&format!("bootstrap {}\nadmin     {}", nodes.bootstrap().join(","), nodes.admin().join(",")));
+    cluster.wait_for_brokers(nodes.ids().len(), READY_TIMEOUT).await?;
+    cluster.create_topic(&load::topic_spec(load::TOPIC), TOPIC_TIMEOUT).await?;
+    console.eprintln(&format!("bootstrap {}\nadmin     {}", nodes.bootstrap().join(","), nodes.admin().join(",")));
     match arguments.headless {
-        Some(scenario) => scenario::play(scenario, arguments, world, nodes, &cluster, console).await,
+        Some(scenario) => scenario::run_headless(scenario, arguments, world, nodes, &cluster, console).await,
         None => {
             let load = Load::start(world, &cluster, 1, arguments.rate);
-            live::play(&mut nodes, &cluster, &load, console).await?;
-            Ok(Exit::Done)
+            live::run_interactive(&mut nodes, &cluster, &load, console).await?;
+            Ok(Exit::Success)
         }
     }
 }

@@ -1,7 +1,7 @@
-//! A newcomer: a client that has no open request when a node is struck.
+//! Measures failover time with a fresh client, which has no request in flight when the leader is paused.
 //!
-//! Clients that wait for an answer of a node that stands still wait for their own timeout, however soon another one
-//! leads. What a newcomer sees is what the cluster itself takes.
+//! A client that is waiting for a paused node blocks until its own request timeout, however quickly a new leader is
+//! elected. A fresh client therefore shows how long the cluster itself takes to recover.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,56 +10,58 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::load::led_by;
-use super::processes::Nodes;
+use super::processes::LabNodes;
 use crate::base::World;
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::client::{Cluster, Producer, ProducerOptions};
 use crate::wire::Text;
 
-/// Where newcomers write.
+/// The topic that fresh clients write to.
 pub(super) const TOPIC: Text = Text::from_static("lab-newcomers");
 
-/// Between two questions who leads.
-const ASK_PAUSE: Duration = Duration::from_millis(5);
+/// The interval between metadata requests while waiting for new leaders.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What a node leads of the newcomers' topic, and how to reach the others.
-pub(super) struct Newcomer {
+/// A client that bootstraps from the other nodes and writes to the partitions that a paused node led.
+pub(super) struct FreshClient {
     node: NodeId,
     led: BTreeSet<PartitionIndex>,
-    others: Cluster,
+    client: Cluster,
 }
 
-impl Newcomer {
-    /// Looks around before the node is struck.
-    pub(super) async fn before(node: NodeId, cluster: &Cluster, nodes: &Nodes, world: &World) -> Self {
-        // If this fails, what was known before counts.
+impl FreshClient {
+    /// Creates a client and records which partitions `node` leads. Call this before pausing the node.
+    pub(super) async fn new(node: NodeId, cluster: &Cluster, nodes: &LabNodes, world: &World) -> Self {
+        // If the refresh fails, the cached metadata is used.
         let _ = cluster.refresh(&[TOPIC]).await;
-        let others = Cluster::new(world.into(), nodes.bootstrap_without(node), "dohle-lab-newcomer");
-        Self { node, led: led_by(cluster.topic(&TOPIC), node), others }
+        let client = Cluster::new(world.into(), nodes.bootstrap_without(node), "dohle-lab-newcomer");
+        Self { node, led: led_by(cluster.topic(&TOPIC), node), client }
     }
 
-    /// Writes to all that the node led as soon as others lead it; says how long after the blow that was acknowledged.
-    pub(super) async fn written(&self, since: Instant, patience: Duration) -> Option<u64> {
+    /// Writes to the paused node's partitions once they have new leaders. Returns the milliseconds from `since` to the
+    /// last acknowledgement.
+    pub(super) async fn time_write(&self, since: Instant, max_wait: Duration) -> Option<u64> {
         if self.led.is_empty() {
             return None;
         }
-        timeout(patience, self.write(patience)).await.ok()??;
+        timeout(max_wait, self.write(max_wait)).await.ok()??;
         u64::try_from(since.elapsed().as_millis()).ok()
     }
 
-    async fn write(&self, patience: Duration) -> Option<()> {
-        while self.others.refresh(&[TOPIC]).await.is_err() || !self.is_led_elsewhere() {
-            sleep(ASK_PAUSE).await;
+    async fn write(&self, max_wait: Duration) -> Option<()> {
+        while self.client.refresh(&[TOPIC]).await.is_err() || !self.has_new_leaders() {
+            sleep(POLL_INTERVAL).await;
         }
-        let options = ProducerOptions { delivery_patience: patience, ..ProducerOptions::default() };
-        let producer = Producer::new(&self.others, options);
+        let options = ProducerOptions { delivery_timeout: max_wait, ..ProducerOptions::default() };
+        let producer = Producer::new(&self.client, options);
         let deliveries = self.led.iter().map(|index| producer.send(&TOPIC, *index, None, None));
         join_all(deliveries).await.into_iter().all(|delivery| delivery.is_ok()).then_some(())
     }
 
-    fn is_led_elsewhere(&self) -> bool {
-        let topic = self.others.topic(&TOPIC);
-        let leader = |index| topic.as_ref().and_then(|topic| topic.partitions.get(index)).and_then(|it| it.leader);
+    fn has_new_leaders(&self) -> bool {
+        let topic = self.client.topic(&TOPIC);
+        let leader =
+            |index| topic.as_ref().and_then(|topic| topic.partitions.get(index)).and_then(|state| state.leader);
         self.led.iter().all(|index| leader(index).is_some_and(|leader| leader != self.node))
     }
 }

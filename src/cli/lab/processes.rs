@@ -1,7 +1,7 @@
-//! The nodes of the lab: real server processes on free ports, with their data in a temporary folder.
+//! Manages the lab's nodes: `dohle server` processes on free ports, with their data in a temporary directory.
 //!
-//! Invariants: whatever happens, no process outlives the lab (see `host/children.rs`), and the folder goes with it,
-//! unless it is to be kept.
+//! No process outlives the lab (see `host/children.rs`). The directory is deleted on exit, unless `keep_dir` was
+//! called.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,63 +18,64 @@ use crate::base::World;
 use crate::base::disk::Disk;
 use crate::base::ids::NodeId;
 use crate::cli::admin::Operator;
-use crate::cli::lab_card::{FOLDER_PREFIX, Lab, LabNode};
-use crate::host::{self, Child, Ended};
+use crate::cli::lab_card::{LAB_DIR_PREFIX, LabManifest, ManifestNode};
+use crate::host::{self, Child, ChildExit};
 
-/// How many nodes there are at first.
-const NODES: i32 = 3;
+/// The initial number of nodes.
+const INITIAL_NODES: i32 = 3;
 
-/// How often a node that is not ready is asked again.
-const READY_PAUSE: Duration = Duration::from_millis(20);
+/// The interval between readiness probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a node may take for the answer to a probe.
-const PROBE_PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout for one readiness probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the cluster may take to be ready for what an operator wants, and to be whole: on a machine that has much
-/// else to do, a controller may need many attempts to stay active.
-const OPERATOR_PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout for the cluster to accept an admin operation or become healthy. It is generous because, on an overloaded
+/// machine, a controller may need many attempts to stay active.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a node that ended by itself said last: as much as a person reads.
-const LAST_WORDS_LINES: usize = 12;
+/// The number of log lines shown when a node exits unexpectedly or does not become ready.
+const LOG_TAIL_LINES: usize = 12;
 
-pub(super) struct Nodes {
+pub(super) struct LabNodes {
     world: World,
-    nodes: BTreeMap<NodeId, Node>,
-    // Behind the nodes, so that they are gone before it is removed.
-    folder: Folder,
+    nodes: BTreeMap<NodeId, NodeProcess>,
+    // Declared after `nodes`, so that the processes are killed before the directory is deleted.
+    dir: TempDir,
 }
 
-struct Node {
+struct NodeProcess {
     kafka: String,
     peer: String,
     admin: String,
     child: Option<Child>,
 }
 
-impl Node {
-    fn at(addresses: &[String]) -> Self {
+impl NodeProcess {
+    fn new(addresses: &[String]) -> Self {
         match addresses {
             [kafka, peer, admin] => {
                 Self { kafka: kafka.clone(), peer: peer.clone(), admin: admin.clone(), child: None }
             }
-            _ => unreachable!("there are three for each node"),
+            _ => unreachable!("each node has exactly three addresses"),
         }
     }
 
-    fn is_at(&self, address: &String) -> bool {
+    fn listens_on(&self, address: &String) -> bool {
         [&self.kafka, &self.peer, &self.admin].contains(&address)
     }
 }
 
-impl Nodes {
-    /// Starts all nodes; they may not be ready yet.
+impl LabNodes {
+    /// Starts the initial nodes without waiting for them to become ready.
     pub(super) async fn start(world: &World) -> Result<Self, LabError> {
-        let folder = Folder::create(world)?;
-        let addresses = free_addresses(world, 3 * NODES as u16).await.map_err(failed("find free ports"))?;
-        let nodes = (1..=NODES).map(NodeId).zip(addresses.chunks(3).map(Node::at)).collect();
-        let mut nodes = Self { world: world.clone(), nodes, folder };
+        let dir = TempDir::create(world)?;
+        let addresses =
+            find_free_addresses(world, 3 * INITIAL_NODES as u16).await.map_err(io_error("find free ports"))?;
+        let nodes = (1..=INITIAL_NODES).map(NodeId).zip(addresses.chunks(3).map(NodeProcess::new)).collect();
+        let mut nodes = Self { world: world.clone(), nodes, dir };
         for node in nodes.ids() {
-            nodes.revive(node)?;
+            nodes.spawn(node)?;
         }
         Ok(nodes)
     }
@@ -83,43 +84,45 @@ impl Nodes {
         self.nodes.keys().copied().collect()
     }
 
-    /// The id of the next node that joins.
+    /// Returns the id for the next node to add.
     pub(super) fn next_id(&self) -> NodeId {
         NodeId(self.nodes.keys().last().map_or(1, |last| last.0 + 1))
     }
 
-    /// Starts one more node, which joins the others.
+    /// Starts a new node, which joins the existing cluster.
     pub(super) async fn add(&mut self, node: NodeId) -> Result<(), LabError> {
         self.relocate(node).await?;
-        self.revive(node)
+        self.spawn(node)
     }
 
-    /// Has a node that does not run listen elsewhere from now on.
+    /// Assigns new addresses to a node that is not running.
     pub(super) async fn relocate(&mut self, node: NodeId) -> Result<(), LabError> {
-        // One that was killed may want its ports again.
-        let is_taken = |addresses: &[String]| addresses.iter().any(|it| self.nodes.values().any(|node| node.is_at(it)));
+        // Avoid the ports of killed nodes, which need them again when they restart.
+        let is_taken =
+            |addresses: &[String]| addresses.iter().any(|addr| self.nodes.values().any(|node| node.listens_on(addr)));
         let mut addresses = Vec::new();
         while addresses.is_empty() || is_taken(&addresses) {
-            addresses = free_addresses(&self.world, 3).await.map_err(failed("find free ports"))?;
+            addresses = find_free_addresses(&self.world, 3).await.map_err(io_error("find free ports"))?;
         }
-        self.nodes.insert(node, Node::at(&addresses));
+        self.nodes.insert(node, NodeProcess::new(&addresses));
         Ok(())
     }
 
-    /// Removes all that a node has on its disk; it must not run. That may take long, and the load goes on meanwhile.
+    /// Deletes a stopped node's data directory. This can be slow, so it runs on a worker thread while the load
+    /// continues.
     pub(super) async fn wipe(&self, node: NodeId) -> Result<(), LabError> {
-        let (disk, folder) = (Arc::clone(&self.world.disk), self.data_dir(node));
+        let (disk, dir) = (Arc::clone(&self.world.disk), self.data_dir(node));
         let worker = self.world.executor.worker("lab.wipe");
-        match worker.call(move || disk.remove_folder(&folder)).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()), // it was wiped before
-            wiped => wiped.map_err(failed("wipe the disk of a node")),
+        match worker.call(move || disk.remove_dir(&dir)).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()), // already wiped
+            wiped => wiped.map_err(io_error("wipe a node's data directory")),
         }
     }
 
-    /// Is done with a node that has stopped for good.
+    /// Removes a permanently stopped node from the lab and deletes its data.
     pub(super) async fn remove(&mut self, node: NodeId) -> Result<(), LabError> {
         self.nodes.remove(&node);
-        self.write_card()?;
+        self.write_manifest()?;
         self.wipe(node).await
     }
 
@@ -127,137 +130,141 @@ impl Nodes {
         self.nodes.get(&node).is_some_and(|node| node.child.is_some())
     }
 
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder.path
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir.path
     }
 
-    /// Where Kafka clients find the cluster.
+    /// Returns the Kafka addresses of all nodes.
     pub(super) fn bootstrap(&self) -> Vec<String> {
         self.nodes.values().map(|node| node.kafka.clone()).collect()
     }
 
-    /// Like `bootstrap`, but without one node.
+    /// Returns the Kafka addresses of all nodes except `node`.
     pub(super) fn bootstrap_without(&self, node: NodeId) -> Vec<String> {
         self.nodes.iter().filter(|(id, _)| **id != node).map(|(_, node)| node.kafka.clone()).collect()
     }
 
-    /// Where the admin tool finds it.
+    /// Returns the admin addresses of all nodes.
     pub(super) fn admin(&self) -> Vec<String> {
         self.nodes.values().map(|node| node.admin.clone()).collect()
     }
 
-    /// An operator that asks a node which runs, and another one than this if it can.
-    pub(super) fn operator_beside(&self, node: NodeId) -> Operator {
-        let asked = self.nodes.iter().min_by_key(|(id, asked)| (asked.child.is_none(), **id == node));
-        Operator::at(asked.map(|(_, asked)| asked.admin.clone()).unwrap_or_default(), &self.world, OPERATOR_PATIENCE)
+    /// Returns an admin client for a running node, preferably one other than `node`.
+    pub(super) fn operator_avoiding(&self, node: NodeId) -> Operator {
+        let target = self.nodes.iter().min_by_key(|(id, target)| (target.child.is_none(), **id == node));
+        Operator::new(target.map(|(_, target)| target.admin.clone()).unwrap_or_default(), &self.world, ADMIN_TIMEOUT)
     }
 
-    /// Kills a node as a power cut would.
+    /// Kills a node with SIGKILL.
     pub(super) async fn kill(&mut self, node: NodeId) -> Result<(), LabError> {
         let child = self.nodes.get_mut(&node).and_then(|node| node.child.take());
         match child {
-            Some(mut child) => child.kill().await.map_err(failed("kill a node")),
+            Some(mut child) => child.kill().await.map_err(io_error("kill a node")),
             None => Ok(()),
         }
     }
 
-    /// Stops a node as a supervisor does, and waits until it has.
+    /// Stops a node gracefully with SIGTERM and waits for it to exit.
     pub(super) async fn stop(&mut self, node: NodeId) -> Result<(), LabError> {
         let child = self.nodes.get_mut(&node).and_then(|node| node.child.take());
         match child {
-            Some(mut child) => child.stop().await.map_err(failed("stop a node")),
+            Some(mut child) => child.stop().await.map_err(io_error("stop a node")),
             None => Ok(()),
         }
     }
 
-    /// Halts a node where it is, or lets it go on.
+    /// Pauses a node with SIGSTOP, or resumes it with SIGCONT.
     pub(super) fn pause(&self, node: NodeId, is_paused: bool) -> Result<(), LabError> {
         let Some(child) = self.nodes.get(&node).and_then(|node| node.child.as_ref()) else { return Ok(()) };
-        let done = if is_paused { child.pause() } else { child.resume() };
-        done.map_err(failed("pause a node"))
+        let result = if is_paused { child.pause() } else { child.resume() };
+        result.map_err(io_error("pause or resume a node"))
     }
 
     /// Returns the logs of all nodes, including those that were removed. Nodes are numbered without gaps.
-    pub(super) fn said(&self) -> Vec<String> {
-        let logs = (1..).map_while(|id| self.world.disk.read(&self.log(NodeId(id))).ok().flatten());
+    pub(super) fn read_logs(&self) -> Vec<String> {
+        let logs = (1..).map_while(|id| self.world.disk.read(&self.log_path(NodeId(id))).ok().flatten());
         logs.map(|log| String::from_utf8_lossy(&log).into_owned()).collect()
     }
 
-    /// Starts a node on the data it has.
-    pub(super) fn revive(&mut self, node: NodeId) -> Result<(), LabError> {
+    /// Starts a node on its existing data directory, unless it is already running.
+    pub(super) fn spawn(&mut self, node: NodeId) -> Result<(), LabError> {
         let arguments = self.arguments(node);
-        let log = self.log(node);
+        let log = self.log_path(node);
         if let Some(node) = self.nodes.get_mut(&node).filter(|node| node.child.is_none()) {
-            node.child = Some(Child::start(&arguments, &log).map_err(failed("start a node"))?);
+            node.child = Some(Child::start(&arguments, &log).map_err(io_error("start a node"))?);
         }
-        self.write_card()
+        self.write_manifest()
     }
 
-    fn write_card(&self) -> Result<(), LabError> {
-        self.card().write(&self.world).map_err(failed("write down which processes the nodes are"))
+    fn write_manifest(&self) -> Result<(), LabError> {
+        self.manifest().write(&self.world).map_err(io_error("write the process ids of the nodes to lab.json"))
     }
 
-    /// Which processes the nodes are.
-    fn card(&self) -> Lab {
-        let process = |node: &Node| node.child.as_ref().and_then(Child::id);
-        let card = |(id, node): (&NodeId, &Node)| {
-            Some(LabNode { node: id.0, process: process(node)?, admin: node.admin.clone() })
+    /// Returns the process id and admin address of each running node, for other `dohle` commands to read.
+    fn manifest(&self) -> LabManifest {
+        let process = |node: &NodeProcess| node.child.as_ref().and_then(Child::id);
+        let entry = |(id, node): (&NodeId, &NodeProcess)| {
+            Some(ManifestNode { node: id.0, process: process(node)?, admin: node.admin.clone() })
         };
-        Lab::ours(&self.folder.path, self.nodes.iter().filter_map(card).collect())
+        LabManifest::new(&self.dir.path, self.nodes.iter().filter_map(entry).collect())
     }
 
-    /// Starts the nodes again that were asked to stop by somebody else, and have; says which.
+    /// Restarts the first node found to have been stopped gracefully from outside the lab, and returns its id.
     pub(super) fn supervise(&mut self) -> Result<Option<NodeId>, LabError> {
         for node in self.ids() {
             if self.has_stopped(node)? {
-                self.revive(node)?;
+                self.spawn(node)?;
                 return Ok(Some(node));
             }
         }
         Ok(None)
     }
 
-    /// Whether a node has ended in good order; fails if it has ended in any other way.
+    /// Returns whether a node has exited gracefully. Fails if it has exited in any other way.
     fn has_stopped(&mut self, node: NodeId) -> Result<bool, LabError> {
         let Some(child) = self.nodes.get_mut(&node).and_then(|node| node.child.as_mut()) else { return Ok(false) };
-        match child.ended().map_err(failed("look after a node"))? {
-            Some(Ended { in_order: true, .. }) => {
+        match child.try_wait().map_err(io_error("check the status of a node's process"))? {
+            Some(ChildExit { success: true, .. }) => {
                 drop(self.nodes.get_mut(&node).and_then(|node| node.child.take()));
                 Ok(true)
             }
-            Some(Ended { how, .. }) => Err(LabError::Ended { node, how, log: self.last_words(node) }),
+            Some(ChildExit { description: status, .. }) => {
+                Err(LabError::NodeExited { node, status, log: self.log_tail(node) })
+            }
             None => Ok(false),
         }
     }
 
-    /// Waits until every running node says that it is ready.
-    pub(super) async fn ready(&mut self, patience: Duration) -> Result<(), LabError> {
-        let deadline = Instant::now() + patience;
+    /// Waits until every running node reports that it is ready.
+    pub(super) async fn wait_ready(&mut self, max_wait: Duration) -> Result<(), LabError> {
+        let deadline = Instant::now() + max_wait;
         for node in self.ids().into_iter().filter(|node| self.is_running(*node)).collect::<Vec<_>>() {
             loop {
                 self.check_alive(node)?;
-                let Some(said) = self.not_ready(node).await else { break };
+                let Some(reason) = self.unready_reason(node).await else { break };
                 if Instant::now() >= deadline {
-                    return Err(LabError::NotReady { node, patience, said, log: self.last_words(node) });
+                    return Err(LabError::NotReady { node, timeout: max_wait, reason, log: self.log_tail(node) });
                 }
-                sleep(READY_PAUSE).await;
+                sleep(PROBE_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// Fails if a node has ended by itself.
+    /// Fails if a node has exited unexpectedly.
     pub(super) fn check_alive(&mut self, node: NodeId) -> Result<(), LabError> {
         let Some(child) = self.nodes.get_mut(&node).and_then(|node| node.child.as_mut()) else { return Ok(()) };
-        match child.ended().map_err(failed("look after a node"))? {
-            Some(Ended { how, .. }) => Err(LabError::Ended { node, how, log: self.last_words(node) }),
+        match child.try_wait().map_err(io_error("check the status of a node's process"))? {
+            Some(ChildExit { description: status, .. }) => {
+                Err(LabError::NodeExited { node, status, log: self.log_tail(node) })
+            }
             None => Ok(()),
         }
     }
 
-    /// Leaves the folder where it is when the lab ends.
-    pub(super) fn keep_folder(&mut self) {
-        self.folder.is_kept = true;
+    /// Keeps the temporary directory when the lab exits.
+    pub(super) fn keep_dir(&mut self) {
+        self.dir.is_kept = true;
     }
 
     fn arguments(&self, id: NodeId) -> Vec<String> {
@@ -277,65 +284,65 @@ impl Nodes {
     }
 
     fn data_dir(&self, node: NodeId) -> PathBuf {
-        self.folder.path.join(format!("n{node}"))
+        self.dir.path.join(format!("n{node}"))
     }
 
-    fn log(&self, node: NodeId) -> PathBuf {
-        self.folder.path.join(format!("n{node}.log"))
+    fn log_path(&self, node: NodeId) -> PathBuf {
+        self.dir.path.join(format!("n{node}.log"))
     }
 
-    fn last_words(&self, node: NodeId) -> String {
-        let said = self.world.disk.read(&self.log(node)).ok().flatten().unwrap_or_default();
-        let said = String::from_utf8_lossy(&said);
-        let lines: Vec<&str> = said.lines().collect();
-        lines[lines.len().saturating_sub(LAST_WORDS_LINES)..].join("\n")
+    fn log_tail(&self, node: NodeId) -> String {
+        let bytes = self.world.disk.read(&self.log_path(node)).ok().flatten().unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        let lines: Vec<&str> = text.lines().collect();
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 
-    /// What keeps a node from being ready, in its own words; nothing when it is.
-    async fn not_ready(&self, node: NodeId) -> Option<String> {
+    /// Returns the reason why a node is not ready, or `None` if it is ready.
+    async fn unready_reason(&self, node: NodeId) -> Option<String> {
         let admin = &self.nodes.get(&node)?.admin;
-        match timeout(PROBE_PATIENCE, probe(&self.world, admin)).await {
-            Ok(Ok(answer)) if answer.starts_with("HTTP/1.1 200") => None,
-            Ok(Ok(answer)) => Some(answer.lines().last().unwrap_or_default().to_owned()),
+        match timeout(PROBE_TIMEOUT, probe(&self.world, admin)).await {
+            Ok(Ok(response)) if response.starts_with("HTTP/1.1 200") => None,
+            Ok(Ok(response)) => Some(response.lines().last().unwrap_or_default().to_owned()),
             Ok(Err(error)) => Some(format!("{admin}: {error}")),
-            Err(_) => Some(format!("{admin} does not answer")),
+            Err(_) => Some(format!("the readiness probe to {admin} timed out")),
         }
     }
 }
 
-/// What the admin port answers to `/readyz`.
+/// Requests `/readyz` from an admin address and returns the raw HTTP response.
 async fn probe(world: &World, admin: &str) -> io::Result<String> {
     let mut connection = world.network.connect(admin).await?;
     let request = format!("GET /readyz HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n\r\n");
     connection.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    connection.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    connection.read_to_string(&mut response).await?;
+    Ok(response)
 }
 
-/// Addresses at which nothing listens. Their ports are below those that systems give to outgoing connections: one of
-/// these might take a port before its node does, and one to a node that is down even connects to itself then.
-async fn free_addresses(world: &World, count: u16) -> io::Result<Vec<String>> {
-    let mut last = io::Error::other("none was tried");
-    for _ in 0..PORTS_TRIED_MAX {
-        let spread = u64::from(PORTS.end - PORTS.start - count);
-        let first = PORTS.start + (world.entropy.number() % spread) as u16;
-        match taken(world, first..first + count).await {
+/// Finds `count` consecutive free ports below the ephemeral range. An outgoing connection could take an ephemeral port
+/// before the node binds it, and could even connect to itself while the node is down.
+async fn find_free_addresses(world: &World, count: u16) -> io::Result<Vec<String>> {
+    let mut last_error = io::Error::other("no ports were tried");
+    for _ in 0..MAX_PORT_ATTEMPTS {
+        let span = u64::from(PORTS.end - PORTS.start - count);
+        let first = PORTS.start + (world.entropy.next_u64() % span) as u16;
+        match try_bind(world, first..first + count).await {
             Ok(addresses) => return Ok(addresses),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// Ports that Linux does not give to outgoing connections by default.
+/// A port range below Linux's default ephemeral range.
 const PORTS: Range<u16> = 20_000..32_000;
 
-/// How many places are looked at for ports in a row that are free.
-const PORTS_TRIED_MAX: usize = 50;
+/// The maximum number of attempts to find consecutive free ports.
+const MAX_PORT_ATTEMPTS: usize = 50;
 
-/// Takes all of these at once, and gives them back.
-async fn taken(world: &World, ports: Range<u16>) -> io::Result<Vec<String>> {
+/// Checks that the ports are free by binding them all at once. Releases them and returns their addresses.
+async fn try_bind(world: &World, ports: Range<u16>) -> io::Result<Vec<String>> {
     let mut listeners = Vec::new();
     for port in ports {
         listeners.push(world.network.listen(&format!("127.0.0.1:{port}")).await?);
@@ -343,30 +350,30 @@ async fn taken(world: &World, ports: Range<u16>) -> io::Result<Vec<String>> {
     listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
 }
 
-pub(super) fn failed(what: &'static str) -> impl Fn(io::Error) -> LabError {
-    move |cause| LabError::Outside { what, cause }
+pub(super) fn io_error(action: &'static str) -> impl Fn(io::Error) -> LabError {
+    move |cause| LabError::Io { action, cause }
 }
 
-/// A temporary folder.
-struct Folder {
+/// A temporary directory that is deleted on drop, unless `is_kept` is set.
+struct TempDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     is_kept: bool,
 }
 
-impl Folder {
+impl TempDir {
     fn create(world: &World) -> Result<Self, LabError> {
-        let path = host::temporary_folder().join(format!("{FOLDER_PREFIX}{:016x}", world.entropy.number()));
-        world.disk.create_folder(&path).map_err(failed("make a temporary folder"))?;
+        let path = host::temp_dir().join(format!("{LAB_DIR_PREFIX}{:016x}", world.entropy.next_u64()));
+        world.disk.create_dir(&path).map_err(io_error("create a temporary directory"))?;
         Ok(Self { disk: world.disk.clone(), path, is_kept: false })
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         if !self.is_kept {
-            // What cannot be removed stays where temporary things are.
-            let _ = self.disk.remove_folder(&self.path);
+            // Ignore errors: at worst, the files remain in the system's temporary directory.
+            let _ = self.disk.remove_dir(&self.path);
         }
     }
 }

@@ -1,11 +1,11 @@
-//! What happened when, and the report of it. Pure.
+//! The timeline of a lab run, and the text and JSON reports built from it.
 //!
-//! The gap of a failover is counted per partition that the struck node led: from the blow to the first acknowledgement
-//! of a record that was sent when the node was gone; of a node that stops in good order, the longest time without an
-//! acknowledgement. The longest of them is the gap. Records are sent at their times whatever the cluster does, so a gap
-//! cannot hide behind a client that waits.
+//! A "gap" is a period in which a partition acknowledges no writes. A failover's gap is the longest one among the
+//! partitions that the failed node led. After a kill or pause, it lasts from the fault to the first acknowledgement of
+//! a record sent while the node was down. After a graceful stop, it is the longest interval between acknowledgements.
+//! The producers send at a fixed rate, so a blocked client cannot hide a gap.
 //!
-//! The gap of any other change is the longest time that any partition was without an acknowledgement while it went on.
+//! The gap of a membership change is the longest one on any partition during that change.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -14,224 +14,224 @@ use std::time::Duration;
 use serde::{Serialize, Serializer};
 
 use super::check::Findings;
-use super::phases::Phases;
+use super::phases::FailoverPhases;
 use crate::base::ids::{NodeId, PartitionIndex};
 
-/// What happened, each with its time since the load began.
+/// The events of a lab run, each with its time since the load started.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Timeline {
-    events: Vec<(Duration, Happening)>,
+    events: Vec<(Duration, LabEvent)>,
     outage: Option<Outage>,
-    /// When each partition was acknowledged last.
-    heard: BTreeMap<PartitionIndex, Duration>,
-    change: Option<UnderWay>,
+    /// The time of each partition's latest acknowledgement.
+    last_ack: BTreeMap<PartitionIndex, Duration>,
+    change: Option<PendingChange>,
 }
 
-/// What is done to a node.
+/// A fault that the lab injects into a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Blow {
-    /// As a power cut would.
+pub(super) enum Fault {
+    /// An abrupt kill with SIGKILL.
     Killed,
-    /// As a supervisor does.
+    /// A graceful shutdown with SIGTERM.
     Stopped,
-    /// Nothing of it moves, and its sockets stay open.
+    /// A pause with SIGSTOP, which leaves the node's sockets open.
     Paused,
 }
 
-/// What becomes of the cluster while it is used.
+/// A membership change that is made while the cluster is under load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
-pub(super) enum Change {
-    /// A new node joins, and gets its share of the partitions.
+pub(super) enum ClusterChange {
+    /// A new node joins, and partitions are rebalanced onto it.
     Join {
-        #[serde(serialize_with = "number")]
+        #[serde(serialize_with = "serialize_node")]
         node: NodeId,
     },
-    /// A node is drained, stops, and is forgotten.
+    /// A node is drained, stopped and removed from the cluster.
     Leave {
-        #[serde(serialize_with = "number")]
+        #[serde(serialize_with = "serialize_node")]
         node: NodeId,
     },
-    /// A controller is killed, and starts again on an empty disk.
+    /// A controller is killed and restarted with an empty disk.
     LoseDisk {
-        #[serde(serialize_with = "number")]
+        #[serde(serialize_with = "serialize_node")]
         node: NodeId,
     },
-    /// A controller stops, and starts again at another address.
+    /// A controller is stopped and restarted at a new address.
     Move {
-        #[serde(serialize_with = "number")]
+        #[serde(serialize_with = "serialize_node")]
         node: NodeId,
     },
 }
 
-/// The longest time without an acknowledgement, of all partitions.
+/// A period in which a partition acknowledged no writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize)]
-pub(super) struct Silence {
-    #[serde(rename = "gap_ms", serialize_with = "milliseconds")]
-    lasted: Duration,
-    /// The time since the load began when it was over.
-    #[serde(rename = "gap_until_ms", serialize_with = "milliseconds")]
+pub(super) struct WriteGap {
+    #[serde(rename = "gap_ms", serialize_with = "serialize_ms")]
+    duration: Duration,
+    /// The end of the gap, as time since the load started.
+    #[serde(rename = "gap_until_ms", serialize_with = "serialize_ms")]
     until: Duration,
-    #[serde(rename = "gap_of_partition", serialize_with = "index")]
+    #[serde(rename = "gap_partition", serialize_with = "serialize_partition")]
     partition: PartitionIndex,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-pub(super) enum Happening {
-    LoadBegan,
-    Struck {
-        #[serde(serialize_with = "number")]
+pub(super) enum LabEvent {
+    LoadStarted,
+    FaultInjected {
+        #[serde(serialize_with = "serialize_node")]
         node: NodeId,
-        blow: Blow,
-        led: usize,
-        /// Whether it was the active controller. None: that was not asked.
+        fault: Fault,
+        led_partitions: usize,
+        /// Whether the node was the active controller, or `None` if the scenario did not check.
         #[serde(skip_serializing_if = "Option::is_none")]
-        was_active: Option<bool>,
+        was_controller: Option<bool>,
     },
-    /// Every partition that the struck node led is written to again.
+    /// Every partition that the failed node led accepts writes again.
     Recovered {
-        #[serde(serialize_with = "number")]
+        #[serde(serialize_with = "serialize_node")]
         node: NodeId,
-        #[serde(rename = "gap_ms", serialize_with = "milliseconds")]
+        #[serde(rename = "gap_ms", serialize_with = "serialize_ms")]
         gap: Duration,
-        /// Until the first of them was.
-        #[serde(rename = "first_ack_ms", serialize_with = "milliseconds")]
+        /// The time until the first of these partitions acknowledged a write.
+        #[serde(rename = "first_ack_ms", serialize_with = "serialize_ms")]
         first: Duration,
     },
-    /// How long that took, by what the nodes have noted.
-    Took {
-        #[serde(serialize_with = "number")]
+    /// The timing of a failover's phases, taken from the nodes' logs.
+    Failover {
+        #[serde(serialize_with = "serialize_node")]
         node: NodeId,
         #[serde(flatten)]
-        phases: Phases,
+        phases: FailoverPhases,
     },
-    Revived {
-        #[serde(serialize_with = "number")]
+    Restored {
+        #[serde(serialize_with = "serialize_node")]
         node: NodeId,
     },
-    /// Every replica is in sync.
-    Whole,
-    /// A change is complete.
-    Changed {
+    /// All replicas of all partitions are in sync.
+    InSync,
+    /// A membership change has completed.
+    ChangeCompleted {
         #[serde(flatten)]
-        change: Change,
-        #[serde(rename = "took_ms", serialize_with = "milliseconds")]
+        change: ClusterChange,
+        #[serde(rename = "took_ms", serialize_with = "serialize_ms")]
         took: Duration,
         #[serde(flatten)]
-        silence: Silence,
+        gap: WriteGap,
     },
-    /// These controllers are there, and decide.
-    Voting {
+    /// The final voters of the controller quorum, all of them online.
+    Voters {
         nodes: Vec<i32>,
     },
-    /// No node was struck; so often nodes were fenced, not heard by a controller and looked for, or became active.
-    Endured {
+    /// How often nodes were fenced, were probed after going silent, or became the active controller under CPU load.
+    SaturationEnded {
         fenced: usize,
-        silences: usize,
+        suspected: usize,
         activations: usize,
     },
     LoadEnded,
 }
 
-/// Partitions that have lost their leader, or are about to.
+/// A failover in progress, for the partitions that have lost their leader or are about to.
 #[derive(Clone, Debug)]
 struct Outage {
     node: NodeId,
-    blow: Blow,
+    fault: Fault,
     since: Duration,
-    /// What was sent before may have been acknowledged by the node that was struck. None while it is still there.
-    gone: Option<Duration>,
-    /// Those that wait, and when each was acknowledged last.
+    /// The time when the node was confirmed down. The old leader may have acknowledged records sent before then.
+    down_at: Option<Duration>,
+    /// The partitions that have not recovered yet, each with the time of its latest acknowledgement.
     waiting: BTreeMap<PartitionIndex, Duration>,
     first: Option<Duration>,
-    longest_silence: Duration,
+    longest_gap: Duration,
 }
 
-/// A change that has begun.
+/// A membership change in progress.
 #[derive(Clone, Copy, Debug)]
-struct UnderWay {
-    change: Change,
+struct PendingChange {
+    change: ClusterChange,
     since: Duration,
-    longest: Silence,
+    longest: WriteGap,
 }
 
 impl Timeline {
-    pub(super) fn add(&mut self, at: Duration, what: Happening) {
-        self.events.push((at, what));
+    pub(super) fn add(&mut self, at: Duration, event: LabEvent) {
+        self.events.push((at, event));
     }
 
-    /// A node that leads these partitions is struck.
-    pub(super) fn on_struck(&mut self, at: Duration, what: Happening, led: impl IntoIterator<Item = PartitionIndex>) {
-        let Happening::Struck { node, blow, .. } = what else { unreachable!("a blow is what was given") };
-        self.add(at, what);
+    /// Records a fault on a node that leads the partitions in `led`, and starts measuring the outage.
+    pub(super) fn on_fault(&mut self, at: Duration, event: LabEvent, led: impl IntoIterator<Item = PartitionIndex>) {
+        let LabEvent::FaultInjected { node, fault, .. } = event else { unreachable!("expected a FaultInjected event") };
+        self.add(at, event);
         let waiting: BTreeMap<_, _> = led.into_iter().map(|partition| (partition, at)).collect();
         let outage =
-            Outage { node, blow, since: at, gone: None, waiting, first: None, longest_silence: Duration::ZERO };
+            Outage { node, fault, since: at, down_at: None, waiting, first: None, longest_gap: Duration::ZERO };
         self.outage = (!outage.waiting.is_empty()).then_some(outage);
     }
 
-    /// The node that was struck answers no more.
-    pub(super) fn on_gone(&mut self, at: Duration) {
+    /// Records that the failed node can no longer respond to requests.
+    pub(super) fn on_node_down(&mut self, at: Duration) {
         if let Some(outage) = &mut self.outage {
-            outage.gone = Some(at);
+            outage.down_at = Some(at);
         }
     }
 
-    pub(super) fn on_change(&mut self, at: Duration, change: Change) {
-        self.change = Some(UnderWay { change, since: at, longest: Silence::default() });
+    pub(super) fn on_change_started(&mut self, at: Duration, change: ClusterChange) {
+        self.change = Some(PendingChange { change, since: at, longest: WriteGap::default() });
     }
 
-    /// The change that had begun is complete.
-    pub(super) fn on_changed(&mut self, at: Duration) {
-        // Partitions that are silent now have been so during the change, too.
-        self.heard.clone().into_iter().for_each(|(partition, last)| self.on_silence(partition, last, at));
-        if let Some(UnderWay { change, since, longest }) = self.change.take() {
-            self.add(at, Happening::Changed { change, took: at.saturating_sub(since), silence: longest });
+    /// Records that the current membership change has completed.
+    pub(super) fn on_change_completed(&mut self, at: Duration) {
+        // Gaps that are still open also count towards this change.
+        self.last_ack.clone().into_iter().for_each(|(partition, last)| self.record_gap(partition, last, at));
+        if let Some(PendingChange { change, since, longest }) = self.change.take() {
+            self.add(at, LabEvent::ChangeCompleted { change, took: at.saturating_sub(since), gap: longest });
         }
     }
 
-    fn on_silence(&mut self, partition: PartitionIndex, since: Duration, until: Duration) {
-        if let Some(under_way) = &mut self.change {
-            let silence = Silence { lasted: until.saturating_sub(since), until, partition };
-            under_way.longest = under_way.longest.max(silence);
+    fn record_gap(&mut self, partition: PartitionIndex, since: Duration, until: Duration) {
+        if let Some(pending) = &mut self.change {
+            let gap = WriteGap { duration: until.saturating_sub(since), until, partition };
+            pending.longest = pending.longest.max(gap);
         }
     }
 
-    /// A record was acknowledged.
+    /// Records an acknowledgement, and ends the outage once all affected partitions have recovered.
     pub(super) fn on_acked(&mut self, partition: PartitionIndex, sent: Duration, acked: Duration) {
-        let last = self.heard.insert(partition, acked).unwrap_or_default(); // the load began at 0
-        self.on_silence(partition, last, acked);
+        let last = self.last_ack.insert(partition, acked).unwrap_or_default(); // the load started at time 0
+        self.record_gap(partition, last, acked);
         let Some(outage) = &mut self.outage else { return };
         let Some(last) = outage.waiting.get_mut(&partition) else { return };
-        outage.longest_silence = outage.longest_silence.max(acked.saturating_sub(*last));
+        outage.longest_gap = outage.longest_gap.max(acked.saturating_sub(*last));
         *last = acked;
-        if outage.gone.is_none_or(|gone| sent < gone) {
+        if outage.down_at.is_none_or(|down_at| sent < down_at) {
             return;
         }
         outage.waiting.remove(&partition);
         let first = *outage.first.get_or_insert(acked.saturating_sub(outage.since));
         if outage.waiting.is_empty() {
-            let gap = match outage.blow {
-                Blow::Stopped => outage.longest_silence,
-                Blow::Killed | Blow::Paused => acked.saturating_sub(outage.since),
+            let gap = match outage.fault {
+                Fault::Stopped => outage.longest_gap,
+                Fault::Killed | Fault::Paused => acked.saturating_sub(outage.since),
             };
-            let recovered = Happening::Recovered { node: outage.node, gap, first };
+            let recovered = LabEvent::Recovered { node: outage.node, gap, first };
             self.outage = None;
             self.add(acked, recovered);
         }
     }
 
-    /// Whether partitions wait for a leader.
+    /// Returns whether any partition has yet to recover from the last fault.
     pub(super) fn is_in_outage(&self) -> bool {
         self.outage.is_some()
     }
 
-    /// The gaps of all failovers so far.
+    /// Returns the gap of every completed failover.
     pub(super) fn gaps(&self) -> Vec<Duration> {
-        let gap = |(_, what): &(Duration, Happening)| match what {
-            Happening::Recovered { gap, .. } => Some(*gap),
+        let gap = |(_, event): &(Duration, LabEvent)| match event {
+            LabEvent::Recovered { gap, .. } => Some(*gap),
             _ => None,
         };
         self.events.iter().filter_map(gap).collect()
@@ -239,22 +239,22 @@ impl Timeline {
 }
 
 impl Timeline {
-    /// How many blows there were.
-    fn blows(&self) -> usize {
-        self.events.iter().filter(|(_, what)| matches!(what, Happening::Struck { .. })).count()
+    /// Returns the number of injected faults.
+    fn fault_count(&self) -> usize {
+        self.events.iter().filter(|(_, event)| matches!(event, LabEvent::FaultInjected { .. })).count()
     }
 
-    /// How long one phase took each time.
-    fn phase(&self, phase: impl Fn(&Phases) -> Option<u64>) -> Vec<Duration> {
-        let lasted = |(_, what): &(Duration, Happening)| match what {
-            Happening::Took { phases, .. } => phase(phases).map(Duration::from_millis),
+    /// Returns the duration of one phase in every failover for which it was measured.
+    fn phase(&self, phase: impl Fn(&FailoverPhases) -> Option<u64>) -> Vec<Duration> {
+        let duration = |(_, event): &(Duration, LabEvent)| match event {
+            LabEvent::Failover { phases, .. } => phase(phases).map(Duration::from_millis),
             _ => None,
         };
-        self.events.iter().filter_map(lasted).collect()
+        self.events.iter().filter_map(duration).collect()
     }
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Killed => "killed",
@@ -264,197 +264,201 @@ impl fmt::Display for Blow {
     }
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for ClusterChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Join { node } => write!(f, "node {node} joins and gets its share"),
-            Self::Leave { node } => write!(f, "node {node} is drained and removed"),
-            Self::LoseDisk { node } => write!(f, "node {node} loses its disk and gets another"),
-            Self::Move { node } => write!(f, "node {node} moves to another address"),
+            Self::Join { node } => write!(f, "add node {node} and rebalance"),
+            Self::Leave { node } => write!(f, "drain and remove node {node}"),
+            Self::LoseDisk { node } => write!(f, "replace the disk of node {node}"),
+            Self::Move { node } => write!(f, "move node {node} to a new address"),
         }
     }
 }
 
-impl Happening {
-    fn told(&self) -> String {
+impl LabEvent {
+    fn describe(&self) -> String {
         match self {
-            Self::LoadBegan => "the load begins".to_owned(),
-            Self::Struck { node, blow, led, was_active } => {
-                let active = if *was_active == Some(true) { " and was the active controller" } else { "" };
-                format!("node {node} is {blow}; it led {led} partitions{active}")
+            Self::LoadStarted => "load started".to_owned(),
+            Self::FaultInjected { node, fault, led_partitions, was_controller } => {
+                let active = if *was_controller == Some(true) { ", active controller" } else { "" };
+                format!("{fault} node {node} (leader of {led_partitions} partitions{active})")
             }
             Self::Recovered { node, gap, .. } => {
-                format!("all that node {node} led is written to again, after {}", seconds(*gap))
+                format!("all partitions led by node {node} accept writes again after {}", format_seconds(*gap))
             }
-            Self::Took { phases, .. } => phases.told(),
-            Self::Revived { node } => format!("node {node} is back"),
-            Self::Whole => "every replica is in sync".to_owned(),
-            Self::Changed { change, took, silence: Silence { lasted, until, partition } } => format!(
-                "{change}, within {}; longest gap {} (partition {partition}, until {})",
-                seconds(*took),
-                seconds(*lasted),
-                seconds(*until)
+            Self::Failover { phases, .. } => phases.describe(),
+            Self::Restored { node } => format!("restored node {node}"),
+            Self::InSync => "all replicas are in sync".to_owned(),
+            Self::ChangeCompleted { change, took, gap: WriteGap { duration, until, partition } } => format!(
+                "{change}: done in {}; longest write gap {} (partition {partition}, ended at {})",
+                format_seconds(*took),
+                format_seconds(*duration),
+                format_seconds(*until)
             ),
-            Self::Voting { nodes } => {
+            Self::Voters { nodes } => {
                 let nodes: Vec<String> = nodes.iter().map(i32::to_string).collect();
-                format!("the controllers of nodes {} decide, and all are there", nodes.join(", "))
+                format!("controller quorum is healthy, with voters {}", nodes.join(", "))
             }
-            Self::Endured { fenced, silences, activations } => format!(
-                "nodes were fenced {fenced} times, looked for {silences} times; {activations} new active controllers"
+            Self::SaturationEnded { fenced, suspected, activations } => format!(
+                "under CPU load: nodes fenced {fenced} times, suspected {suspected} times; {activations} controller \
+                 changes"
             ),
-            Self::LoadEnded => "the load ends, and all that was sent is settled".to_owned(),
+            Self::LoadEnded => "load stopped; every record was acknowledged or has failed".to_owned(),
         }
     }
 }
 
-fn number<S: Serializer>(node: &NodeId, out: S) -> Result<S::Ok, S::Error> {
-    out.serialize_i32(node.0)
+fn serialize_node<S: Serializer>(node: &NodeId, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_i32(node.0)
 }
 
-fn index<S: Serializer>(partition: &PartitionIndex, out: S) -> Result<S::Ok, S::Error> {
-    out.serialize_i32(partition.0)
+fn serialize_partition<S: Serializer>(partition: &PartitionIndex, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_i32(partition.0)
 }
 
-fn milliseconds<S: Serializer>(duration: &Duration, out: S) -> Result<S::Ok, S::Error> {
-    out.serialize_u64(millis(*duration))
+fn serialize_ms<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u64(millis(*duration))
 }
 
-/// What a headless run is about.
+/// The settings of a headless run, repeated in its report.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct Plan {
+pub(super) struct ScenarioPlan {
     pub(super) scenario: &'static str,
     pub(super) seed: u64,
     pub(super) rate_per_second: u32,
     pub(super) seconds: u64,
     pub(super) producers: u32,
-    /// How many blows there must be at least.
-    pub(super) blows: u32,
+    /// The minimum number of faults for a conclusive run.
+    pub(super) min_faults: u32,
     pub(super) partitions: i32,
     pub(super) replicas: i16,
     pub(super) min_insync_replicas: u32,
 }
 
 /// The report of a headless run.
-pub(super) struct Report {
-    pub(super) plan: Plan,
+pub(super) struct LabReport {
+    pub(super) plan: ScenarioPlan,
     pub(super) timeline: Timeline,
     pub(super) findings: Findings,
-    /// What kept the run, or the reading afterwards, from being complete.
-    pub(super) trouble: Option<String>,
+    /// The error that prevented the scenario or the final read from completing.
+    pub(super) error: Option<String>,
 }
 
-/// What a run has shown.
+/// The overall result of a headless run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Verdict {
-    /// The cluster keeps its promises.
+    /// All checks passed.
     Valid,
-    /// It does not.
+    /// A check failed, or the run ended with an error.
     Invalid,
-    /// Too little happened to say so.
+    /// The run had too few faults or acknowledged records to be conclusive.
     Unknown,
 }
 
-/// With fewer acknowledged records a run has shown nothing.
-const ACKED_ENOUGH: u64 = 500;
+/// The minimum number of acknowledged records for a conclusive run.
+const MIN_ACKED: u64 = 500;
 
-impl Report {
+impl LabReport {
     pub(super) fn verdict(&self) -> Verdict {
-        if !self.findings.is_clean() || self.trouble.is_some() {
+        if !self.findings.is_clean() || self.error.is_some() {
             Verdict::Invalid
-        } else if self.findings.acked < ACKED_ENOUGH || self.timeline.blows() < self.plan.blows as usize {
+        } else if self.findings.acked < MIN_ACKED || self.timeline.fault_count() < self.plan.min_faults as usize {
             Verdict::Unknown
         } else {
             Verdict::Valid
         }
     }
 
-    pub(super) fn text(&self) -> String {
-        let Plan { scenario, seed, rate_per_second, seconds: length, .. } = &self.plan;
-        let Plan { producers, partitions, replicas, min_insync_replicas, .. } = &self.plan;
-        let by = if *producers == 1 { String::new() } else { format!(" by {producers} producers") };
+    pub(super) fn to_text(&self) -> String {
+        let ScenarioPlan { scenario, seed, rate_per_second, seconds: length, .. } = &self.plan;
+        let ScenarioPlan { producers, partitions, replicas, min_insync_replicas, .. } = &self.plan;
+        let by = if *producers == 1 { String::new() } else { format!(" from {producers} producers") };
         let mut text = format!(
-            "{scenario}, seed {seed}: {rate_per_second} records/s{by} for {length} s over {partitions} partitions, \
-             {replicas} replicas, min.insync.replicas {min_insync_replicas}\n\n"
+            "scenario {scenario}, seed {seed}: {rate_per_second} records/s{by} for {length} s\n{partitions} \
+             partitions, replication factor {replicas}, min.insync.replicas={min_insync_replicas}\n\n"
         );
-        for (at, what) in &self.timeline.events {
-            text += &format!("{:>9}  {}\n", seconds(*at), what.told());
+        for (at, event) in &self.timeline.events {
+            text += &format!("{:>9}  {}\n", format_seconds(*at), event.describe());
         }
-        let Findings { sent, acked, given_up, found, lost, duplicated, reordered, displaced, .. } = &self.findings;
-        let Findings { inconsistent, foreign, first_lost, .. } = &self.findings;
-        text += &format!("\nsent {sent}, acknowledged {acked}, given up {given_up}\n");
-        text += &format!("read again from offset 0 over a new connection: {found} records\n");
+        let Findings { sent, acked, failed, found, lost, duplicated, reordered, wrong_offset, .. } = &self.findings;
+        let Findings { inconsistent, unexpected, first_lost, .. } = &self.findings;
+        text += &format!("\nsent {sent}, acknowledged {acked}, failed {failed}\n");
+        text += &format!("read back {found} records from offset 0 with a new consumer\n");
         text += &format!("lost {lost}, duplicated {duplicated}, reordered {reordered}");
-        text += &format!(", at another offset {displaced}, inconsistent {inconsistent}, foreign {foreign}\n");
+        text += &format!(", wrong offset {wrong_offset}, inconsistent {inconsistent}, unexpected {unexpected}\n");
         for lost in first_lost {
             text += &format!(
-                "  lost: partition {}, record {}, acknowledged at {}\n",
-                lost.partition, lost.number, lost.offset
+                "  lost: partition {}, sequence {}, acknowledged at offset {}\n",
+                lost.partition, lost.sequence, lost.offset
             );
         }
-        text += &spread("gaps", self.timeline.gaps());
-        text += &spread("others lead after", self.timeline.phase(|phases| phases.led_ms));
-        text += &spread("newcomers' records acknowledged after", self.timeline.phase(|phases| phases.written_ms));
-        text += &spread("topics created again after", self.timeline.phase(|phases| phases.accepted_ms));
-        if let Some(trouble) = &self.trouble {
-            text += &format!("trouble: {trouble}\n");
+        text += &format_spread("write gap per failover", self.timeline.gaps());
+        text += &format_spread("time to first new leader", self.timeline.phase(|phases| phases.new_leader_ms));
+        text += &format_spread("time to a fresh client's writes", self.timeline.phase(|phases| phases.fresh_write_ms));
+        text += &format_spread("time to create a topic", self.timeline.phase(|phases| phases.create_topic_ms));
+        if let Some(error) = &self.error {
+            text += &format!("error: {error}\n");
         }
         let verdict = match self.verdict() {
-            Verdict::Valid => "valid: every acknowledged record is there, once and in order",
-            Verdict::Invalid => "INVALID",
-            Verdict::Unknown => "UNKNOWN: too little was struck or acknowledged to show anything",
+            Verdict::Valid => "VALID: every acknowledged record was read back exactly once and in order",
+            Verdict::Invalid => "INVALID: a check failed; see the counts and errors above",
+            Verdict::Unknown => {
+                "UNKNOWN: too few faults or acknowledged records for a verdict\nhint: increase --seconds, --rate or \
+                 --kills"
+            }
         };
         text += &format!("\n{verdict}\n");
         text
     }
 
-    pub(super) fn json(&self) -> String {
+    pub(super) fn to_json(&self) -> String {
         #[derive(Serialize)]
-        struct Told<'a> {
+        struct JsonReport<'a> {
             verdict: Verdict,
-            plan: &'a Plan,
-            timeline: Vec<Moment<'a>>,
+            plan: &'a ScenarioPlan,
+            timeline: Vec<JsonEvent<'a>>,
             gaps_ms: Vec<u64>,
-            led_ms: Vec<u64>,
-            written_ms: Vec<u64>,
-            accepted_ms: Vec<u64>,
+            new_leader_ms: Vec<u64>,
+            fresh_write_ms: Vec<u64>,
+            create_topic_ms: Vec<u64>,
             findings: &'a Findings,
-            trouble: &'a Option<String>,
+            error: &'a Option<String>,
         }
         #[derive(Serialize)]
-        struct Moment<'a> {
+        struct JsonEvent<'a> {
             at_ms: u64,
             #[serde(flatten)]
-            what: &'a Happening,
+            event: &'a LabEvent,
         }
-        let timeline = self.timeline.events.iter().map(|(at, what)| Moment { at_ms: millis(*at), what });
-        let told = Told {
+        let timeline = self.timeline.events.iter().map(|(at, event)| JsonEvent { at_ms: millis(*at), event });
+        let report = JsonReport {
             verdict: self.verdict(),
             plan: &self.plan,
             timeline: timeline.collect(),
             gaps_ms: self.timeline.gaps().into_iter().map(millis).collect(),
-            led_ms: self.timeline.phase(|phases| phases.led_ms).into_iter().map(millis).collect(),
-            written_ms: self.timeline.phase(|phases| phases.written_ms).into_iter().map(millis).collect(),
-            accepted_ms: self.timeline.phase(|phases| phases.accepted_ms).into_iter().map(millis).collect(),
+            new_leader_ms: self.timeline.phase(|phases| phases.new_leader_ms).into_iter().map(millis).collect(),
+            fresh_write_ms: self.timeline.phase(|phases| phases.fresh_write_ms).into_iter().map(millis).collect(),
+            create_topic_ms: self.timeline.phase(|phases| phases.create_topic_ms).into_iter().map(millis).collect(),
             findings: &self.findings,
-            trouble: &self.trouble,
+            error: &self.error,
         };
-        serde_json::to_string_pretty(&told).expect("numbers and texts can always be written") + "\n"
+        serde_json::to_string_pretty(&report).expect("the report is always serializable") + "\n"
     }
 }
 
-/// How some durations are spread; nothing if there are none.
-fn spread(what: &str, mut durations: Vec<Duration>) -> String {
+/// Formats the median, 99th percentile and maximum of `durations` as one line. Returns "" if there are none.
+fn format_spread(label: &str, mut durations: Vec<Duration>) -> String {
     durations.sort_unstable();
     let Some(longest) = durations.last() else { return String::new() };
-    let at = |percent: usize| seconds(durations[(durations.len() * percent / 100).min(durations.len() - 1)]);
-    let (median, most, count) = (at(50), at(99), durations.len());
-    format!("{what}: median {median}, 99 % {most}, longest {}, of {count}\n", seconds(*longest))
+    let at = |percent: usize| format_seconds(durations[(durations.len() * percent / 100).min(durations.len() - 1)]);
+    let (median, p99, count) = (at(50), at(99), durations.len());
+    format!("{label}: median {median}, p99 {p99}, max {} (n={count})\n", format_seconds(*longest))
 }
 
-pub(super) fn seconds(duration: Duration) -> String {
+pub(super) fn format_seconds(duration: Duration) -> String {
     let mut text = String::new();
-    let _ = write!(text, "{:.3} s", duration.as_secs_f64()); // a string takes everything
+    let _ = write!(text, "{:.3} s", duration.as_secs_f64()); // writing to a `String` cannot fail
     text
 }
 
@@ -470,21 +474,22 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn struck(blow: Blow, led: &[i32]) -> Timeline {
+    fn with_fault(fault: Fault, led: &[i32]) -> Timeline {
         let mut timeline = Timeline::default();
-        let what = Happening::Struck { node: NodeId(2), blow, led: led.len(), was_active: Some(false) };
-        timeline.on_struck(at(1000), what, led.iter().copied().map(PartitionIndex));
+        let event =
+            LabEvent::FaultInjected { node: NodeId(2), fault, led_partitions: led.len(), was_controller: Some(false) };
+        timeline.on_fault(at(1000), event, led.iter().copied().map(PartitionIndex));
         timeline
     }
 
     fn killed(led: &[i32]) -> Timeline {
-        let mut timeline = struck(Blow::Killed, led);
-        timeline.on_gone(at(1050));
+        let mut timeline = with_fault(Fault::Killed, led);
+        timeline.on_node_down(at(1050));
         timeline
     }
 
     #[test]
-    fn the_gap_lasts_until_the_last_partition_is_written_to_again() {
+    fn gap_lasts_until_the_last_partition_accepts_writes() {
         let mut timeline = killed(&[1, 4]);
         timeline.on_acked(PartitionIndex(0), at(1100), at(1101)); // led by another node
         timeline.on_acked(PartitionIndex(1), at(1200), at(2500));
@@ -495,74 +500,74 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_of_what_was_sent_before_the_node_was_gone_ends_no_gap() {
+    fn record_sent_before_the_node_went_down_does_not_end_the_gap() {
         let mut timeline = killed(&[1]);
         timeline.on_acked(PartitionIndex(1), at(1049), at(1051));
         assert!(timeline.is_in_outage());
     }
 
     #[test]
-    fn the_gap_of_a_node_that_stops_is_the_longest_silence_of_what_it_led() {
-        let mut timeline = struck(Blow::Stopped, &[1]);
-        timeline.on_acked(PartitionIndex(1), at(1010), at(1020)); // by the node that stops
-        timeline.on_acked(PartitionIndex(1), at(1030), at(1080)); // by the next one
-        timeline.on_gone(at(1400));
-        timeline.on_acked(PartitionIndex(1), at(1090), at(1110)); // sent when the node was there
+    fn graceful_stop_gap_is_the_longest_interval_between_acks() {
+        let mut timeline = with_fault(Fault::Stopped, &[1]);
+        timeline.on_acked(PartitionIndex(1), at(1010), at(1020)); // acknowledged by the stopping node
+        timeline.on_acked(PartitionIndex(1), at(1030), at(1080)); // acknowledged by the new leader
+        timeline.on_node_down(at(1400));
+        timeline.on_acked(PartitionIndex(1), at(1090), at(1110)); // sent while the old leader was still up
         assert!(timeline.is_in_outage());
         timeline.on_acked(PartitionIndex(1), at(1401), at(1130));
         assert_eq!(timeline.gaps(), [at(60)]);
     }
 
     #[test]
-    fn the_gap_of_a_change_is_the_longest_silence_of_any_partition_while_it_went_on() {
+    fn change_gap_is_the_longest_gap_of_any_partition() {
         let mut timeline = Timeline::default();
         let acked = |timeline: &mut Timeline, partition, ms| {
             timeline.on_acked(PartitionIndex(partition), at(ms), at(ms));
         };
         acked(&mut timeline, 0, 900);
         acked(&mut timeline, 1, 990);
-        timeline.on_change(at(1000), Change::Join { node: NodeId(4) });
+        timeline.on_change_started(at(1000), ClusterChange::Join { node: NodeId(4) });
         acked(&mut timeline, 0, 1010);
         acked(&mut timeline, 1, 1020);
         acked(&mut timeline, 1, 1070);
-        let mut silent = timeline.clone();
-        timeline.on_changed(at(1100));
-        silent.on_changed(at(1200));
-        let gap = |timeline: &Timeline| match timeline.events.last() {
-            Some((_, Happening::Changed { took, silence, .. })) => (*took, silence.lasted, silence.partition.0),
+        let mut stalled = timeline.clone();
+        timeline.on_change_completed(at(1100));
+        stalled.on_change_completed(at(1200));
+        let last_gap = |timeline: &Timeline| match timeline.events.last() {
+            Some((_, LabEvent::ChangeCompleted { took, gap, .. })) => (*took, gap.duration, gap.partition.0),
             other => panic!("{other:?}"),
         };
-        assert_eq!(gap(&timeline), (at(100), at(110), 0), "it began before the change");
-        assert_eq!(gap(&silent), (at(200), at(190), 0), "it is not over yet");
+        assert_eq!(last_gap(&timeline), (at(100), at(110), 0), "the gap started before the change");
+        assert_eq!(last_gap(&stalled), (at(200), at(190), 0), "the gap is still open");
     }
 
     #[test]
-    fn a_report_names_what_happened_in_words_that_programs_read() {
+    fn json_report_lists_timeline_events() {
         let mut timeline = killed(&[1]);
         timeline.on_acked(PartitionIndex(1), at(1200), at(1300));
-        let report = Report { plan: plan(), timeline, findings: Findings::default(), trouble: None };
-        let told: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
-        let struck = &told["timeline"][0];
+        let report = LabReport { plan: plan(), timeline, findings: Findings::default(), error: None };
+        let json: serde_json::Value = serde_json::from_str(&report.to_json()).unwrap();
+        let event = &json["timeline"][0];
         assert_eq!(
-            (&struck["event"], &struck["node"], &struck["blow"]),
-            (&"struck".into(), &2.into(), &"killed".into())
+            (&event["event"], &event["node"], &event["fault"]),
+            (&"fault_injected".into(), &2.into(), &"killed".into())
         );
-        assert_eq!(told["timeline"][1]["gap_ms"], 300);
+        assert_eq!(json["timeline"][1]["gap_ms"], 300);
     }
 
     #[test]
-    fn killing_a_node_that_leads_nothing_makes_no_gap() {
+    fn killing_a_node_without_leaders_causes_no_outage() {
         assert!(!killed(&[]).is_in_outage());
     }
 
-    fn plan() -> Plan {
-        Plan {
+    fn plan() -> ScenarioPlan {
+        ScenarioPlan {
             scenario: "leader-kill",
             seed: 1,
             rate_per_second: 500,
             seconds: 30,
             producers: 1,
-            blows: 1,
+            min_faults: 1,
             partitions: 12,
             replicas: 3,
             min_insync_replicas: 2,
@@ -570,22 +575,22 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_valid_only_if_enough_happened_and_nothing_is_wrong() {
+    fn run_is_valid_only_with_enough_activity_and_no_anomalies() {
         let findings = Findings { acked: 1_000, sent: 1_000, found: 1_000, ..Findings::default() };
-        let valid = Report { plan: plan(), timeline: killed(&[1]), findings, trouble: None };
+        let valid = LabReport { plan: plan(), timeline: killed(&[1]), findings, error: None };
         assert_eq!(valid.verdict(), Verdict::Valid);
-        assert!(valid.text().ends_with("once and in order\n") && valid.json().contains("\"verdict\": \"valid\""));
+        assert!(valid.to_text().ends_with("once and in order\n") && valid.to_json().contains("\"verdict\": \"valid\""));
 
         let few = Findings { acked: 10, ..valid.findings.clone() };
         let lost = Findings { lost: 1, ..valid.findings.clone() };
-        for (findings, timeline, trouble, verdict) in [
+        for (findings, timeline, error, verdict) in [
             (few.clone(), killed(&[1]), None, Verdict::Unknown),
             (valid.findings.clone(), Timeline::default(), None, Verdict::Unknown),
             (lost, Timeline::default(), None, Verdict::Invalid),
-            (few, killed(&[1]), Some("it was never led again".to_owned()), Verdict::Invalid),
+            (few, killed(&[1]), Some("no new leader was elected".to_owned()), Verdict::Invalid),
         ] {
-            let report = Report { plan: plan(), timeline, findings, trouble };
-            assert_eq!(report.verdict(), verdict, "{}", report.text());
+            let report = LabReport { plan: plan(), timeline, findings, error };
+            assert_eq!(report.verdict(), verdict, "{}", report.to_text());
         }
     }
 }

@@ -1,146 +1,150 @@
-//! The cluster grows, shrinks and moves by script, while it is used.
+//! The `scale` scenario: grows, shrinks and moves the cluster while it is under load.
 //!
-//! Two nodes join. Of the first three, one leaves for good, one loses its disk, and one moves to another address; the
-//! seed says which. So in the end nothing is where it was at first, and all that was acknowledged is there.
+//! Two nodes join. Of the three original nodes, one is removed, one loses its disk and one moves to a new address, as
+//! chosen by the seed. No original node is left unchanged, yet every acknowledged record must survive.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::LabError;
-use super::blows::{revive, strike};
-use super::dice::Dice;
+use super::blows::{inject_fault, restart};
+use super::dice::Rng;
 use super::load::Load;
-use super::phases::Phases;
-use super::processes::Nodes;
-use super::report::{Blow, Change, Happening, Plan};
+use super::phases::FailoverPhases;
+use super::processes::LabNodes;
+use super::report::{ClusterChange, Fault, LabEvent, ScenarioPlan};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::client::Cluster;
 use crate::rpc::admin::{ClusterStatus, Voter};
 
-/// How long each change may take.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// The timeout for each membership change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How often it is looked whether others lead.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// The interval between checks for whether a failover has completed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many controllers there must be after each change.
+/// The required number of voters after each change.
 const VOTERS: usize = 3;
 
-/// How many changes there are.
+/// The number of membership changes in the scenario.
 const CHANGES: u32 = 5;
 
-/// The scenario under way.
-pub(super) struct Scaling<'a> {
+/// A running `scale` scenario.
+pub(super) struct ScaleScenario<'a> {
     world: &'a World,
     cluster: &'a Cluster,
-    nodes: &'a mut Nodes,
+    nodes: &'a mut LabNodes,
     load: &'a Load,
-    dice: Dice,
-    /// When the next change begins, if the one before is complete; they are spread over the time there is.
-    next: Instant,
-    pause: Duration,
+    rng: Rng,
+    /// The earliest start of the next change. The changes are spread evenly over the scenario's duration.
+    next_start: Instant,
+    interval: Duration,
 }
 
-impl<'a> Scaling<'a> {
+impl<'a> ScaleScenario<'a> {
     pub(super) fn new(
         world: &'a World,
         cluster: &'a Cluster,
-        nodes: &'a mut Nodes,
+        nodes: &'a mut LabNodes,
         load: &'a Load,
-        plan: &Plan,
+        plan: &ScenarioPlan,
     ) -> Self {
-        let pause = Duration::from_secs(plan.seconds) / (CHANGES + 1);
-        Self { world, cluster, nodes, load, dice: Dice(plan.seed), next: Instant::now() + pause, pause }
+        let interval = Duration::from_secs(plan.seconds) / (CHANGES + 1);
+        Self { world, cluster, nodes, load, rng: Rng(plan.seed), next_start: Instant::now() + interval, interval }
     }
 
-    /// Fails with what has kept it from its end.
+    /// Applies all membership changes in order, and stops at the first error.
     pub(super) async fn run(&mut self) -> Result<(), String> {
-        let mut first: Vec<NodeId> = self.nodes.ids().into_iter().collect();
-        let turns = self.dice.below(first.len() as u64) as usize;
-        first.rotate_left(turns);
-        let [leaving, losing, moving] = first[..] else { unreachable!("the lab begins with three nodes") };
+        let mut initial: Vec<NodeId> = self.nodes.ids().into_iter().collect();
+        let rotation = self.rng.below(initial.len() as u64) as usize;
+        initial.rotate_left(rotation);
+        let [leaving, wiped, moving] = initial[..] else { unreachable!("the lab starts with three nodes") };
         for _ in 0..2 {
-            self.change(Change::Join { node: self.nodes.next_id() }).await?;
+            self.change(ClusterChange::Join { node: self.nodes.next_id() }).await?;
         }
-        self.change(Change::Leave { node: leaving }).await?;
-        self.change(Change::LoseDisk { node: losing }).await?;
-        self.change(Change::Move { node: moving }).await?;
-        sleep_until(self.next).await;
-        let status = self.whole(moving, |_| None).await.map_err(|error| error.to_string())?;
+        self.change(ClusterChange::Leave { node: leaving }).await?;
+        self.change(ClusterChange::LoseDisk { node: wiped }).await?;
+        self.change(ClusterChange::Move { node: moving }).await?;
+        sleep_until(self.next_start).await;
+        let status = self.wait_healthy(moving, |_| None).await.map_err(|error| error.to_string())?;
         let nodes = voters(&status).iter().map(|voter| voter.node_id).collect();
-        self.load.board().note(Happening::Voting { nodes });
+        self.load.recorder().record(LabEvent::Voters { nodes });
         Ok(())
     }
 
-    /// Waits for its time, and until the cluster is whole with it.
-    async fn change(&mut self, change: Change) -> Result<(), String> {
-        sleep_until(self.next).await;
-        self.next += self.pause;
-        let board = self.load.board();
-        board.marks().timeline.on_change(board.now(), change);
-        match timeout(PATIENCE, Box::pin(self.bring_about(change))).await {
-            Ok(Ok(())) => board.marks().timeline.on_changed(board.now()),
-            Ok(Err(error)) => return Err(format!("{change}: {error}")),
-            Err(_) => return Err(format!("{change}: that was not done after {} s", PATIENCE.as_secs())),
+    /// Applies a change at its scheduled time, and waits until the cluster is healthy again.
+    async fn change(&mut self, change: ClusterChange) -> Result<(), String> {
+        sleep_until(self.next_start).await;
+        self.next_start += self.interval;
+        let recorder = self.load.recorder();
+        recorder.lock().timeline.on_change_started(recorder.now(), change);
+        match timeout(CHANGE_TIMEOUT, Box::pin(self.apply(change))).await {
+            Ok(Ok(())) => recorder.lock().timeline.on_change_completed(recorder.now()),
+            Ok(Err(error)) => return Err(format!("failed to {change}: {error}")),
+            Err(_) => return Err(format!("failed to {change}: timed out after {} s", CHANGE_TIMEOUT.as_secs())),
         }
         Ok(())
     }
 
-    async fn bring_about(&mut self, change: Change) -> Result<(), LabError> {
+    async fn apply(&mut self, change: ClusterChange) -> Result<(), LabError> {
         match change {
-            Change::Join { node } => {
+            ClusterChange::Join { node } => {
                 self.nodes.add(node).await?;
-                self.nodes.operator_beside(node).take_in(node).await?;
-                self.whole(node, |_| None).await?;
+                self.nodes.operator_avoiding(node).add_node(node).await?;
+                self.wait_healthy(node, |_| None).await?;
             }
-            Change::Leave { node } => {
-                let operator = self.nodes.operator_beside(node);
-                operator.relieve(node).await?;
+            ClusterChange::Leave { node } => {
+                let operator = self.nodes.operator_avoiding(node);
+                operator.evacuate(node).await?;
                 self.nodes.stop(node).await?;
-                operator.forget(node).await?;
+                operator.unregister(node).await?;
                 self.nodes.remove(node).await?;
-                self.whole(node, |_| None).await?;
+                self.wait_healthy(node, |_| None).await?;
             }
-            Change::LoseDisk { node } => self.replace(node, Blow::Killed).await?,
-            Change::Move { node } => self.replace(node, Blow::Stopped).await?,
+            ClusterChange::LoseDisk { node } => self.replace(node, Fault::Killed).await?,
+            ClusterChange::Move { node } => self.replace(node, Fault::Stopped).await?,
         }
         Ok(())
     }
 
-    /// Strikes a controller, and has it come back with another disk if it was killed, else at another address.
-    async fn replace(&mut self, node: NodeId, blow: Blow) -> Result<(), LabError> {
-        let before = place(&self.whole(node, |_| None).await?, node);
-        let struck = self.world.clock.now();
-        strike(node, blow, self.cluster, self.nodes, self.load).await?;
-        let board = self.load.board();
-        while board.marks().timeline.is_in_outage() {
-            sleep(LOOK_PAUSE).await;
+    /// Takes down a controller and restarts it: with an empty disk if it was killed, otherwise at a new address.
+    async fn replace(&mut self, node: NodeId, fault: Fault) -> Result<(), LabError> {
+        let before = voter_identity(&self.wait_healthy(node, |_| None).await?, node);
+        let fault_time = self.world.clock.now();
+        inject_fault(node, fault, self.cluster, self.nodes, self.load).await?;
+        let recorder = self.load.recorder();
+        while recorder.lock().timeline.is_in_outage() {
+            sleep(POLL_INTERVAL).await;
         }
-        board.note(Happening::Took { node, phases: Phases::of(node, struck, &self.nodes.said()) });
-        match blow {
-            Blow::Killed => self.nodes.wipe(node).await?,
-            Blow::Stopped | Blow::Paused => self.nodes.relocate(node).await?,
+        recorder.record(LabEvent::Failover {
+            node,
+            phases: FailoverPhases::from_logs(node, fault_time, &self.nodes.read_logs()),
+        });
+        match fault {
+            Fault::Killed => self.nodes.wipe(node).await?,
+            Fault::Stopped | Fault::Paused => self.nodes.relocate(node).await?,
         }
-        revive(node, self.nodes, self.load)?;
-        let returned = |status: &ClusterStatus| place(status, node).is_some_and(|now| Some(now) != before);
-        let missing = |status: &ClusterStatus| (!returned(status)).then(|| format!("node {node} does not vote again"));
-        self.whole(node, missing).await.map(drop)
+        restart(node, self.nodes, self.load)?;
+        let has_rejoined = |status: &ClusterStatus| voter_identity(status, node).is_some_and(|now| Some(now) != before);
+        let check = |status: &ClusterStatus| {
+            (!has_rejoined(status)).then(|| format!("node {node} has not rejoined the voters"))
+        };
+        self.wait_healthy(node, check).await.map(drop)
     }
 
-    /// Waits until everybody is there, every replica in sync, and nothing `else_missing`. A node is asked that is not
-    /// the one which changes.
-    async fn whole(
+    /// Waits until the cluster is healthy and `extra_check` reports no problem. Polls a node other than `changing`.
+    async fn wait_healthy(
         &self,
         changing: NodeId,
-        else_missing: impl Fn(&ClusterStatus) -> Option<String>,
+        extra_check: impl Fn(&ClusterStatus) -> Option<String>,
     ) -> Result<ClusterStatus, LabError> {
-        let missing = |status: &ClusterStatus| match voters(status).len() {
-            VOTERS => else_missing(status),
-            other => Some(format!("{other} controllers vote instead of {VOTERS}")),
+        let check = |status: &ClusterStatus| match voters(status).len() {
+            VOTERS => extra_check(status),
+            count => Some(format!("the quorum has {count} voters, expected {VOTERS}")),
         };
-        Ok(self.nodes.operator_beside(changing).whole(missing).await?)
+        Ok(self.nodes.operator_avoiding(changing).wait_healthy(check).await?)
     }
 }
 
@@ -148,8 +152,8 @@ fn voters(status: &ClusterStatus) -> &[Voter] {
     status.quorum.as_ref().map_or(&[], |quorum| &quorum.voters)
 }
 
-/// The disk and the address from which a node votes.
-fn place(status: &ClusterStatus, node: NodeId) -> Option<(String, String)> {
+/// Returns the directory id and peer address of a voter.
+fn voter_identity(status: &ClusterStatus, node: NodeId) -> Option<(String, String)> {
     let voter = voters(status).iter().find(|voter| voter.node_id == node.0)?;
     Some((voter.directory_id.clone(), voter.peer_address.clone()))
 }

@@ -1,20 +1,20 @@
-//! Scenarios: the lab by script.
+//! Runs the scripted scenarios of `dohle lab --headless` and prints their report.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::blows::{active, hit, revive, strike};
-use super::busy::endure;
-use super::chaos::{Act, Step, schedule};
-use super::dice::Dice;
-use super::load::{Load, MIN_IN_SYNC, PARTITIONS, REPLICAS, read_again, topic};
-use super::newcomer::{self, Newcomer};
-use super::phases::Phases;
-use super::processes::Nodes;
-use super::report::{Blow, Happening, Plan, Report, Verdict};
-use super::scale::Scaling;
-use super::{LabArguments, LabError, Scenario, TOPIC_PATIENCE};
+use super::blows::{apply_fault, find_controller, inject_fault, restart};
+use super::busy::saturate_cpus;
+use super::chaos::{ChaosAction, ChaosStep, build_schedule};
+use super::dice::Rng;
+use super::load::{Load, MIN_ISR, PARTITIONS, REPLICAS, read_back, topic_spec};
+use super::newcomer::{self, FreshClient};
+use super::phases::FailoverPhases;
+use super::processes::LabNodes;
+use super::report::{Fault, LabEvent, LabReport, ScenarioPlan, Verdict};
+use super::scale::ScaleScenario;
+use super::{LabArguments, LabError, Scenario, TOPIC_TIMEOUT};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::cli::{Console, Exit, Output};
@@ -22,64 +22,63 @@ use crate::client::Cluster;
 use crate::wire::Text;
 use crate::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 
-/// How long the cluster may take to be led again, and to be whole again.
-const RECOVERY_PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for a failover, and for all replicas to catch up afterwards.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a struck node stays away after the others have taken over.
-const AWAY: Duration = Duration::from_secs(1);
+/// The time that a failed node stays down after the failover has completed.
+const DOWNTIME: Duration = Duration::from_secs(1);
 
-/// Between two attempts at creating a topic.
-const ASK_PAUSE: Duration = Duration::from_millis(5);
+/// The interval between attempts to create a topic.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How often a condition is looked at that only others bring about.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// The interval between checks while waiting for the cluster to recover.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Strikes a node, waits until all it led is written to again, brings it back, waits until every replica is in sync;
-/// and so on. The blows are spread over the time there is.
-pub(super) async fn play(
+/// Runs a scenario under load, reads the topic back, prints the report and returns the exit code.
+pub(super) async fn run_headless(
     scenario: Scenario,
     arguments: &LabArguments,
     world: &World,
-    mut nodes: Nodes,
+    mut nodes: LabNodes,
     cluster: &Cluster,
     console: &mut Console,
 ) -> Result<Exit, LabError> {
-    let plan = plan(scenario, arguments, world);
+    let plan = build_plan(scenario, arguments, world);
     if scenario == Scenario::PauseLeader {
-        cluster.create_topic(&topic(newcomer::TOPIC), TOPIC_PATIENCE).await?;
+        cluster.create_topic(&topic_spec(newcomer::TOPIC), TOPIC_TIMEOUT).await?;
     }
     let load = Load::start(world, cluster, plan.producers, plan.rate_per_second);
-    let mut script = Script { scenario, world, cluster, nodes: &mut nodes, load: &load };
-    let trouble = match scenario {
-        Scenario::Chaos => script.rage(&plan).await?,
-        Scenario::Saturated => script.endure(&plan, arguments.beside.as_deref()).await?,
-        Scenario::Scale => Scaling::new(world, cluster, script.nodes, &load, &plan).run().await.err(),
-        _ => script.run(&plan).await?,
+    let mut runner = ScenarioRunner { scenario, world, cluster, nodes: &mut nodes, load: &load };
+    let error = match scenario {
+        Scenario::Chaos => runner.run_chaos(&plan).await?,
+        Scenario::Saturated => runner.run_saturated(&plan, arguments.beside.as_deref()).await?,
+        Scenario::Scale => ScaleScenario::new(world, cluster, runner.nodes, &load, &plan).run().await.err(),
+        _ => runner.run(&plan).await?,
     };
-    let board = load.finish().await;
-    let (live, timeline, cut_live) = {
-        let marks = board.marks();
+    let recorder = load.finish().await;
+    let (checker, timeline, live_error) = {
+        let state = recorder.lock();
         (
-            marks.live.clone(),
-            marks.timeline.clone(),
-            marks.trouble.as_ref().map(|error| format!("reading along: {error}")),
+            state.checker.clone(),
+            state.timeline.clone(),
+            state.read_error.as_ref().map(|cause| format!("the live consumer failed: {cause}")),
         )
     };
-    let (reading, cut) = read_again(world, nodes.bootstrap(), &live.ledger).await;
-    let findings = reading.against(&live.ledger, &live.reading);
-    let trouble = first_panic(&nodes.said()).or(trouble).or(cut_live).or(cut);
-    let report = Report { plan, timeline, findings, trouble };
-    console.answer(&match arguments.output {
-        Output::Table => report.text(),
-        Output::Json => report.json(),
+    let (reads, read_error) = read_back(world, nodes.bootstrap(), &checker.writes).await;
+    let findings = reads.compare(&checker.writes, &checker.reads);
+    let error = first_panic(&nodes.read_logs()).or(error).or(live_error).or(read_error);
+    let report = LabReport { plan, timeline, findings, error };
+    console.print(&match arguments.output {
+        Output::Table => report.to_text(),
+        Output::Json => report.to_json(),
     });
     let exit = match report.verdict() {
-        Verdict::Valid => return Ok(Exit::Done),
+        Verdict::Valid => return Ok(Exit::Success),
         Verdict::Invalid => Exit::Failed,
-        Verdict::Unknown => Exit::Unknown,
+        Verdict::Unknown => Exit::Inconclusive,
     };
-    nodes.keep_folder();
-    console.complain(&format!("data and logs of the nodes are kept in {}", nodes.folder().display()));
+    nodes.keep_dir();
+    console.eprintln(&format!("kept the data and logs of the nodes in {}", nodes.dir().display()));
     Ok(exit)
 }
 
@@ -89,170 +88,189 @@ fn first_panic(logs: &[String]) -> Option<String> {
     Some(format!("a node crashed: {line}"))
 }
 
-/// Blows after which a run of chaos has shown something.
-const BLOWS_ENOUGH: u32 = 3;
+/// The minimum number of faults for a conclusive `chaos` run.
+const MIN_CHAOS_FAULTS: u32 = 3;
 
-fn plan(scenario: Scenario, arguments: &LabArguments, world: &World) -> Plan {
-    Plan {
+fn build_plan(scenario: Scenario, arguments: &LabArguments, world: &World) -> ScenarioPlan {
+    ScenarioPlan {
         scenario: scenario.name(),
-        seed: arguments.seed.unwrap_or_else(|| world.entropy.number() >> 32), // short enough to be typed again
+        seed: arguments.seed.unwrap_or_else(|| world.entropy.next_u64() >> 32), // 32 bits, so that it is easy to retype
         rate_per_second: arguments.rate,
         seconds: arguments.seconds,
         producers: if scenario == Scenario::Chaos { 3 } else { 1 },
-        blows: match scenario {
-            Scenario::Chaos => BLOWS_ENOUGH,
+        min_faults: match scenario {
+            Scenario::Chaos => MIN_CHAOS_FAULTS,
             Scenario::Saturated | Scenario::Scale => 0,
             _ => arguments.kills,
         },
         partitions: PARTITIONS,
         replicas: REPLICAS,
-        min_insync_replicas: MIN_IN_SYNC,
+        min_insync_replicas: MIN_ISR,
     }
 }
 
-/// A scenario under way.
-struct Script<'a> {
+/// A running scenario.
+struct ScenarioRunner<'a> {
     scenario: Scenario,
     world: &'a World,
     cluster: &'a Cluster,
-    nodes: &'a mut Nodes,
+    nodes: &'a mut LabNodes,
     load: &'a Load,
 }
 
-impl Script<'_> {
-    /// Says what has kept the scenario from its end.
-    async fn run(&mut self, plan: &Plan) -> Result<Option<String>, LabError> {
-        let begun = Instant::now();
-        let end = begun + Duration::from_secs(plan.seconds);
-        let pause = Duration::from_secs(plan.seconds) / (plan.blows + 1);
-        let mut dice = Dice(plan.seed);
-        for turn in 1..=plan.blows {
-            sleep_until(begun + pause * turn).await;
-            let Some(node) = self.victim(turn, &mut dice).await else {
-                return Ok(Some("there is nobody to strike: no leader, or no active controller".to_owned()));
+impl ScenarioRunner<'_> {
+    /// Injects faults one at a time, spread evenly over the run. Returns the reason if the scenario ends early.
+    async fn run(&mut self, plan: &ScenarioPlan) -> Result<Option<String>, LabError> {
+        let started = Instant::now();
+        let end = started + Duration::from_secs(plan.seconds);
+        let interval = Duration::from_secs(plan.seconds) / (plan.min_faults + 1);
+        let mut rng = Rng(plan.seed);
+        for round in 1..=plan.min_faults {
+            sleep_until(started + interval * round).await;
+            let Some(node) = self.pick_target(round, &mut rng).await else {
+                return Ok(Some(
+                    "cannot pick a node to fail: a partition has no leader, or no controller is active".to_owned(),
+                ));
             };
-            if let Some(trouble) = self.strike_one(node).await? {
-                return Ok(Some(trouble));
+            if let Some(error) = self.run_failover(node).await? {
+                return Ok(Some(error));
             }
         }
         sleep_until(end).await;
         Ok(None)
     }
 
-    /// Has the cluster get along with other work beside it; then it is counted what the nodes made of it.
-    async fn endure(&mut self, plan: &Plan, beside: Option<&str>) -> Result<Option<String>, LabError> {
-        let before = self.nodes.said();
-        endure(Instant::now() + Duration::from_secs(plan.seconds), beside, self.nodes.folder()).await?;
-        let news = |(said, before): (String, String)| said[before.len()..].to_owned();
-        let news: Vec<String> = self.nodes.said().into_iter().zip(before).map(news).collect();
-        let count = |what: &str| news.iter().flat_map(|said| said.lines()).filter(|line| line.contains(what)).count();
+    /// Saturates the CPUs, then counts the fencing, silent-node and controller activation events logged in that time.
+    async fn run_saturated(
+        &mut self,
+        plan: &ScenarioPlan,
+        extra_command: Option<&str>,
+    ) -> Result<Option<String>, LabError> {
+        let before = self.nodes.read_logs();
+        saturate_cpus(Instant::now() + Duration::from_secs(plan.seconds), extra_command, self.nodes.dir()).await?;
+        let appended = |(log, before): (String, String)| log[before.len()..].to_owned();
+        let new_logs: Vec<String> = self.nodes.read_logs().into_iter().zip(before).map(appended).collect();
+        let count =
+            |pattern: &str| new_logs.iter().flat_map(|log| log.lines()).filter(|line| line.contains(pattern)).count();
         let fenced = count("event=\"node.fencing\"");
-        let (silences, activations) = (count("event=\"node.silent\""), count("event=\"controller.activated\""));
-        self.load.board().note(Happening::Endured { fenced, silences, activations });
-        Ok((fenced > 0).then(|| format!("{fenced} times a node was fenced that only had little of the processors")))
+        let (suspected, activations) = (count("event=\"node.unresponsive\""), count("event=\"controller.activated\""));
+        self.load.recorder().record(LabEvent::SaturationEnded { fenced, suspected, activations });
+        Ok((fenced > 0).then(|| format!("running nodes were fenced {fenced} times because of CPU load")))
     }
 
-    /// The node to strike next: the active controller, the next one in order, or the leader of some partition.
-    async fn victim(&self, turn: u32, dice: &mut Dice) -> Option<NodeId> {
+    /// Picks the next node to fail: the active controller, the next node in turn, or a random partition's leader.
+    async fn pick_target(&self, round: u32, rng: &mut Rng) -> Option<NodeId> {
         match self.scenario {
-            Scenario::ControllerKill => active(self.cluster).await,
+            Scenario::ControllerKill => find_controller(self.cluster).await,
             Scenario::RollingRestart => {
                 let nodes = self.nodes.ids();
-                nodes.iter().nth((turn as usize - 1) % nodes.len()).copied()
+                nodes.iter().nth((round as usize - 1) % nodes.len()).copied()
             }
-            _ => leader(self.load, dice),
+            _ => random_leader(self.load, rng),
         }
     }
 
-    async fn strike_one(&mut self, node: NodeId) -> Result<Option<String>, LabError> {
-        let blow = self.scenario.blow();
-        let newcomer = match blow {
-            Blow::Paused => Some(Newcomer::before(node, self.cluster, self.nodes, self.world).await),
-            Blow::Killed | Blow::Stopped => None,
+    /// Injects a fault, waits for the failover, restores the node and waits until all replicas are in sync.
+    async fn run_failover(&mut self, node: NodeId) -> Result<Option<String>, LabError> {
+        let fault = self.scenario.fault();
+        let client = match fault {
+            Fault::Paused => Some(FreshClient::new(node, self.cluster, self.nodes, self.world).await),
+            Fault::Killed | Fault::Stopped => None,
         };
-        let (struck, since) = (self.world.clock.now(), Instant::now());
-        strike(node, blow, self.cluster, self.nodes, self.load).await?;
-        let accepted_ms = match self.scenario {
-            Scenario::ControllerKill => self.accepted(since).await,
+        let (fault_time, since) = (self.world.clock.now(), Instant::now());
+        inject_fault(node, fault, self.cluster, self.nodes, self.load).await?;
+        let create_topic_ms = match self.scenario {
+            Scenario::ControllerKill => self.time_create_topic(since).await,
             _ => None,
         };
-        let written_ms = match newcomer {
-            Some(newcomer) => newcomer.written(since, RECOVERY_PATIENCE).await,
+        let fresh_write_ms = match client {
+            Some(client) => client.time_write(since, RECOVERY_TIMEOUT).await,
             None => None,
         };
         let load = self.load;
-        if !until(self.nodes, || !load.board().marks().timeline.is_in_outage()).await? {
-            let patience = RECOVERY_PATIENCE.as_secs();
-            return Ok(Some(format!("what node {node} led was not written to again in {patience} s")));
+        if !wait_until(self.nodes, || !load.recorder().lock().timeline.is_in_outage()).await? {
+            let seconds = RECOVERY_TIMEOUT.as_secs();
+            return Ok(Some(format!(
+                "the partitions led by node {node} did not accept writes again within {seconds} s"
+            )));
         }
-        let phases = Phases { written_ms, accepted_ms, ..Phases::of(node, struck, &self.nodes.said()) };
-        load.board().note(Happening::Took { node, phases });
-        sleep(AWAY).await;
-        self.bring_back(node, blow)?;
-        self.whole().await
+        let phases = FailoverPhases {
+            fresh_write_ms,
+            create_topic_ms,
+            ..FailoverPhases::from_logs(node, fault_time, &self.nodes.read_logs())
+        };
+        load.recorder().record(LabEvent::Failover { node, phases });
+        sleep(DOWNTIME).await;
+        self.restore(node, fault)?;
+        self.wait_in_sync().await
     }
 
-    fn bring_back(&mut self, node: NodeId, blow: Blow) -> Result<(), LabError> {
-        if blow == Blow::Paused {
+    fn restore(&mut self, node: NodeId, fault: Fault) -> Result<(), LabError> {
+        if fault == Fault::Paused {
             self.nodes.pause(node, false)?;
-            self.load.board().note(Happening::Revived { node });
+            self.load.recorder().record(LabEvent::Restored { node });
             Ok(())
         } else {
-            revive(node, self.nodes, self.load)
+            restart(node, self.nodes, self.load)
         }
     }
 
-    /// Waits until every replica is in sync; says if that took too long.
-    async fn whole(&mut self) -> Result<Option<String>, LabError> {
+    /// Waits until all replicas are in sync. Returns an error message on timeout.
+    async fn wait_in_sync(&mut self) -> Result<Option<String>, LabError> {
         let load = self.load;
-        self.nodes.ready(RECOVERY_PATIENCE).await?;
-        if !until(self.nodes, || load.is_whole()).await? {
-            return Ok(Some(format!("replicas were not in sync again after {} s", RECOVERY_PATIENCE.as_secs())));
+        self.nodes.wait_ready(RECOVERY_TIMEOUT).await?;
+        if !wait_until(self.nodes, || load.is_healthy()).await? {
+            return Ok(Some(format!("the replicas did not catch up within {} s", RECOVERY_TIMEOUT.as_secs())));
         }
-        load.board().note(Happening::Whole);
+        load.recorder().record(LabEvent::InSync);
         Ok(None)
     }
 
-    /// Does what the seed says, to whom and when it says it.
-    async fn rage(&mut self, plan: &Plan) -> Result<Option<String>, LabError> {
-        let begun = Instant::now();
+    /// Runs the `chaos` schedule for the plan's seed.
+    async fn run_chaos(&mut self, plan: &ScenarioPlan) -> Result<Option<String>, LabError> {
+        let started = Instant::now();
         let nodes: Vec<NodeId> = self.nodes.ids().into_iter().collect();
-        for Step { at, node, act } in schedule(plan.seed, Duration::from_secs(plan.seconds), &nodes) {
-            sleep_until(begun + at).await;
-            match act {
-                Act::Strike(blow) => {
-                    let led = self.load.led_by(node).len();
-                    self.load.board().note(Happening::Struck { node, blow, led, was_active: None });
-                    hit(node, blow, self.nodes).await?;
+        for ChaosStep { at, node, action } in build_schedule(plan.seed, Duration::from_secs(plan.seconds), &nodes) {
+            sleep_until(started + at).await;
+            match action {
+                ChaosAction::Inject(fault) => {
+                    let led_partitions = self.load.led_by(node).len();
+                    self.load.recorder().record(LabEvent::FaultInjected {
+                        node,
+                        fault,
+                        led_partitions,
+                        was_controller: None,
+                    });
+                    apply_fault(node, fault, self.nodes).await?;
                 }
-                Act::Return(blow) => self.bring_back(node, blow)?,
+                ChaosAction::Restore(fault) => self.restore(node, fault)?,
             }
         }
-        self.whole().await
+        self.wait_in_sync().await
     }
 
-    /// Creates a topic, as soon as that is possible; says how long after the blow it was.
-    async fn accepted(&self, since: Instant) -> Option<u64> {
-        let name = Text::from(format!("accepted-{:016x}", self.world.entropy.number()));
+    /// Retries creating a topic until it succeeds. Returns the milliseconds elapsed since the fault.
+    async fn time_create_topic(&self, since: Instant) -> Option<u64> {
+        let name = Text::from(format!("accepted-{:016x}", self.world.entropy.next_u64()));
         let topic = CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
-        let timeout_ms = i32::try_from(RECOVERY_PATIENCE.as_millis()).unwrap_or(i32::MAX);
+        let timeout_ms = i32::try_from(RECOVERY_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms, ..Default::default() };
-        while since.elapsed() < RECOVERY_PATIENCE {
-            // The one that is asked may be the one that was struck.
-            if let Ok(answer) = self.cluster.ask(&request, RECOVERY_PATIENCE).await
-                && answer.topics.iter().all(|topic| !topic.error_code.is_error())
+        while since.elapsed() < RECOVERY_TIMEOUT {
+            // The request can fail because it may be sent to the failed node.
+            if let Ok(response) = self.cluster.call(&request, RECOVERY_TIMEOUT).await
+                && response.topics.iter().all(|topic| !topic.error_code.is_error())
             {
                 return u64::try_from(since.elapsed().as_millis()).ok();
             }
-            sleep(ASK_PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
         None
     }
 }
 
-/// Waits for a condition; says whether it was met in time.
-async fn until(nodes: &mut Nodes, condition: impl Fn() -> bool) -> Result<bool, LabError> {
-    let deadline = Instant::now() + RECOVERY_PATIENCE;
+/// Waits for a condition, and returns whether it was met before the timeout. Fails if a node exits.
+async fn wait_until(nodes: &mut LabNodes, condition: impl Fn() -> bool) -> Result<bool, LabError> {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while !condition() {
         if Instant::now() >= deadline {
             return Ok(false);
@@ -260,15 +278,15 @@ async fn until(nodes: &mut Nodes, condition: impl Fn() -> bool) -> Result<bool, 
         for node in nodes.ids() {
             nodes.check_alive(node)?;
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(true)
 }
 
-/// Who leads the partition that the dice name.
-fn leader(load: &Load, dice: &mut Dice) -> Option<NodeId> {
+/// Returns the leader of a random partition, or `None` if any partition has no leader.
+fn random_leader(load: &Load, rng: &mut Rng) -> Option<NodeId> {
     let leaders: Vec<NodeId> =
         load.view()?.partitions.into_values().map(|partition| partition.leader).collect::<Option<_>>()?;
-    let place = dice.below(leaders.len() as u64);
-    leaders.get(place as usize).copied()
+    let index = rng.below(leaders.len() as u64);
+    leaders.get(index as usize).copied()
 }

@@ -1,60 +1,61 @@
-//! A lane: the records for one partition, from waiting to delivered. Pure: `sender` does the IO.
+//! The producer's state for one partition: queued records and unacknowledged batches. `sender` does all the I/O.
 //!
 //! ```text
-//!  waiting records ──take──► outstanding batches, in the order of their sequences ──► delivered, or given up
-//!                            [in flight, in flight, …]      a failure brings them all back:
-//!                            [not, not, …]                  first every answer, then the pause, then in order again
+//!  waiting records ──take──► outstanding batches, in sequence order ──► delivered or failed
+//!                            [in flight, in flight, …]    after a failure: wait for all responses,
+//!                            [to retry, to retry, …]      back off, then resend in order
 //! ```
 //!
-//! Invariants: a batch gets its sequence when it is first sent and keeps it for ever. Batches are sent in the order of
-//! their sequences, and are in flight to one broker at a time. At most as many are outstanding as a broker remembers,
-//! so a repeated batch is always recognised. The first batch of an epoch is in flight alone: a broker that knows
-//! nothing of a producer takes any sequence for its first (KIP-360), and could take the second batch for it.
+//! - A batch gets its sequence number when it is first sent, and keeps it.
+//! - Batches are sent in sequence order, and are in flight to only one broker at a time.
+//! - No more batches are outstanding than a broker caches per producer, so the broker always detects a duplicate.
+//! - The first batch of an epoch is in flight alone. A broker accepts any first sequence number from an unknown
+//!   producer (KIP-360), so it could otherwise accept the second batch first.
 //!
-//! A batch that is given up leaves a question: was it written? While that is open nothing new is sent, since a gap in
-//! the sequences would be refused. When all that was outstanding is settled the lane begins a new epoch: the broker
-//! then accepts sequence 0, and refuses whatever of the old epoch may still be under way to it.
+//! A batch that fails permanently may or may not have been written. No new batch is created after that, since the
+//! broker would reject a sequence gap. Once all outstanding batches have completed, the queue bumps the producer epoch.
+//! The broker then accepts sequence 0 and rejects any delayed batches from the old epoch.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
-use super::{Receipt, Unsent};
+use super::{Completion, PendingRecord};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
-use crate::base::limits::PRODUCE_REQUESTS_IN_FLIGHT_MAX;
+use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
 use crate::client::{ClientError, Leader, backoff};
 use crate::record::BatchBuilder;
 use crate::wire::ErrorCode;
 
-/// The producer, as the broker knows it.
+/// A producer id and epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Identity {
+pub(super) struct ProducerIdentity {
     pub(super) id: ProducerId,
     pub(super) epoch: ProducerEpoch,
 }
 
-/// The sequence number of the first record of a batch: what tells the batches of a lane apart.
+/// The sequence number of a batch's first record, which identifies the batch within its partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Sequence(pub(super) i32);
 
 impl Sequence {
-    /// The sequence `count` records later; it begins again at 0.
+    /// Returns the sequence number `count` records later, wrapping around to 0.
     fn plus(self, count: i32) -> Self {
         Self((i64::from(self.0) + i64::from(count)).rem_euclid(1 << 31) as i32)
     }
 }
 
-pub(super) struct Lane {
-    waiting: VecDeque<Unsent>,
-    outstanding: VecDeque<Outstanding>,
-    identity: Option<Identity>,
-    next: Sequence,
-    /// Whether the broker has written a batch of this epoch.
-    is_known: bool,
-    /// Whether a batch was given up in this epoch.
-    is_broken: bool,
-    /// Whether batches came back, and the others must before any is sent again.
+pub(super) struct PartitionQueue {
+    waiting: VecDeque<PendingRecord>,
+    outstanding: VecDeque<ProducerBatch>,
+    identity: Option<ProducerIdentity>,
+    next_sequence: Sequence,
+    /// Whether the broker has acknowledged a batch in this epoch.
+    has_acked: bool,
+    /// Whether a batch has failed permanently in this epoch.
+    needs_epoch_bump: bool,
+    /// Whether a batch needs a retry, which must wait until all in-flight batches have completed.
     is_recovering: bool,
     last_leader: Option<Leader>,
     failures: u32,
@@ -62,23 +63,23 @@ pub(super) struct Lane {
     last_error: Option<ClientError>,
 }
 
-struct Outstanding {
+struct ProducerBatch {
     sequence: Sequence,
     batch: Bytes,
-    receipts: Vec<Receipt>,
+    completions: Vec<Completion>,
     deadline: Instant,
     is_in_flight: bool,
 }
 
-impl Lane {
+impl PartitionQueue {
     pub(super) fn new() -> Self {
         Self {
             waiting: VecDeque::new(),
             outstanding: VecDeque::new(),
             identity: None,
-            next: Sequence(0),
-            is_known: false,
-            is_broken: false,
+            next_sequence: Sequence(0),
+            has_acked: false,
+            needs_epoch_bump: false,
             is_recovering: false,
             last_leader: None,
             failures: 0,
@@ -87,11 +88,11 @@ impl Lane {
         }
     }
 
-    pub(super) fn push(&mut self, record: Unsent) {
+    pub(super) fn push(&mut self, record: PendingRecord) {
         self.waiting.push_back(record);
     }
 
-    /// Whether nothing is to be done.
+    /// Returns whether there are no waiting records and no outstanding batches.
     pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.outstanding.is_empty()
     }
@@ -100,58 +101,58 @@ impl Lane {
         self.identity.is_none() && !self.waiting.is_empty()
     }
 
-    pub(super) fn identify(&mut self, identity: Identity) {
-        assert!(self.outstanding.is_empty(), "a lane with batches under way has an identity already");
-        self.begin(Some(identity));
+    pub(super) fn set_identity(&mut self, identity: ProducerIdentity) {
+        assert!(self.outstanding.is_empty(), "the producer id must not change while batches are outstanding");
+        self.start_epoch(Some(identity));
     }
 
-    fn begin(&mut self, identity: Option<Identity>) {
+    fn start_epoch(&mut self, identity: Option<ProducerIdentity>) {
         self.identity = identity;
-        self.next = Sequence(0);
-        self.is_known = false;
-        self.is_broken = false;
+        self.next_sequence = Sequence(0);
+        self.has_acked = false;
+        self.needs_epoch_bump = false;
     }
 
-    /// Whether there is a batch to send, as far as the lane goes.
-    pub(super) fn has_something_to_send(&self) -> bool {
-        self.has_returned() || self.may_form()
+    /// Returns whether there is a batch to retry, or a new batch can be created.
+    pub(super) fn has_sendable(&self) -> bool {
+        self.has_retry() || self.can_create_batch()
     }
 
-    /// Remembers what keeps the records waiting, for those that wait in vain.
-    pub(super) fn note(&mut self, error: &ClientError) {
+    /// Stores the latest error, which is reported for records that expire.
+    pub(super) fn record_error(&mut self, error: &ClientError) {
         self.last_error = Some(error.clone());
     }
 
-    /// The broker at which batches are in flight.
-    pub(super) fn in_flight_at(&self) -> Option<Leader> {
+    /// Returns the leader that the in-flight batches were sent to, if there are any.
+    pub(super) fn in_flight_leader(&self) -> Option<Leader> {
         self.last_leader.filter(|_| self.has_in_flight())
     }
 
-    /// The next batch for this leader, if it is time for it.
-    pub(super) fn take(&mut self, to: Leader, batch_bytes: usize, now: Instant) -> Option<(Sequence, Bytes)> {
-        if !self.may_send(to, now) {
+    /// Returns the next batch for the leader and marks it as in flight, or returns `None` if nothing may be sent yet.
+    pub(super) fn take(&mut self, leader: Leader, batch_bytes: usize, now: Instant) -> Option<(Sequence, Bytes)> {
+        if !self.can_send(leader, now) {
             return None;
         }
-        if !self.has_returned() {
-            self.form(batch_bytes)?;
+        if !self.has_retry() {
+            self.create_batch(batch_bytes)?;
         }
         let batch = self.outstanding.iter_mut().find(|batch| !batch.is_in_flight)?;
         batch.is_in_flight = true;
-        self.last_leader = Some(to);
+        self.last_leader = Some(leader);
         Some((batch.sequence, batch.batch.clone()))
     }
 
-    fn may_send(&self, to: Leader, now: Instant) -> bool {
+    fn can_send(&self, leader: Leader, now: Instant) -> bool {
         if self.has_in_flight() {
-            // Two brokers must not have batches of one lane at the same time: the order would be left to chance.
-            return !self.is_recovering && self.last_leader.is_some_and(|last| last.node == to.node);
+            // Batches must not be in flight to two brokers at once, or they could be reordered.
+            return !self.is_recovering && self.last_leader.is_some_and(|last| last.node == leader.node);
         }
-        let is_new_leader = self.last_leader.is_none_or(|last| last.epoch < to.epoch);
+        let is_new_leader = self.last_leader.is_none_or(|last| last.epoch < leader.epoch);
         is_new_leader || self.retry_at.is_none_or(|retry_at| retry_at <= now)
     }
 
-    /// Whether a batch that was sent before waits to be sent again.
-    fn has_returned(&self) -> bool {
+    /// Returns whether a batch is waiting to be resent.
+    fn has_retry(&self) -> bool {
         self.outstanding.iter().any(|batch| !batch.is_in_flight)
     }
 
@@ -159,120 +160,127 @@ impl Lane {
         self.outstanding.iter().any(|batch| batch.is_in_flight)
     }
 
-    fn may_form(&self) -> bool {
-        let most = if self.is_known { PRODUCE_REQUESTS_IN_FLIGHT_MAX } else { 1 };
-        let has_room = self.outstanding.len() < most;
-        self.identity.is_some() && !self.is_broken && has_room && !self.waiting.is_empty()
+    fn can_create_batch(&self) -> bool {
+        let max_in_flight = if self.has_acked { MAX_IN_FLIGHT_PRODUCE_REQUESTS } else { 1 };
+        let has_capacity = self.outstanding.len() < max_in_flight;
+        self.identity.is_some() && !self.needs_epoch_bump && has_capacity && !self.waiting.is_empty()
     }
 
-    /// Makes a batch of the records that wait.
-    fn form(&mut self, batch_bytes: usize) -> Option<()> {
-        if !self.may_form() {
+    /// Creates a batch from the waiting records.
+    fn create_batch(&mut self, batch_bytes: usize) -> Option<()> {
+        if !self.can_create_batch() {
             return None;
         }
         let identity = self.identity?;
         let deadline = self.waiting.front()?.deadline;
-        let mut builder = BatchBuilder::idempotent(identity.id, identity.epoch, self.next.0);
-        let mut receipts = Vec::new();
+        let mut builder = BatchBuilder::idempotent(identity.id, identity.epoch, self.next_sequence.0);
+        let mut completions = Vec::new();
         while let Some(record) =
-            self.waiting.pop_front_if(|record| receipts.is_empty() || builder.size() + record.size() <= batch_bytes)
+            self.waiting.pop_front_if(|record| completions.is_empty() || builder.size() + record.size() <= batch_bytes)
         {
             builder.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &[]);
-            receipts.push(record.receipt);
+            completions.push(record.completion);
         }
         let count = builder.count();
         let batch = builder.build();
         let mut bytes = BytesMut::with_capacity(batch.size());
         batch.parts().into_iter().for_each(|part| bytes.extend_from_slice(part));
         let batch = bytes.freeze();
-        self.outstanding.push_back(Outstanding { sequence: self.next, batch, receipts, deadline, is_in_flight: false });
-        self.next = self.next.plus(count);
+        self.outstanding.push_back(ProducerBatch {
+            sequence: self.next_sequence,
+            batch,
+            completions,
+            deadline,
+            is_in_flight: false,
+        });
+        self.next_sequence = self.next_sequence.plus(count);
         Some(())
     }
 
-    /// A batch was answered for, or failed on its way. Says whether it will be sent again.
+    /// Handles a batch's response or send failure. Returns whether the batch will be retried.
     pub(super) fn on_result(&mut self, sequence: Sequence, result: Result<Offset, ClientError>, now: Instant) -> bool {
-        let Some(place) = self.outstanding.iter().position(|batch| batch.sequence == sequence) else { return false };
-        let again = match result {
+        let Some(index) = self.outstanding.iter().position(|batch| batch.sequence == sequence) else { return false };
+        let will_retry = match result {
             Ok(base) => {
                 self.failures = 0;
-                self.is_known = true;
-                self.finish(place, Ok(base));
+                self.has_acked = true;
+                self.finish(index, Ok(base));
                 false
             }
-            Err(error) if is_worth_repeating(&error, place) => {
-                self.bring_back(place, error, now);
+            Err(error) if should_retry(&error, index) => {
+                self.schedule_retry(index, error, now);
                 true
             }
             Err(error) => {
-                self.is_broken = true;
-                self.finish(place, Err(error));
+                self.needs_epoch_bump = true;
+                self.finish(index, Err(error));
                 false
             }
         };
-        self.settle();
-        again
+        self.finish_recovery();
+        will_retry
     }
 
-    fn bring_back(&mut self, place: usize, error: ClientError, now: Instant) {
+    fn schedule_retry(&mut self, index: usize, error: ClientError, now: Instant) {
         if !self.is_recovering {
             self.is_recovering = true;
             self.failures += 1;
             self.retry_at = Some(now + backoff(self.failures));
         }
-        if let Some(batch) = self.outstanding.get_mut(place) {
+        if let Some(batch) = self.outstanding.get_mut(index) {
             batch.is_in_flight = false;
         }
         self.last_error = Some(error);
     }
 
-    /// Gives up whatever is too old; a batch in flight is left to its answer.
+    /// Fails the records and batches whose deadline has passed. In-flight batches still wait for their response.
     pub(super) fn expire(&mut self, now: Instant) {
-        while let Some(place) = self.outstanding.iter().position(|batch| !batch.is_in_flight && batch.deadline <= now) {
-            self.is_broken = true;
-            self.finish(place, Err(self.expired()));
+        while let Some(index) = self.outstanding.iter().position(|batch| !batch.is_in_flight && batch.deadline <= now) {
+            self.needs_epoch_bump = true;
+            self.finish(index, Err(self.expiry_error()));
         }
         while let Some(record) = self.waiting.pop_front_if(|record| record.deadline <= now) {
-            record.receipt.tell(Err(self.expired()));
+            record.completion.complete(Err(self.expiry_error()));
         }
-        self.settle();
+        self.finish_recovery();
     }
 
-    fn expired(&self) -> ClientError {
-        ClientError::Expired { last: Box::new(self.last_error.clone().unwrap_or(ClientError::Unanswered)) }
+    fn expiry_error(&self) -> ClientError {
+        ClientError::Expired { last: Box::new(self.last_error.clone().unwrap_or(ClientError::NoResponse)) }
     }
 
-    /// Tells the records of a batch how it went.
-    fn finish(&mut self, place: usize, result: Result<Offset, ClientError>) {
-        let Some(batch) = self.outstanding.remove(place) else { return };
-        for (delta, receipt) in (0..).zip(batch.receipts) {
-            receipt.tell(result.clone().map(|base| base.plus(delta)));
+    /// Removes a batch and reports the result for each of its records.
+    fn finish(&mut self, index: usize, result: Result<Offset, ClientError>) {
+        let Some(batch) = self.outstanding.remove(index) else { return };
+        for (delta, completion) in (0..).zip(batch.completions) {
+            completion.complete(result.clone().map(|base| base.plus(delta)));
         }
     }
 
-    fn settle(&mut self) {
+    fn finish_recovery(&mut self) {
         if !self.has_in_flight() {
             self.is_recovering = false;
         }
-        if self.is_broken && self.outstanding.is_empty() {
-            let next_epoch =
-                |old: Identity| Some(Identity { epoch: ProducerEpoch(old.epoch.0.checked_add(1)?), ..old });
-            self.begin(self.identity.and_then(next_epoch)); // after the last one, a new id is asked for
+        if self.needs_epoch_bump && self.outstanding.is_empty() {
+            let next_epoch = |old: ProducerIdentity| {
+                Some(ProducerIdentity { epoch: ProducerEpoch(old.epoch.0.checked_add(1)?), ..old })
+            };
+            self.start_epoch(self.identity.and_then(next_epoch)); // an epoch overflow requires a new producer id
         }
     }
 
-    /// Whether another broker has taken over from the one at which batches are in flight.
-    pub(super) fn is_led_elsewhere(&self, leader: Option<Leader>) -> bool {
-        let (Some(last), Some(leader)) = (self.in_flight_at(), leader) else { return false };
+    /// Returns whether leadership has moved away from the broker that the in-flight batches were sent to.
+    pub(super) fn has_leader_moved(&self, leader: Option<Leader>) -> bool {
+        let (Some(last), Some(leader)) = (self.in_flight_leader(), leader) else { return false };
         leader.node != last.node && leader.epoch > last.epoch
     }
 }
 
-/// Whether a batch that failed should be sent again; `place` is how many are before it.
-fn is_worth_repeating(error: &ClientError, place: usize) -> bool {
+/// Returns whether to retry a failed batch. `index` is the number of outstanding batches before it.
+fn should_retry(error: &ClientError, index: usize) -> bool {
     match error.code() {
-        // The batch before it was not written, and will be sent again first.
-        Some(ErrorCode::OutOfOrderSequenceNumber) => place > 0,
+        // An earlier batch was not written, and will be resent first.
+        Some(ErrorCode::OutOfOrderSequenceNumber) => index > 0,
         _ => error.is_retriable(),
     }
 }

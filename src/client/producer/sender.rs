@@ -1,8 +1,7 @@
-//! The producer's one task: owns every lane, sends what is ready to the partitions' leaders, takes back what failed.
+//! The producer's background task. Owns the partition queues, sends their batches to the leaders and retries failures.
 //!
-//! Invariants: requests to one broker leave in the order in which their batches were taken; a broker has at most five
-//! requests to answer. Whatever takes time (connecting, asking, waiting for an answer) is a future in one set, and
-//! comes back as an event.
+//! Requests to a broker are sent in the order in which their batches were taken, with at most five in flight. Slow
+//! operations (connecting, refreshing metadata, awaiting a response) run as futures in one set, and complete as events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,13 +12,13 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::lane::{Identity, Lane, Sequence};
-use super::{ProducerOptions, Unsent};
+use super::lane::{PartitionQueue, ProducerIdentity, Sequence};
+use super::{PendingRecord, ProducerOptions};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
-use crate::base::limits::PRODUCE_REQUESTS_IN_FLIGHT_MAX;
-use crate::client::links::Links;
-use crate::client::view::is_about;
+use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
+use crate::client::links::ConnectionPool;
+use crate::client::view::is_same_topic;
 use crate::client::{ClientError, Cluster, Connection, TopicPartition};
 use crate::wire::Text;
 use crate::wire::messages::init_producer_id::InitProducerIdRequest;
@@ -27,46 +26,45 @@ use crate::wire::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
 };
 
-/// While something is undelivered it is looked at this often, for what only time brings: the end of a pause or of
-/// patience.
+/// The interval for checking backoffs and delivery timeouts while records are undelivered.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Between two questions who leads what.
-const REFRESH_PAUSE: Duration = Duration::from_millis(50);
+/// The minimum interval between metadata refreshes.
+const REFRESH_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A broker that has been silent for this long may have been replaced without being able to say so.
-const SILENCE: Duration = Duration::from_secs(1);
+/// The response delay after which the producer suspects that the broker has lost its leadership.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How much longer we wait than we ask the broker to wait for its replicas: a live one then answers by itself.
-const ANSWER_GRACE: Duration = Duration::from_secs(1);
+/// Added to a produce request's `timeout_ms` for the client-side deadline, so that a live broker times out first.
+const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
 const ACKS_ALL: i16 = -1;
 
-/// Records taken from the inbox before something else gets its turn.
-const INBOX_TURN: usize = 1024;
+/// The maximum number of records taken from the inbox in one loop iteration.
+const MAX_INBOX_DRAIN: usize = 1024;
 
 pub(super) struct Sender {
     cluster: Cluster,
     options: ProducerOptions,
-    inbox: mpsc::Receiver<(TopicPartition, Unsent)>,
-    lanes: BTreeMap<TopicPartition, Lane>,
-    links: Links,
-    events: FuturesUnordered<BoxFuture<'static, Event>>,
-    is_asking_identity: bool,
+    inbox: mpsc::Receiver<(TopicPartition, PendingRecord)>,
+    queues: BTreeMap<TopicPartition, PartitionQueue>,
+    pool: ConnectionPool,
+    events: FuturesUnordered<BoxFuture<'static, SenderEvent>>,
+    is_init_in_flight: bool,
     is_refreshing: bool,
     should_refresh: bool,
     refresh_at: Instant,
 }
 
-enum Event {
-    Identified(Result<Identity, ClientError>),
+enum SenderEvent {
+    ProducerId(Result<ProducerIdentity, ClientError>),
     Refreshed,
-    Dialled { node: NodeId, result: Result<Connection, ClientError> },
-    Answered { node: NodeId, sent: Vec<Sent>, result: Result<ProduceResponse, ClientError> },
+    Connected { node: NodeId, result: Result<Connection, ClientError> },
+    Response { node: NodeId, sent: Vec<SentBatch>, result: Result<ProduceResponse, ClientError> },
 }
 
-/// A batch in a request.
-struct Sent {
+/// A batch that is part of a produce request.
+struct SentBatch {
     partition: TopicPartition,
     sequence: Sequence,
     records: Bytes,
@@ -76,16 +74,16 @@ impl Sender {
     pub(super) fn new(
         cluster: Cluster,
         options: ProducerOptions,
-        inbox: mpsc::Receiver<(TopicPartition, Unsent)>,
+        inbox: mpsc::Receiver<(TopicPartition, PendingRecord)>,
     ) -> Self {
         Self {
             cluster,
             options,
             inbox,
-            lanes: BTreeMap::new(),
-            links: Links::default(),
+            queues: BTreeMap::new(),
+            pool: ConnectionPool::default(),
             events: FuturesUnordered::new(),
-            is_asking_identity: false,
+            is_init_in_flight: false,
             is_refreshing: false,
             should_refresh: false,
             refresh_at: Instant::now(),
@@ -93,18 +91,18 @@ impl Sender {
     }
 
     pub(super) async fn run(mut self) {
-        let mut records = Vec::with_capacity(INBOX_TURN);
+        let mut records = Vec::with_capacity(MAX_INBOX_DRAIN);
         loop {
-            let is_idle = self.lanes.values().all(Lane::is_idle);
+            let is_idle = self.queues.values().all(PartitionQueue::is_idle);
             tokio::select! {
                 biased;
                 Some(event) = self.events.next(), if !self.events.is_empty() => self.on_event(event),
-                taken = self.inbox.recv_many(&mut records, INBOX_TURN) => {
+                taken = self.inbox.recv_many(&mut records, MAX_INBOX_DRAIN) => {
                     if taken == 0 {
-                        return; // the producer is gone, and no delivery is waited for any more
+                        return; // the producer was dropped, so no deliveries are awaited
                     }
                     for (partition, record) in records.drain(..) {
-                        self.lanes.entry(partition).or_insert_with(Lane::new).push(record);
+                        self.queues.entry(partition).or_insert_with(PartitionQueue::new).push(record);
                     }
                 }
                 () = sleep(TICK), if !is_idle => {}
@@ -113,93 +111,95 @@ impl Sender {
         }
     }
 
-    fn on_event(&mut self, event: Event) {
+    fn on_event(&mut self, event: SenderEvent) {
         let now = Instant::now();
         match event {
-            Event::Identified(result) => self.on_identified(result),
-            Event::Refreshed => {
+            SenderEvent::ProducerId(result) => self.on_producer_id(result),
+            SenderEvent::Refreshed => {
                 self.is_refreshing = false;
-                self.refresh_at = now + REFRESH_PAUSE;
+                self.refresh_at = now + REFRESH_BACKOFF;
             }
-            Event::Dialled { node, result } => {
+            SenderEvent::Connected { node, result } => {
                 self.should_refresh |= result.is_err();
-                self.links.on_dialled(node, result, now);
+                self.pool.on_connected(node, result, now);
             }
-            Event::Answered { node, sent, result } => {
-                self.links.on_answered(node);
-                self.on_answered(sent, result, now);
+            SenderEvent::Response { node, sent, result } => {
+                self.pool.on_response(node);
+                self.on_response(sent, result, now);
             }
         }
     }
 
-    /// Does whatever can be done now.
+    /// Expires records, sends the batches that are ready, and requests a producer id or metadata if necessary.
     fn step(&mut self) {
         let now = Instant::now();
-        self.lanes.values_mut().for_each(|lane| lane.expire(now));
-        if self.lanes.values().any(Lane::needs_identity) && !self.is_asking_identity {
-            self.ask_identity();
+        self.queues.values_mut().for_each(|queue| queue.expire(now));
+        if self.queues.values().any(PartitionQueue::needs_identity) && !self.is_init_in_flight {
+            self.request_producer_id();
         }
-        self.leave_the_silent(now);
+        self.close_stalled(now);
         while self.send_round(now) {}
         if self.should_refresh && !self.is_refreshing && self.refresh_at <= now {
             self.refresh();
         }
     }
 
-    fn ask_identity(&mut self) {
-        self.is_asking_identity = true;
-        let (cluster, patience) = (self.cluster.clone(), self.options.request_patience);
+    fn request_producer_id(&mut self) {
+        self.is_init_in_flight = true;
+        let (cluster, timeout) = (self.cluster.clone(), self.options.request_timeout);
         self.events.push(Box::pin(async move {
-            let result = identify(&cluster, patience).await;
+            let result = init_producer_id(&cluster, timeout).await;
             if result.is_err() {
-                sleep(REFRESH_PAUSE).await;
+                sleep(REFRESH_BACKOFF).await;
             }
-            Event::Identified(result)
+            SenderEvent::ProducerId(result)
         }));
     }
 
-    fn on_identified(&mut self, result: Result<Identity, ClientError>) {
-        self.is_asking_identity = false;
+    fn on_producer_id(&mut self, result: Result<ProducerIdentity, ClientError>) {
+        self.is_init_in_flight = false;
         match result {
             Ok(identity) => {
-                let needy = self.lanes.values_mut().filter(|lane| lane.needs_identity());
-                needy.for_each(|lane| lane.identify(identity));
+                let waiting = self.queues.values_mut().filter(|queue| queue.needs_identity());
+                waiting.for_each(|queue| queue.set_identity(identity));
             }
-            Err(error) => self.lanes.values_mut().for_each(|lane| lane.note(&error)),
+            Err(error) => self.queues.values_mut().for_each(|queue| queue.record_error(&error)),
         }
     }
 
-    /// Closes the connection to a broker that does not answer, once another one leads a partition that it was sent.
-    fn leave_the_silent(&mut self, now: Instant) {
-        if !now.checked_sub(SILENCE).is_some_and(|then| self.links.is_silent_since(then)) {
+    /// Closes the connection to an unresponsive broker once a partition with batches in flight there has a new leader.
+    fn close_stalled(&mut self, now: Instant) {
+        if !now.checked_sub(STALL_TIMEOUT).is_some_and(|cutoff| self.pool.has_request_before(cutoff)) {
             return;
         }
         self.should_refresh = true;
-        for (partition, lane) in &self.lanes {
-            if let Some(at) = lane.in_flight_at().filter(|_| lane.is_led_elsewhere(self.cluster.leader(partition))) {
-                self.links.close(at.node);
+        for (partition, queue) in &self.queues {
+            if let Some(leader) =
+                queue.in_flight_leader().filter(|_| queue.has_leader_moved(self.cluster.leader(partition)))
+            {
+                self.pool.close(leader.node);
             }
         }
     }
 
-    /// Sends at most one batch of every lane; says whether there may be more.
+    /// Sends at most one batch per partition. Returns whether anything was sent.
     fn send_round(&mut self, now: Instant) -> bool {
-        let mut requests: BTreeMap<NodeId, (Connection, Vec<Sent>)> = BTreeMap::new();
+        let mut requests: BTreeMap<NodeId, (Connection, Vec<SentBatch>)> = BTreeMap::new();
         let mut unreachable = BTreeSet::new();
-        for (partition, lane) in self.lanes.iter_mut().filter(|(_, lane)| lane.has_something_to_send()) {
+        for (partition, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.has_sendable()) {
             let Some(leader) = self.cluster.leader(partition) else {
-                lane.note(&ClientError::NoLeader(partition.to_string()));
+                queue.record_error(&ClientError::NoLeader(partition.to_string()));
                 self.should_refresh = true;
                 continue;
             };
-            let Some(connection) = self.links.ready(leader.node, PRODUCE_REQUESTS_IN_FLIGHT_MAX) else {
-                self.should_refresh |= self.links.is_failing(leader.node);
+            let Some(connection) = self.pool.ready(leader.node, MAX_IN_FLIGHT_PRODUCE_REQUESTS) else {
+                self.should_refresh |= self.pool.is_failing(leader.node);
                 unreachable.insert(leader.node);
                 continue;
             };
-            if let Some((sequence, records)) = lane.take(leader, self.options.batch_bytes, now) {
+            if let Some((sequence, records)) = queue.take(leader, self.options.batch_bytes, now) {
                 let (_, sent) = requests.entry(leader.node).or_insert_with(|| (connection, Vec::new()));
-                sent.push(Sent { partition: partition.clone(), sequence, records });
+                sent.push(SentBatch { partition: partition.clone(), sequence, records });
             }
         }
         unreachable.into_iter().for_each(|node| self.dial(node, now));
@@ -211,25 +211,26 @@ impl Sender {
     }
 
     fn dial(&mut self, node: NodeId, now: Instant) {
-        if self.links.should_dial(node, now) {
+        if self.pool.should_dial(node, now) {
             let cluster = self.cluster.clone();
-            let dialled = async move { Event::Dialled { node, result: cluster.dial(node).await } };
-            self.events.push(Box::pin(dialled));
+            let connect = async move { SenderEvent::Connected { node, result: cluster.dial(node).await } };
+            self.events.push(Box::pin(connect));
         }
     }
 
-    fn send(&mut self, node: NodeId, connection: &Connection, sent: Vec<Sent>, now: Instant) {
-        let request = self.request(&sent);
-        match connection.send(&request, now + self.options.request_patience + ANSWER_GRACE) {
-            Ok(reply) => {
-                self.links.on_sent(node, now);
-                self.events.push(Box::pin(async move { Event::Answered { node, sent, result: reply.answer().await } }));
+    fn send(&mut self, node: NodeId, connection: &Connection, sent: Vec<SentBatch>, now: Instant) {
+        let request = self.build_request(&sent);
+        match connection.send(&request, now + self.options.request_timeout + RESPONSE_GRACE) {
+            Ok(handle) => {
+                self.pool.on_sent(node, now);
+                self.events
+                    .push(Box::pin(async move { SenderEvent::Response { node, sent, result: handle.recv().await } }));
             }
-            Err(error) => self.on_answered(sent, Err(error), now),
+            Err(error) => self.on_response(sent, Err(error), now),
         }
     }
 
-    fn request(&self, sent: &[Sent]) -> ProduceRequest {
+    fn build_request(&self, sent: &[SentBatch]) -> ProduceRequest {
         let mut topics: Vec<TopicProduceData> = Vec::new();
         for batch in sent {
             let topic = &batch.partition.topic;
@@ -242,71 +243,77 @@ impl Sender {
                 records: Some(batch.records.clone().into()),
                 ..Default::default()
             };
-            topics.last_mut().expect("one was pushed above").partition_data.push(data);
+            topics.last_mut().expect("the topic was pushed above").partition_data.push(data);
         }
-        let timeout_ms = i32::try_from(self.options.request_patience.as_millis()).unwrap_or(i32::MAX);
+        let timeout_ms = i32::try_from(self.options.request_timeout.as_millis()).unwrap_or(i32::MAX);
         ProduceRequest { acks: ACKS_ALL, timeout_ms, topic_data: topics, ..Default::default() }
     }
 
-    fn on_answered(&mut self, sent: Vec<Sent>, result: Result<ProduceResponse, ClientError>, now: Instant) {
+    fn on_response(&mut self, sent: Vec<SentBatch>, result: Result<ProduceResponse, ClientError>, now: Instant) {
         for batch in sent {
             let result = match &result {
-                Ok(answer) => self.judge(&batch.partition, answer),
+                Ok(response) => self.partition_result(&batch.partition, response),
                 Err(error) => Err(error.clone()),
             };
-            if let Some(lane) = self.lanes.get_mut(&batch.partition) {
-                self.should_refresh |= lane.on_result(batch.sequence, result, now);
+            if let Some(queue) = self.queues.get_mut(&batch.partition) {
+                self.should_refresh |= queue.on_result(batch.sequence, result, now);
             }
         }
     }
 
-    /// What an answer says about one partition.
-    fn judge(&self, partition: &TopicPartition, answer: &ProduceResponse) -> Result<Offset, ClientError> {
-        let Some(part) = part_about(partition, self.cluster.topic_id(&partition.topic), answer) else {
+    /// Extracts one partition's base offset or error from a produce response.
+    fn partition_result(&self, partition: &TopicPartition, response: &ProduceResponse) -> Result<Offset, ClientError> {
+        let Some(part) = find_partition(partition, self.cluster.topic_id(&partition.topic), response) else {
             return Err(ClientError::Malformed {
                 address: "the leader".to_owned(),
-                cause: format!("nothing in it is about {partition}"),
+                cause: format!("the response does not contain {partition}"),
             });
         };
         if !part.error_code.is_error() {
             return Ok(Offset(part.base_offset));
         }
         let (node, epoch) = (part.current_leader.leader_id, part.current_leader.leader_epoch);
-        let endpoint = answer.node_endpoints.iter().find(|endpoint| endpoint.node_id == node);
-        self.cluster.hint(partition, node, epoch, endpoint.map(|endpoint| (endpoint.host.as_str(), endpoint.port)));
-        Err(ClientError::refused(partition, part.error_code, part.error_message.as_deref()))
+        let endpoint = response.node_endpoints.iter().find(|endpoint| endpoint.node_id == node);
+        self.cluster.apply_hint(
+            partition,
+            node,
+            epoch,
+            endpoint.map(|endpoint| (endpoint.host.as_str(), endpoint.port)),
+        );
+        Err(ClientError::rejected(partition, part.error_code, part.error_message.as_deref()))
     }
 
     fn refresh(&mut self) {
         self.is_refreshing = true;
         self.should_refresh = false;
-        let busy = self.lanes.iter().filter(|(_, lane)| !lane.is_idle());
+        let busy = self.queues.iter().filter(|(_, queue)| !queue.is_idle());
         let topics: BTreeSet<Text> = busy.map(|(partition, _)| partition.topic.clone()).collect();
         let cluster = self.cluster.clone();
         self.events.push(Box::pin(async move {
             let topics: Vec<Text> = topics.into_iter().collect();
-            // What could not be learned is still wanted, and is asked for again after a pause.
+            // Ignore errors: a leader that is still unknown triggers another refresh.
             let _ = cluster.refresh(&topics).await;
-            Event::Refreshed
+            SenderEvent::Refreshed
         }));
     }
 }
 
-fn part_about<'a>(
+fn find_partition<'a>(
     partition: &TopicPartition,
     id: Uuid,
-    answer: &'a ProduceResponse,
+    response: &'a ProduceResponse,
 ) -> Option<&'a PartitionProduceResponse> {
-    let topics = answer.responses.iter().filter(|topic| is_about(&partition.topic, id, &topic.name, topic.topic_id));
+    let topics =
+        response.responses.iter().filter(|topic| is_same_topic(&partition.topic, id, &topic.name, topic.topic_id));
     let mut parts = topics.flat_map(|topic| &topic.partition_responses);
     parts.find(|part| PartitionIndex(part.index) == partition.index)
 }
 
-async fn identify(cluster: &Cluster, patience: Duration) -> Result<Identity, ClientError> {
+async fn init_producer_id(cluster: &Cluster, timeout: Duration) -> Result<ProducerIdentity, ClientError> {
     let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
-    let answer = cluster.ask(&request, patience).await?;
-    if answer.error_code.is_error() {
-        return Err(ClientError::refused("InitProducerId", answer.error_code, None));
+    let response = cluster.call(&request, timeout).await?;
+    if response.error_code.is_error() {
+        return Err(ClientError::rejected("InitProducerId", response.error_code, None));
     }
-    Ok(Identity { id: ProducerId(answer.producer_id), epoch: ProducerEpoch(answer.producer_epoch) })
+    Ok(ProducerIdentity { id: ProducerId(response.producer_id), epoch: ProducerEpoch(response.producer_epoch) })
 }

@@ -1,4 +1,4 @@
-//! Two brokers that share one log of one partition, answer as Kafka does, and fail as they are told.
+//! Two mock Kafka brokers that share the log of a single partition and inject scripted failures.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -14,10 +14,10 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use crate::base::clock::{WallClock, WallMillis};
-use crate::base::executor::{BoxFuture, Executor, Failure, Reactor, Task, Worker};
+use crate::base::executor::{BoxFuture, Executor, FailureSignal, Reactor, Task, Worker};
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
-use crate::base::network::{Connection, Detached, Listener, Network, Stream};
-use crate::client::Seams;
+use crate::base::network::{ByteStream, Connection, DetachedStream, Listener, Network};
+use crate::client::ClientRuntime;
 use crate::record::Batch;
 use crate::wire::frame::next_frame;
 use crate::wire::messages::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
@@ -33,115 +33,119 @@ use crate::wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Tex
 
 pub(super) const TOPIC: Text = Text::from_static("orders");
 const TOPIC_ID: Uuid = Uuid([7; 16]);
-const BYTES_MAX: usize = 1 << 20;
-const PIPELINE_MAX: usize = 64;
+const MAX_BYTES: usize = 1 << 20;
+const MAX_PIPELINED: usize = 64;
 
-/// What becomes of a produce request. Without a script it is written.
+/// The scripted outcome of a produce request. The default is `Write`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fate {
+pub(super) enum ProduceAction {
     Write,
-    /// Written, but the connection breaks before the answer.
-    LoseAnswer,
-    Refuse(ErrorCode),
-    /// Refused, because that broker leads from now on; the refusal says so.
-    MoveTo(i32),
-    /// Not written, not answered.
-    Silence,
+    /// Writes the batch, but closes the connection before responding.
+    DropResponse,
+    Reject(ErrorCode),
+    /// Moves leadership to this broker and rejects the request with a leader hint.
+    MoveLeader(i32),
+    /// Neither writes the batch nor responds.
+    Hang,
 }
 
-/// A produce request as it came: at which broker, in which epoch, from which sequence on, how many records.
-pub(super) type Seen = (i32, i16, i32, i32);
+/// A received produce request: the broker id, producer epoch, base sequence and record count.
+pub(super) type ReceivedProduce = (i32, i16, i32, i32);
 
 #[derive(Clone)]
-pub(super) struct Brokers(Arc<Shared>);
+pub(super) struct MockBrokers(Arc<MockInner>);
 
-struct Shared {
-    state: Mutex<State>,
+struct MockInner {
+    state: Mutex<MockState>,
     changed: Notify,
 }
 
-/// A batch's first sequence, count and offset.
-type Remembered = (i32, i32, i64);
+/// A batch's base sequence, record count and base offset.
+type CachedBatch = (i32, i32, i64);
 
-struct State {
+struct MockState {
     leader: i32,
     epoch: i32,
     stopped: BTreeSet<i32>,
     log: Vec<Batch>,
-    /// Of the one producer there is: its epoch, and the first sequences, counts and offsets of its last five batches.
-    producer: Option<(i16, VecDeque<Remembered>)>,
-    script: VecDeque<Fate>,
-    are_answers_held: bool,
-    seen: Vec<Seen>,
+    /// The only producer's epoch and last five batches.
+    producer: Option<(i16, VecDeque<CachedBatch>)>,
+    script: VecDeque<ProduceAction>,
+    are_responses_held: bool,
+    produces: Vec<ReceivedProduce>,
     metadata_requests: usize,
 }
 
-impl Brokers {
+impl MockBrokers {
     pub(super) fn new() -> Self {
-        let state = State {
+        let state = MockState {
             leader: 1,
             epoch: 0,
             stopped: BTreeSet::new(),
             log: Vec::new(),
             producer: None,
             script: VecDeque::new(),
-            are_answers_held: false,
-            seen: Vec::new(),
+            are_responses_held: false,
+            produces: Vec::new(),
             metadata_requests: 0,
         };
-        Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
+        Self(Arc::new(MockInner { state: Mutex::new(state), changed: Notify::new() }))
     }
 
-    pub(super) fn seams(&self) -> Seams {
-        Seams { network: Arc::new(self.clone()), executor: Arc::new(Tasks::default()), clock: Arc::new(Clock) }
+    pub(super) fn runtime(&self) -> ClientRuntime {
+        ClientRuntime {
+            network: Arc::new(self.clone()),
+            executor: Arc::new(TestExecutor::default()),
+            clock: Arc::new(FixedClock),
+        }
     }
 
-    pub(super) fn script(&self, fates: impl IntoIterator<Item = Fate>) {
-        self.change(|state| state.script.extend(fates));
+    pub(super) fn script(&self, actions: impl IntoIterator<Item = ProduceAction>) {
+        self.change(|state| state.script.extend(actions));
     }
 
-    /// Produce requests are carried out, but their answers wait.
-    pub(super) fn hold_answers(&self) {
-        self.change(|state| state.are_answers_held = true);
+    /// Delays produce responses until `release_responses` is called. The requests are still processed.
+    pub(super) fn hold_responses(&self) {
+        self.change(|state| state.are_responses_held = true);
     }
 
-    pub(super) fn release_answers(&self) {
-        self.change(|state| state.are_answers_held = false);
+    pub(super) fn release_responses(&self) {
+        self.change(|state| state.are_responses_held = false);
     }
 
-    pub(super) fn lead(&self, broker: i32) {
-        self.change(|state| state.lead(broker));
+    pub(super) fn set_leader(&self, broker: i32) {
+        self.change(|state| state.set_leader(broker));
     }
 
-    /// The broker is gone: its connections break, and there will be no others.
+    /// Stops a broker, which closes its connections and accepts no new ones.
     pub(super) fn stop(&self, broker: i32) {
         self.change(|state| {
             state.stopped.insert(broker);
         });
     }
 
-    /// The values in the log, in order.
+    /// Returns the record values in the log, in order.
     pub(super) fn log(&self) -> Vec<String> {
         let state = self.state();
         let records = state.log.iter().flat_map(|batch| batch.records().unwrap());
         records.map(|record| String::from_utf8(record.unwrap().value.unwrap().to_vec()).unwrap()).collect()
     }
 
-    pub(super) fn produce_requests(&self) -> Vec<Seen> {
-        self.state().seen.clone()
+    pub(super) fn produce_requests(&self) -> Vec<ReceivedProduce> {
+        self.state().produces.clone()
     }
 
     pub(super) fn metadata_requests(&self) -> usize {
         self.state().metadata_requests
     }
 
-    /// Waits for something that the client will bring about.
-    pub(super) async fn until(&self, condition: impl Fn() -> bool) {
-        let happened = timeout(Duration::from_secs(60), self.until_for_ever(condition)).await;
-        happened.expect("what the story waits for never happened");
+    /// Waits until `condition` holds. Panics after 60 seconds.
+    pub(super) async fn wait_until(&self, condition: impl Fn() -> bool) {
+        let result = timeout(Duration::from_secs(60), self.wait_forever_until(condition)).await;
+        result.expect("timed out waiting for the condition");
     }
 
-    async fn until_for_ever(&self, condition: impl Fn() -> bool) {
+    async fn wait_forever_until(&self, condition: impl Fn() -> bool) {
         loop {
             let changed = self.0.changed.notified();
             if condition() {
@@ -151,11 +155,11 @@ impl Brokers {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MockState> {
         self.0.state.lock().unwrap()
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut MockState) -> T) -> T {
         let changed = change(&mut self.state());
         self.0.changed.notify_waiters();
         changed
@@ -164,26 +168,26 @@ impl Brokers {
     /// Serves one connection until it breaks or the broker is stopped.
     async fn serve(self, broker: i32, stream: DuplexStream) {
         let (from, to) = split(stream);
-        let (answers, answered) = mpsc::channel(PIPELINE_MAX);
+        let (responses, receiver) = mpsc::channel(MAX_PIPELINED);
         tokio::select! {
             biased;
-            () = self.until_for_ever(|| self.state().stopped.contains(&broker)) => {}
-            () = self.transmit(to, answered) => {}
-            () = self.receive(broker, from, answers) => {}
+            () = self.wait_forever_until(|| self.state().stopped.contains(&broker)) => {}
+            () = self.transmit(to, receiver) => {}
+            () = self.receive(broker, from, responses) => {}
         }
     }
 
-    /// Carries out requests, one after the other.
+    /// Reads and handles requests in order.
     async fn receive(
         &self,
         broker: i32,
         mut from: impl AsyncRead + Unpin,
-        answers: mpsc::Sender<Option<(ApiKey, Frame)>>,
+        responses: mpsc::Sender<Option<(ApiKey, Frame)>>,
     ) {
         let mut received = BytesMut::new();
         loop {
-            while let Some(frame) = next_frame(&mut received, BYTES_MAX).unwrap() {
-                if answers.send(self.answer(broker, frame).await).await.is_err() {
+            while let Some(frame) = next_frame(&mut received, MAX_BYTES).unwrap() {
+                if responses.send(self.handle(broker, frame).await).await.is_err() {
                     return;
                 }
             }
@@ -193,11 +197,11 @@ impl Brokers {
         }
     }
 
-    /// Writes answers until one is to be lost.
-    async fn transmit(&self, mut to: impl AsyncWrite + Unpin, mut answers: mpsc::Receiver<Option<(ApiKey, Frame)>>) {
-        while let Some(Some((api, answer))) = answers.recv().await {
-            self.until_for_ever(|| api != ApiKey::Produce || !self.state().are_answers_held).await;
-            for segment in answer.segments() {
+    /// Writes responses, and returns at the first one that is scripted to be lost.
+    async fn transmit(&self, mut to: impl AsyncWrite + Unpin, mut responses: mpsc::Receiver<Option<(ApiKey, Frame)>>) {
+        while let Some(Some((api, response))) = responses.recv().await {
+            self.wait_forever_until(|| api != ApiKey::Produce || !self.state().are_responses_held).await;
+            for segment in response.segments() {
                 if to.write_all(segment.bytes()).await.is_err() {
                     return;
                 }
@@ -205,62 +209,62 @@ impl Brokers {
         }
     }
 
-    /// The answer, or none if the connection is to break.
-    async fn answer(&self, broker: i32, frame: Bytes) -> Option<(ApiKey, Frame)> {
+    /// Handles a request. Returns `None` if the connection should be closed instead.
+    async fn handle(&self, broker: i32, frame: Bytes) -> Option<(ApiKey, Frame)> {
         let (header, body) = RequestHeader::decode(frame).unwrap();
-        let answer = match header.api {
-            ApiKey::ApiVersions => reply::<ApiVersionsRequest>(&header, &versions()),
+        let response = match header.api {
+            ApiKey::ApiVersions => encode_response::<ApiVersionsRequest>(&header, &versions()),
             ApiKey::Metadata => {
-                let answer = self.change(|state| {
+                let response = self.change(|state| {
                     state.metadata_requests += 1;
                     state.metadata()
                 });
-                Frame::response(&mut Writer::new(), &header, &answer).ok()
+                Frame::response(&mut Writer::new(), &header, &response).ok()
             }
             ApiKey::InitProducerId => {
-                let answer = InitProducerIdResponse { producer_id: 1000, ..Default::default() };
-                Frame::response(&mut Writer::new(), &header, &answer).ok()
+                let response = InitProducerIdResponse { producer_id: 1000, ..Default::default() };
+                Frame::response(&mut Writer::new(), &header, &response).ok()
             }
             ApiKey::Produce => {
                 let request = ProduceRequest::decode(header.version, body).unwrap();
-                reply::<ProduceRequest>(&header, &self.produce(broker, &request).await?)
+                encode_response::<ProduceRequest>(&header, &self.produce(broker, &request).await?)
             }
             ApiKey::Fetch => {
                 let request = FetchRequest::decode(header.version, body).unwrap();
-                reply::<FetchRequest>(&header, &self.fetch(broker, &request).await)
+                encode_response::<FetchRequest>(&header, &self.fetch(broker, &request).await)
             }
-            api => panic!("no story asks for {api}"),
+            api => panic!("the mock broker does not support {api}"),
         };
-        answer.map(|answer| (header.api, answer))
+        response.map(|response| (header.api, response))
     }
 
     async fn produce(&self, broker: i32, request: &ProduceRequest) -> Option<ProduceResponse> {
         let part = &request.topic_data[0].partition_data[0];
         let batch = Batch::split_from(&mut part.records.as_ref().unwrap().bytes().clone()).unwrap();
         batch.verify().unwrap();
-        let (fate, answer) = self.change(|state| {
+        let (action, response) = self.change(|state| {
             let header = batch.header();
-            state.seen.push((broker, header.producer_epoch.0, header.base_sequence, header.count));
-            let fate = state.script.pop_front().unwrap_or(Fate::Write);
-            (fate, state.produce(broker, fate, batch))
+            state.produces.push((broker, header.producer_epoch.0, header.base_sequence, header.count));
+            let action = state.script.pop_front().unwrap_or(ProduceAction::Write);
+            (action, state.produce(broker, action, batch))
         });
-        if fate == Fate::Silence {
+        if action == ProduceAction::Hang {
             std::future::pending::<()>().await;
         }
-        (fate != Fate::LoseAnswer).then_some(answer)
+        (action != ProduceAction::DropResponse).then_some(response)
     }
 
     async fn fetch(&self, broker: i32, request: &FetchRequest) -> FetchResponse {
         let from = Offset(request.topics[0].partitions[0].fetch_offset);
         let wait = Duration::from_millis(request.max_wait_ms as u64);
-        let something = self.until_for_ever(|| self.state().leader != broker || self.state().end() != from.0);
-        let _ = timeout(wait, something).await; // an empty answer then
+        let has_data = self.wait_forever_until(|| self.state().leader != broker || self.state().end() != from.0);
+        let _ = timeout(wait, has_data).await; // respond without records on timeout
         self.state().fetch(broker, from)
     }
 }
 
-impl State {
-    fn lead(&mut self, broker: i32) {
+impl MockState {
+    fn set_leader(&mut self, broker: i32) {
         self.leader = broker;
         self.epoch += 1;
     }
@@ -288,16 +292,18 @@ impl State {
         MetadataResponse { brokers: brokers.map(broker).collect(), topics: vec![topic], ..Default::default() }
     }
 
-    fn produce(&mut self, broker: i32, fate: Fate, batch: Batch) -> ProduceResponse {
-        let result = match fate {
-            Fate::Refuse(code) => Err(code),
-            Fate::MoveTo(other) => {
-                self.lead(other);
+    fn produce(&mut self, broker: i32, action: ProduceAction, batch: Batch) -> ProduceResponse {
+        let result = match action {
+            ProduceAction::Reject(code) => Err(code),
+            ProduceAction::MoveLeader(other) => {
+                self.set_leader(other);
                 Err(ErrorCode::NotLeaderOrFollower)
             }
-            Fate::Silence => Err(ErrorCode::RequestTimedOut),
-            Fate::Write | Fate::LoseAnswer if self.leader != broker => Err(ErrorCode::NotLeaderOrFollower),
-            Fate::Write | Fate::LoseAnswer => self.write(batch),
+            ProduceAction::Hang => Err(ErrorCode::RequestTimedOut),
+            ProduceAction::Write | ProduceAction::DropResponse if self.leader != broker => {
+                Err(ErrorCode::NotLeaderOrFollower)
+            }
+            ProduceAction::Write | ProduceAction::DropResponse => self.write(batch),
         };
         let mut part = PartitionProduceResponse::default();
         match result {
@@ -312,10 +318,10 @@ impl State {
         ProduceResponse { responses: vec![topic], ..Default::default() }
     }
 
-    /// Kafka's rules: a known batch is answered as before, a new epoch begins at 0, and an unknown producer may begin
-    /// anywhere.
+    /// Appends a batch, with Kafka's sequence checks: a duplicate returns its original offset, a new epoch must start
+    /// at sequence 0, and an unknown producer may start at any sequence.
     fn write(&mut self, mut batch: Batch) -> Result<i64, ErrorCode> {
-        const REMEMBERED: usize = 5;
+        const CACHED_BATCHES: usize = 5;
         let header = *batch.header();
         let base = self.end();
         let (epoch, batches) = self.producer.get_or_insert_with(|| (header.producer_epoch.0, VecDeque::new()));
@@ -335,7 +341,7 @@ impl State {
             return Err(ErrorCode::OutOfOrderSequenceNumber);
         }
         batches.push_back((header.base_sequence, header.count, base));
-        if batches.len() > REMEMBERED {
+        if batches.len() > CACHED_BATCHES {
             batches.pop_front();
         }
         batch.assign(Offset(base), LeaderEpoch(self.epoch));
@@ -350,8 +356,8 @@ impl State {
         } else if from.0 > self.end() {
             part.error_code = ErrorCode::OffsetOutOfRange;
         } else {
-            let wanted = self.log.iter().filter(|batch| batch.header().next_offset() > from);
-            let bytes: Vec<u8> = wanted.flat_map(|batch| batch.parts()).flatten().copied().collect();
+            let batches = self.log.iter().filter(|batch| batch.header().next_offset() > from);
+            let bytes: Vec<u8> = batches.flat_map(|batch| batch.parts()).flatten().copied().collect();
             part.records = Some(bytes.into());
         }
         let topic = FetchableTopicResponse { topic_id: TOPIC_ID, partitions: vec![part], ..Default::default() };
@@ -359,8 +365,8 @@ impl State {
     }
 }
 
-fn reply<R: Request>(header: &RequestHeader, answer: &R::Response) -> Option<Frame> {
-    Frame::response(&mut Writer::new(), header, answer).ok()
+fn encode_response<R: Request>(header: &RequestHeader, response: &R::Response) -> Option<Frame> {
+    Frame::response(&mut Writer::new(), header, response).ok()
 }
 
 fn versions() -> ApiVersionsResponse {
@@ -373,9 +379,9 @@ fn versions() -> ApiVersionsResponse {
     ApiVersionsResponse { api_keys: ApiKey::ALL.iter().map(entry).collect(), ..Default::default() }
 }
 
-impl Network for Brokers {
+impl Network for MockBrokers {
     fn listen<'a>(&'a self, _at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        unreachable!("a client listens nowhere")
+        unreachable!("the client never listens")
     }
 
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
@@ -384,8 +390,8 @@ impl Network for Brokers {
             if self.state().stopped.contains(&broker) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            let (ours, theirs) = duplex(BYTES_MAX);
-            #[allow(clippy::disallowed_methods, reason = "a broker of a story lives as long as its connection")]
+            let (ours, theirs) = duplex(MAX_BYTES);
+            #[allow(clippy::disallowed_methods, reason = "a mock broker's task ends with its connection")]
             drop(tokio::spawn(self.clone().serve(broker, theirs)));
             Ok(Box::new(Pipe(ours)) as Connection)
         })
@@ -393,16 +399,16 @@ impl Network for Brokers {
 }
 
 #[derive(Default)]
-struct Tasks(Failure);
+struct TestExecutor(FailureSignal);
 
-impl Executor for Tasks {
+impl Executor for TestExecutor {
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
-        #[allow(clippy::disallowed_methods, reason = "this is the seam, for stories")]
-        Task::new(tokio::spawn(self.0.watch(name, future)))
+        #[allow(clippy::disallowed_methods, reason = "this is the tests' `Executor` implementation")]
+        Task::new(tokio::spawn(self.0.catch_panic(name, future)))
     }
 
     fn worker(&self, _name: &'static str) -> Arc<dyn Worker> {
-        unreachable!("a client has no blocking work")
+        unreachable!("the client has no blocking work")
     }
 
     fn cores(&self) -> usize {
@@ -410,17 +416,17 @@ impl Executor for Tasks {
     }
 
     fn reactor(&self, _name: &'static str) -> Arc<dyn Reactor> {
-        unreachable!("a client lives where it is called")
+        unreachable!("the client does not use reactors")
     }
 
-    fn failure(&self) -> &Failure {
+    fn failure(&self) -> &FailureSignal {
         &self.0
     }
 }
 
-struct Clock;
+struct FixedClock;
 
-impl WallClock for Clock {
+impl WallClock for FixedClock {
     fn now(&self) -> WallMillis {
         WallMillis(1_000_000)
     }
@@ -428,7 +434,7 @@ impl WallClock for Clock {
 
 struct Pipe(DuplexStream);
 
-impl Stream for Pipe {
+impl ByteStream for Pipe {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
         Ok((Ipv4Addr::LOCALHOST, 9092).into())
     }
@@ -437,8 +443,8 @@ impl Stream for Pipe {
         self.peer_addr()
     }
 
-    fn detach(self: Box<Self>) -> io::Result<Box<dyn Detached>> {
-        unreachable!("a client's connection stays where it is")
+    fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
+        unreachable!("the client never moves a connection to another runtime")
     }
 }
 

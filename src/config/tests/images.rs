@@ -1,11 +1,11 @@
-//! Environments that were written for images of Kafka, as their own examples have them: each starts the node it means.
+//! Tests that the example environments of Kafka's container images produce the intended node configuration.
 
 use super::{environment, lines};
 use crate::config::NodeConfig;
 use crate::config::problem::Level;
 
-/// What a container with these variables would do, and what it would complain of.
-fn started(variables: &[(&str, &str)]) -> String {
+/// Loads the variables and describes the warnings, errors and resulting node configuration.
+fn describe_node(variables: &[(&str, &str)]) -> String {
     let (node, mut problems) = NodeConfig::load(None, environment(variables), &[]);
     problems.retain(|problem| problem.level > Level::Note);
     let listeners: Vec<String> = node.listeners.iter().map(|listener| listener.to_string()).collect();
@@ -23,7 +23,7 @@ fn started(variables: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn three_containers_of_apaches_image_are_one_cluster() {
+fn apache_image_variables_form_a_cluster() {
     let variables = [
         ("CLUSTER_ID", "4L6g3nShT-eMCtK--X86sw"),
         ("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT_HOST://localhost:39092,PLAINTEXT://kafka-2:19092"),
@@ -46,15 +46,15 @@ PLAINTEXT://:19092 (PLAINTEXT), advertised as kafka-2:19092; \
 PLAINTEXT_HOST://:9092 (PLAINTEXT), advertised as localhost:39092
 peer :9093 (Some(\"kafka-2\")), admin :9094
 ";
-    assert_eq!(started(&variables), expected);
+    assert_eq!(describe_node(&variables), expected);
 
     let servers = ("KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS", "kafka-1:9093,kafka-2:9093");
     let dynamic = variables.map(|it| if it.0 == "KAFKA_CONTROLLER_QUORUM_VOTERS" { servers } else { it });
-    assert_eq!(started(&dynamic), expected);
+    assert_eq!(describe_node(&dynamic), expected);
 }
 
 #[test]
-fn a_broker_without_a_vote_joins_the_controllers() {
+fn broker_only_node_uses_the_voters_as_seeds() {
     let variables = [
         ("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://kafka-1:19092"),
         ("KAFKA_CONTROLLER_LISTENER_NAMES", "CONTROLLER"),
@@ -67,29 +67,26 @@ node Some(4) of any, Peers([Address { host: \"controller-1\", port: 9093 }])
 PLAINTEXT://:19092 (PLAINTEXT), advertised as kafka-1:19092
 peer :9093 (Some(\"kafka-1\")), admin :9094
 ";
-    assert_eq!(started(&variables), expected);
+    assert_eq!(describe_node(&variables), expected);
 }
 
 #[test]
-fn a_container_of_confluents_image_listens_where_it_advertises() {
+fn confluent_image_listens_on_advertised_ports() {
     let variables = [
         ("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://broker:29092,PLAINTEXT_HOST://localhost:9092"),
         ("KAFKA_BROKER_ID", "1"),
         ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "PLAINTEXT:PLAINTEXT,PLAINTEXT_HOST:PLAINTEXT"),
         ("KAFKA_ZOOKEEPER_CONNECT", "zookeeper:2181"),
     ];
-    let expected = "\
-KAFKA_ZOOKEEPER_CONNECT: warning: zookeeper.connect is ignored: nodes find each other by dohle.seeds instead
-node Some(1) of any, Alone
-PLAINTEXT://:29092 (PLAINTEXT), advertised as broker:29092; \
-PLAINTEXT_HOST://:9092 (PLAINTEXT), advertised as localhost:9092
-peer :9093 (Some(\"broker\")), admin :9094
-";
-    assert_eq!(started(&variables), expected);
+    let expected = "KAFKA_ZOOKEEPER_CONNECT: warning: zookeeper.connect is ignored: nodes discover each other through \
+         dohle.seeds\nnode Some(1) of any, Alone\nPLAINTEXT://:29092 (PLAINTEXT), advertised as broker:29092; \
+         PLAINTEXT_HOST://:9092 (PLAINTEXT), advertised as localhost:9092\npeer :9093 (Some(\"broker\")), admin \
+         :9094\n";
+    assert_eq!(describe_node(&variables), expected);
 }
 
 #[test]
-fn bitnamis_variables_work_and_a_listener_keeps_the_port_of_our_admin() {
+fn bitnami_listener_on_9094_moves_the_admin_port() {
     let variables = [
         ("ALLOW_PLAINTEXT_LISTENER", "yes"),
         ("KAFKA_CFG_ADVERTISED_LISTENERS", "PLAINTEXT://:9092,EXTERNAL://localhost:9094"),
@@ -102,49 +99,43 @@ fn bitnamis_variables_work_and_a_listener_keeps_the_port_of_our_admin() {
         ("KAFKA_ENABLE_KRAFT", "yes"),
         ("KAFKA_KRAFT_CLUSTER_ID", "abcdefghijklmnopqrstuv"),
     ];
-    let expected = "\
-KAFKA_CFG_LISTENERS: warning: listeners takes port 9094, so dohle.admin.listen is :9095
-KAFKA_KRAFT_CLUSTER_ID: warning: it does not count: dohle.cluster.id = \"abcdefghijklmnopqrstuv\": expected 22 \
-characters of A-Z a-z 0-9 - _, the last one A, Q, g or w
-node Some(0) of any, Alone
-PLAINTEXT://:9092 (PLAINTEXT); EXTERNAL://:9094 (PLAINTEXT), advertised as localhost:9094
-peer :9093 (None), admin :9095
-";
-    assert_eq!(started(&variables), expected);
+    let expected = "KAFKA_CFG_LISTENERS: warning: listeners uses port 9094, so dohle.admin.listen was moved to \
+         :9095\nKAFKA_KRAFT_CLUSTER_ID: warning: this variable is ignored: dohle.cluster.id = \
+         \"abcdefghijklmnopqrstuv\": expected 22 characters from A-Z a-z 0-9 - _, ending in A, Q, g or w\nnode Some(0) \
+         of any, Alone\nPLAINTEXT://:9092 (PLAINTEXT); EXTERNAL://:9094 (PLAINTEXT), advertised as \
+         localhost:9094\npeer :9093 (None), admin :9095\n";
+    assert_eq!(describe_node(&variables), expected);
 }
 
 #[test]
-fn one_of_several_brokers_that_were_to_meet_in_zookeeper_needs_seeds() {
-    let is_refused = |variables: &[(&str, &str)]| {
-        started(&[variables, &[("KAFKA_ZOOKEEPER_CONNECT", "zookeeper:2181")]].concat()).contains("DOHLE_SEEDS)")
+fn multi_broker_zookeeper_config_requires_seeds() {
+    let is_rejected = |variables: &[(&str, &str)]| {
+        describe_node(&[variables, &[("KAFKA_ZOOKEEPER_CONNECT", "zookeeper:2181")]].concat()).contains("DOHLE_SEEDS)")
     };
-    assert!(is_refused(&[("KAFKA_BROKER_ID", "2")]));
-    assert!(is_refused(&[("KAFKA_BROKER_ID", "1"), ("KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR", "3")]));
-    assert!(is_refused(&[("KAFKA_MIN_INSYNC_REPLICAS", "2")]));
-    assert!(is_refused(&[("KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR", "3")]));
-    assert!(!is_refused(&[("KAFKA_BROKER_ID", "1")]));
-    assert!(!is_refused(&[("KAFKA_BROKER_ID", "2"), ("DOHLE_SEEDS", "kafka-1,kafka-2")]));
+    assert!(is_rejected(&[("KAFKA_BROKER_ID", "2")]));
+    assert!(is_rejected(&[("KAFKA_BROKER_ID", "1"), ("KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR", "3")]));
+    assert!(is_rejected(&[("KAFKA_MIN_INSYNC_REPLICAS", "2")]));
+    assert!(is_rejected(&[("KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR", "3")]));
+    assert!(!is_rejected(&[("KAFKA_BROKER_ID", "1")]));
+    assert!(!is_rejected(&[("KAFKA_BROKER_ID", "2"), ("DOHLE_SEEDS", "kafka-1,kafka-2")]));
 }
 
 #[test]
-fn what_older_images_took_is_explained() {
-    let told = started(&[
+fn reports_variables_of_older_images() {
+    let output = describe_node(&[
         ("KAFKA_ADVERTISED_HOST_NAME", "kafka"),
         ("KAFKA_BROKER_ID", "-1"),
         ("KAFKA_LISTENERS", "PLAINTEXT://:9093"),
     ]);
-    let expected = "\
-KAFKA_ADVERTISED_HOST_NAME: warning: KAFKA_ADVERTISED_HOST_NAME is ignored: KAFKA_ADVERTISED_LISTENERS says what \
-clients are told
-KAFKA_BROKER_ID: node.id = \"-1\": expected a whole number, at least 0; a node without one gets one
-KAFKA_LISTENERS: warning: dohle.peer.listen takes port 9094, so dohle.admin.listen is :9095
-node None of any, Alone
-";
-    assert!(told.starts_with(expected), "{told}");
+    let expected = "KAFKA_ADVERTISED_HOST_NAME: warning: KAFKA_ADVERTISED_HOST_NAME is ignored: use \
+         KAFKA_ADVERTISED_LISTENERS to set the advertised address\nKAFKA_BROKER_ID: node.id = \"-1\": expected a whole \
+         number, at least 0; omit node.id to have an id assigned\nKAFKA_LISTENERS: warning: dohle.peer.listen uses \
+         port 9094, so dohle.admin.listen was moved to :9095\nnode None of any, Alone\n";
+    assert!(output.starts_with(expected), "{output}");
 }
 
 #[test]
-fn a_container_of_testcontainers_finds_ports_for_everything() {
+fn testcontainers_variables_cause_no_port_conflicts() {
     let variables = [
         ("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://localhost:32768,BROKER://4f1c:9093"),
         ("KAFKA_CONTROLLER_LISTENER_NAMES", "CONTROLLER"),
@@ -155,19 +146,16 @@ fn a_container_of_testcontainers_finds_ports_for_everything() {
         ("KAFKA_NODE_ID", "1"),
         ("KAFKA_PROCESS_ROLES", "broker,controller"),
     ];
-    let expected = "\
-KAFKA_LISTENERS: warning: listeners takes port 9094, so dohle.admin.listen is :9095
-node Some(1) of any, Alone
-PLAINTEXT://:9092 (PLAINTEXT), advertised as localhost:32768; BROKER://:9093 (PLAINTEXT), advertised as 4f1c:9093
-peer :9094 (Some(\"4f1c\")), admin :9095
-";
-    assert_eq!(started(&variables), expected);
+    let expected = "KAFKA_LISTENERS: warning: listeners uses port 9094, so dohle.admin.listen was moved to :9095\nnode \
+         Some(1) of any, Alone\nPLAINTEXT://:9092 (PLAINTEXT), advertised as localhost:32768; BROKER://:9093 \
+         (PLAINTEXT), advertised as 4f1c:9093\npeer :9094 (Some(\"4f1c\")), admin :9095\n";
+    assert_eq!(describe_node(&variables), expected);
 }
 
 #[test]
-fn what_images_need_and_we_do_not_is_noted_and_what_kubernetes_says_of_services_is_nobodys_setting() {
+fn reports_image_variables_and_skips_kubernetes_variables() {
     let variables = [
-        ("CLUSTER_ID", "production"), // may be anybody's
+        ("CLUSTER_ID", "production"), // may belong to another program
         ("DOHLE_PORT", "tcp://10.0.0.1:9092"),
         ("DOHLE_PORT_9092_TCP_ADDR", "10.0.0.1"),
         ("DOHLE_SERVICE_HOST", "10.0.0.1"),
@@ -181,15 +169,11 @@ fn what_images_need_and_we_do_not_is_noted_and_what_kubernetes_says_of_services_
     let (_, problems) = NodeConfig::load(None, environment(&variables), &[]);
     assert_eq!(
         lines(&problems),
-        "\
-CLUSTER_ID: warning: it does not count: dohle.cluster.id = \"production\": expected 22 characters of A-Z a-z 0-9 - _, \
-the last one A, Q, g or w
-KAFKA_CLIENT_USERS: warning: KAFKA_CLIENT_USERS is ignored: nobody is asked for a password yet
-KAFKA_CREATE_TOPICS: warning: KAFKA_CREATE_TOPICS is ignored: a topic comes with its first record \
-(auto.create.topics.enable) or by `dohle topic create`
-KAFKA_ENABLE_KRAFT: note: KAFKA_ENABLE_KRAFT is ignored: there is no storage to format: nodes found their cluster by \
-themselves
-KAFKA_HEAP_OPTS: note: KAFKA_HEAP_OPTS is ignored: there is no JVM to tune
-"
+        "CLUSTER_ID: warning: this variable is ignored: dohle.cluster.id = \"production\": expected 22 characters from \
+         A-Z a-z 0-9 - _, ending in A, Q, g or w\nKAFKA_CLIENT_USERS: warning: KAFKA_CLIENT_USERS is ignored: \
+         authentication is not supported yet\nKAFKA_CREATE_TOPICS: warning: KAFKA_CREATE_TOPICS is ignored: create \
+         topics with `dohle topic create`, or rely on auto.create.topics.enable\nKAFKA_ENABLE_KRAFT: note: \
+         KAFKA_ENABLE_KRAFT is ignored: nodes bootstrap the cluster automatically, so storage needs no \
+         formatting\nKAFKA_HEAP_OPTS: note: KAFKA_HEAP_OPTS is ignored: Dohle does not run on a JVM\n"
     );
 }

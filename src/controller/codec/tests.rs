@@ -1,29 +1,29 @@
-//! Every kind of command and reply comes out as it went in, and damage is refused.
+//! Tests that commands and replies survive encoding and decoding, and that malformed messages are rejected.
 
 use super::*;
 use crate::base::ids::IncarnationId;
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use crate::controller::{CreateCluster, Fence};
-use crate::metadata::nodes::{Boot, Listener, Registration};
+use crate::metadata::nodes::{BootKind, BrokerEndpoint, Registration};
 use crate::metadata::record::FeatureLevel;
 
 const TOPIC: TopicId = TopicId(Uuid([7; 16]));
 
 fn registration() -> Registration {
     let listener =
-        |name: &str, protocol| Listener { name: name.to_owned(), host: "h".to_owned(), port: 9092, protocol };
+        |name: &str, protocol| BrokerEndpoint { name: name.to_owned(), host: "h".to_owned(), port: 9092, protocol };
     Registration {
         incarnation: IncarnationId(Uuid([1; 16])),
         directories: vec![DirectoryId(Uuid([2; 16])), DirectoryId(Uuid([3; 16]))],
-        boot: Boot::ProcessCrash,
+        boot: BootKind::ProcessCrash,
         roles: Roles { controller: true, broker: true },
         listeners: vec![listener("PLAINTEXT", Protocol::Plaintext), listener("TLS", Protocol::SaslSsl)],
         peer_address: "h:9093".to_owned(),
         admin_address: "h:9094".to_owned(),
         rack: Some("r".to_owned()),
         version: "1".to_owned(),
-        feature_level_max: FeatureLevel(1),
+        max_feature_level: FeatureLevel(1),
     }
 }
 
@@ -54,8 +54,9 @@ fn commands() -> Vec<Command> {
     let operations: Vec<_> = operations.into_iter().map(|operation| ("key".to_owned(), operation)).collect();
     let [topic, group] = [ConfigTarget::Topic("a".to_owned()), ConfigTarget::Group("g".to_owned())];
     let targets = [ConfigTarget::Cluster, ConfigTarget::Node(node), topic, group];
-    let resources = targets.map(|target| ConfigAlteration { target, operations: operations.clone(), replaces: true });
-    let more = |assignments| MorePartitions { name: "a".to_owned(), count: 5, assignments };
+    let resources =
+        targets.map(|target| ConfigAlteration { target, operations: operations.clone(), replace_all: true });
+    let expand = |assignments| NewPartitions { name: "a".to_owned(), count: 5, assignments };
     let all = vec![(String::from("a"), PartitionIndex(2))];
     let other = TopicId(Uuid([8; 16]));
     let offline = [(TOPIC, 0), (TOPIC, 2), (other, 1)].map(|(topic, index)| (topic, PartitionIndex(index))).into();
@@ -76,11 +77,11 @@ fn commands() -> Vec<Command> {
         Command::TakeOffline(TakeOffline { node, epoch, replicas: offline }),
         Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()], validate_only: true }),
         Command::DeleteTopics(DeleteTopics {
-            topics: vec![TopicName::Name("a".to_owned()), TopicName::Id(TOPIC)],
+            topics: vec![TopicRef::Name("a".to_owned()), TopicRef::Id(TOPIC)],
             validate_only: true,
         }),
         Command::CreatePartitions(CreatePartitions {
-            topics: vec![more(None), more(Some(Vec::new())), more(Some(vec![vec![NodeId(1)], Vec::new()]))],
+            topics: vec![expand(None), expand(Some(Vec::new())), expand(Some(vec![vec![NodeId(1)], Vec::new()]))],
             validate_only: false,
         }),
         Command::AlterPartitions(AlterPartitions {
@@ -92,7 +93,7 @@ fn commands() -> Vec<Command> {
                 leader_epoch: LeaderEpoch(5),
                 partition_epoch: PartitionEpoch(6),
                 isr: vec![IsrMember { node, epoch }],
-                recovery: Recovery::Recovering,
+                recovery: LeaderRecovery::Recovering,
                 flushed: true,
             }],
         }),
@@ -108,10 +109,10 @@ fn commands() -> Vec<Command> {
     ]
 }
 
-fn replies() -> Vec<Result<Reply, Refused>> {
-    let refused = Refused { refusal: Refusal::PolicyViolation, message: "no".to_owned() };
-    let outcomes: [Result<(), Refused>; 2] = [Ok(()), Err(refused.clone())];
-    let shape = TopicShape { id: TOPIC, partitions: 3, replication_factor: 2 };
+fn replies() -> Vec<Result<Reply, Rejection>> {
+    let error = Rejection { code: RejectionCode::PolicyViolation, message: "no".to_owned() };
+    let outcomes: [Result<(), Rejection>; 2] = [Ok(()), Err(error.clone())];
+    let shape = TopicSummary { id: TOPIC, partitions: 3, replication_factor: 2 };
     let state = PartitionState {
         isr: ReplicaSet(0b101),
         elr: ReplicaSet::EMPTY,
@@ -120,7 +121,7 @@ fn replies() -> Vec<Result<Reply, Refused>> {
         last_known_leader: Some(NodeId(2)),
         leader_epoch: LeaderEpoch(4),
         partition_epoch: PartitionEpoch(9),
-        recovery: Recovery::Recovering,
+        recovery: LeaderRecovery::Recovering,
         unclean_epoch: Some(LeaderEpoch(4)),
         flushed: ReplicaSet(0b100),
         adding: ReplicaSet(0b001),
@@ -128,7 +129,7 @@ fn replies() -> Vec<Result<Reply, Refused>> {
     };
     let partition = Partition { replicas: [NodeId(0), NodeId(1), NodeId(2)].into(), state };
     let altered = |outcome| AlteredPartition { topic: TOPIC, partition: PartitionIndex(1), outcome };
-    let grown = |outcome| GrownTopic { name: "a".to_owned(), outcome };
+    let grown = |outcome| ExpandedTopic { name: "a".to_owned(), outcome };
     let elected = |outcome| PartitionOutcome { topic: "a".to_owned(), partition: PartitionIndex(1), outcome };
     let configured = |outcome| AlteredConfig { target: ConfigTarget::Topic("a".to_owned()), outcome };
     vec![
@@ -139,53 +140,53 @@ fn replies() -> Vec<Result<Reply, Refused>> {
         Ok(Reply::ShuttingDown { still_leads: 3 }),
         Ok(Reply::CreatedTopics(vec![
             CreatedTopic { name: "a".to_owned(), outcome: Ok(shape) },
-            CreatedTopic { name: "b".to_owned(), outcome: Err(refused.clone()) },
+            CreatedTopic { name: "b".to_owned(), outcome: Err(error.clone()) },
         ])),
         Ok(Reply::DeletedTopics(vec![
             DeletedTopic { name: Some("a".to_owned()), id: Some(TOPIC), outcome: Ok(()) },
-            DeletedTopic { name: None, id: None, outcome: Err(refused.clone()) },
+            DeletedTopic { name: None, id: None, outcome: Err(error.clone()) },
         ])),
-        Ok(Reply::GrownTopics(outcomes.clone().map(grown).into())),
-        Ok(Reply::AlteredPartitions(vec![altered(Ok(partition)), altered(Err(refused.clone()))])),
+        Ok(Reply::ExpandedTopics(outcomes.clone().map(grown).into())),
+        Ok(Reply::AlteredPartitions(vec![altered(Ok(partition)), altered(Err(error.clone()))])),
         Ok(Reply::PartitionOutcomes(outcomes.clone().map(elected).into())),
         Ok(Reply::AlteredConfigs(outcomes.map(configured).into())),
         Ok(Reply::ProducerIds(ProducerIdBlock { first: ProducerId(1000), len: 1000 })),
-        Err(refused),
+        Err(error),
     ]
 }
 
 #[test]
-fn every_command_that_a_broker_may_give_comes_out_as_it_went_in() {
+fn broker_commands_round_trip() {
     for command in commands() {
         let sent = encode_command(&command);
-        assert!(sent.is_some(), "a broker may give {command:?}");
+        assert!(sent.is_some(), "failed to encode {command:?}");
         assert_eq!(decode_command(sent), Ok(command));
     }
 }
 
 #[test]
-fn what_only_a_controller_decides_cannot_be_sent() {
+fn internal_commands_have_no_encoding() {
     let (node, epoch) = (NodeId(1), BrokerEpoch(2));
-    let found = CreateCluster { cluster: Default::default(), founders: Vec::new(), configs: Vec::new() };
-    for own in [Command::CreateCluster(found), Command::Activate { node }, Command::Fence(Fence { node, epoch })] {
-        assert_eq!(encode_command(&own), None, "{own:?}");
+    let create = CreateCluster { cluster: Default::default(), initial_voters: Vec::new(), configs: Vec::new() };
+    for command in [Command::CreateCluster(create), Command::Activate { node }, Command::Fence(Fence { node, epoch })] {
+        assert_eq!(encode_command(&command), None, "{command:?}");
     }
 }
 
 #[test]
-fn every_reply_comes_out_as_it_went_in() {
+fn replies_round_trip() {
     for reply in replies() {
-        let sent = reply.as_ref().map_or_else(|refused| Kind::Refused(encode_refused(refused)), encode_reply);
+        let sent = reply.as_ref().map_or_else(|error| Kind::Rejection(encode_rejection(error)), encode_reply);
         assert_eq!(decode_reply(Some(sent)), Ok(reply));
     }
 }
 
 #[test]
-fn what_a_newer_node_may_say_is_refused_with_its_place() {
-    assert_eq!(decode_command(None), Err(Malformed::UnknownKind));
-    assert_eq!(decode_reply(None), Err(Malformed::UnknownKind));
+fn decoding_errors_name_the_invalid_field() {
+    assert_eq!(decode_command(None), Err(MalformedRecord::UnknownKind));
+    assert_eq!(decode_reply(None), Err(MalformedRecord::UnknownKind));
     let short = proto::AllocateNodeId { directory_id: Bytes::from_static(b"short") };
-    assert_eq!(decode_command(Some(Asked::AllocateNodeId(short))), Err(Malformed::NotAnId("directory_id")));
-    let later = proto::Refused { code: 30_000, message: String::new() };
-    assert_eq!(decode_reply(Some(Kind::Refused(later))), Err(Malformed::UnknownValue("refused.code")));
+    assert_eq!(decode_command(Some(Request::AllocateNodeId(short))), Err(MalformedRecord::InvalidId("directory_id")));
+    let unknown = proto::Rejection { code: 30_000, message: String::new() };
+    assert_eq!(decode_reply(Some(Kind::Rejection(unknown))), Err(MalformedRecord::UnknownValue("refused.code")));
 }

@@ -1,4 +1,4 @@
-//! Replicas are dealt out evenly, over racks, and so that a dead node's load is shared.
+//! Tests that replicas are spread evenly across nodes and racks, and that a failed node's load is shared.
 
 use super::world::{World, registration};
 use crate::base::ids::NodeId;
@@ -6,17 +6,17 @@ use crate::controller::{Command, CreateTopics, NewTopic};
 use crate::metadata::partitions::Partition;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A cluster with this many nodes on each rack, and a topic on it.
-fn placed(racks: &[(Option<&str>, i32)], partitions: i32, replication_factor: i16) -> (World, Vec<Partition>) {
-    let mut world = World::of(0);
+/// Creates a cluster with the given number of nodes in each rack, and returns the partitions of a new topic.
+fn place_topic(racks: &[(Option<&str>, i32)], partitions: i32, replication_factor: i16) -> (World, Vec<Partition>) {
+    let mut world = World::with_nodes(0);
     let nodes = racks.iter().flat_map(|(rack, count)| (0..*count).map(move |_| rack));
     for (number, rack) in (1..).zip(nodes) {
         world
             .join(crate::metadata::nodes::Registration { rack: rack.map(str::to_owned), ..registration(number) }, None);
     }
     let topic = NewTopic { name: "t".into(), partitions, replication_factor, ..NewTopic::default() };
-    world.must(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
-    let topic = world.image.topics().named("t").expect("it was just created");
+    world.run_ok(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
+    let topic = world.image.topics().named("t").expect("the topic should exist");
     let partitions = topic.partitions().map(|(_, partition)| partition.clone()).collect();
     (world, partitions)
 }
@@ -33,64 +33,64 @@ fn spread(counts: &BTreeMap<NodeId, usize>) -> usize {
 }
 
 #[test]
-fn every_node_leads_and_follows_equally_often() {
+fn leaders_and_replicas_are_spread_evenly() {
     for nodes in 1..=9 {
-        for width in 1..=nodes.min(5) {
-            let (_, partitions) = placed(&[(None, nodes)], nodes * nodes * 2, width as i16);
+        for factor in 1..=nodes.min(5) {
+            let (_, partitions) = place_topic(&[(None, nodes)], nodes * nodes * 2, factor as i16);
             let leaders = counts(partitions.iter().map(|partition| partition.replicas[0]));
             let replicas = counts(partitions.iter().flat_map(|partition| partition.replicas.to_vec()));
-            assert_eq!((leaders.len(), spread(&leaders)), (nodes as usize, 0), "{nodes} nodes, {width} replicas");
-            assert_eq!(spread(&replicas), 0, "{nodes} nodes, {width} replicas: {replicas:?}");
+            assert_eq!((leaders.len(), spread(&leaders)), (nodes as usize, 0), "{nodes} nodes, {factor} replicas");
+            assert_eq!(spread(&replicas), 0, "{nodes} nodes, {factor} replicas: {replicas:?}");
         }
     }
 }
 
 #[test]
-fn a_few_partitions_are_as_even_as_they_can_be() {
+fn small_topics_spread_leaders_evenly() {
     for partitions in 1..30 {
-        let (_, placed) = placed(&[(None, 5)], partitions, 3);
+        let (_, placed) = place_topic(&[(None, 5)], partitions, 3);
         let leaders = counts(placed.iter().map(|partition| partition.replicas[0]));
         assert!(leaders.values().max() <= Some(&(partitions as usize).div_ceil(5)), "{partitions}: {leaders:?}");
     }
 }
 
 #[test]
-fn a_partition_is_on_as_many_racks_as_it_can_be() {
+fn partitions_span_as_many_racks_as_possible() {
     let racks = [(Some("a"), 3), (Some("b"), 3), (Some("c"), 3)];
     let rack_of = |node: NodeId| (node.0 - 1) / 3;
-    for width in 1..=9 {
-        let (_, partitions) = placed(&racks, 81, width);
+    for factor in 1..=9 {
+        let (_, partitions) = place_topic(&racks, 81, factor);
         let leaders = counts(partitions.iter().map(|partition| partition.replicas[0]));
         assert_eq!((leaders.len(), spread(&leaders)), (9, 0));
         for partition in &partitions {
             let distinct: BTreeSet<NodeId> = partition.replicas.iter().copied().collect();
-            assert_eq!(distinct.len(), width as usize, "a node twice: {partition:?}");
+            assert_eq!(distinct.len(), factor as usize, "duplicate replica: {partition:?}");
             let used: BTreeSet<i32> = partition.replicas.iter().map(|node| rack_of(*node)).collect();
-            assert_eq!(used.len(), (width as usize).min(3), "{partition:?}");
+            assert_eq!(used.len(), (factor as usize).min(3), "{partition:?}");
         }
     }
 }
 
 #[test]
-fn racks_of_different_sizes_and_nodes_without_one_are_all_used() {
-    let (_, partitions) = placed(&[(Some("a"), 4), (Some("b"), 1), (None, 2)], 140, 5);
+fn uneven_racks_and_rackless_nodes_are_all_used() {
+    let (_, partitions) = place_topic(&[(Some("a"), 4), (Some("b"), 1), (None, 2)], 140, 5);
     for partition in &partitions {
         let distinct: BTreeSet<NodeId> = partition.replicas.iter().copied().collect();
-        assert_eq!(distinct.len(), 5, "a node twice: {partition:?}");
-        assert!(distinct.contains(&NodeId(5)), "rack b has one node, and every partition is on rack b: {partition:?}");
+        assert_eq!(distinct.len(), 5, "duplicate replica: {partition:?}");
+        assert!(distinct.contains(&NodeId(5)), "the only node in rack b should hold a replica: {partition:?}");
     }
     let leaders = counts(partitions.iter().map(|partition| partition.replicas[0]));
     assert_eq!(leaders.len(), 7);
 }
 
 #[test]
-fn the_load_of_a_dead_node_is_shared_by_all_others() {
-    let (mut world, before) = placed(&[(None, 6)], 360, 3);
+fn failed_node_load_is_shared_by_all_other_nodes() {
+    let (mut world, before) = place_topic(&[(None, 6)], 360, 3);
     world.fence(1);
-    let topic = world.image.topics().named("t").expect("it was not deleted");
-    let now = topic.partitions().map(|(_, partition)| partition);
-    let moved = before.iter().zip(now).filter(|(before, _)| before.state.leader == Some(NodeId(1)));
-    let heirs = counts(moved.filter_map(|(_, now)| now.state.leader));
-    assert_eq!(heirs.len(), 5, "{heirs:?}");
-    assert!(spread(&heirs) <= 2, "{heirs:?}");
+    let topic = world.image.topics().named("t").expect("the topic should exist");
+    let after = topic.partitions().map(|(_, partition)| partition);
+    let moved = before.iter().zip(after).filter(|(before, _)| before.state.leader == Some(NodeId(1)));
+    let successors = counts(moved.filter_map(|(_, after)| after.state.leader));
+    assert_eq!(successors.len(), 5, "{successors:?}");
+    assert!(spread(&successors) <= 2, "{successors:?}");
 }

@@ -1,4 +1,4 @@
-//! Plans are carried out a few moves at a time, and made anew in between: that has to end, and copy little.
+//! Tests that rebalancing converges and copies few replicas when the plan is recomputed every few moves.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,22 @@ use crate::controller::{
     AlterPartition, AlterPartitions, AlterReassignments, Command, CreateTopics, IsrMember, NewTopic, Reassignment,
     plan, plan_with_sizes,
 };
-use crate::metadata::partitions::Recovery;
+use crate::metadata::partitions::LeaderRecovery;
 
 const PARTITIONS: usize = 60;
 
 #[test]
-fn rebalance_ends_however_few_partitions_move_at_a_time() {
+fn rebalance_converges_with_any_batch_size() {
     for (before, after, replicas) in [(3, 4, 3), (3, 5, 3), (3, 6, 2), (2, 5, 1), (4, 5, 3)] {
         for at_once in [1, 7, 1_000] {
-            let mut world = World::of(before);
+            let mut world = World::with_nodes(before);
             let topic = NewTopic {
                 name: "orders".into(),
                 partitions: PARTITIONS as i32,
                 replication_factor: replicas,
                 ..Default::default()
             };
-            world.must(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
+            world.run_ok(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
             (before + 1..=after).for_each(|node| world.join(registration(node), None));
             let copied = rebalance(&mut world, at_once);
             let share = PARTITIONS * replicas as usize / after as usize;
@@ -36,10 +36,13 @@ fn rebalance_ends_however_few_partitions_move_at_a_time() {
 
 #[test]
 fn a_new_broker_gets_its_share_of_every_topic() {
-    let mut world = World::of(3);
+    let mut world = World::with_nodes(3);
     let topic =
         |name: &str| NewTopic { name: name.into(), partitions: 12, replication_factor: 3, ..Default::default() };
-    world.must(Command::CreateTopics(CreateTopics { topics: ["a", "b", "c"].map(topic).into(), validate_only: false }));
+    world.run_ok(Command::CreateTopics(CreateTopics {
+        topics: ["a", "b", "c"].map(topic).into(),
+        validate_only: false,
+    }));
     world.join(registration(4), None);
     assert_eq!(rebalance(&mut world, 5), 27);
     for node in 1..=4 {
@@ -50,35 +53,36 @@ fn a_new_broker_gets_its_share_of_every_topic() {
 
 #[test]
 fn large_partitions_are_spread_without_changing_the_replica_counts() {
-    // The skew lies within one topic in the first case, and between topics in the second.
+    // The first case has skew within one topic, and the second has skew between topics.
     for (topics, partitions, replication_factor) in [(1, 24, 2), (24, 1, 1)] {
-        let mut world = World::of(4);
+        let mut world = World::with_nodes(4);
         let topic = |n| NewTopic { name: format!("t{n}"), partitions, replication_factor, ..Default::default() };
         let topics = (0..topics).map(topic).collect();
-        world.must(Command::CreateTopics(CreateTopics { topics, validate_only: false }));
+        world.run_ok(Command::CreateTopics(CreateTopics { topics, validate_only: false }));
         rebalance(&mut world, 1_000);
         let mut sizes = BTreeMap::new();
         for topic in world.image.topics().iter() {
             for (index, partition) in topic.partitions() {
-                sizes.insert((topic.id, index), if partition.place(NodeId(1)).is_some() { 1 << 30 } else { 1 << 20 });
+                sizes
+                    .insert((topic.id, index), if partition.position(NodeId(1)).is_some() { 1 << 30 } else { 1 << 20 });
             }
         }
         let planned = |world: &World, sizes| plan_with_sizes(&world.image, &Default::default(), sizes);
         let small = sizes.iter().map(|(key, bytes)| (*key, bytes >> 6)).collect();
-        assert_eq!(planned(&world, &small), [], "a small gain is not worth a move");
+        assert_eq!(planned(&world, &small), [], "a small gain should not cause a move");
 
         for next in planned(&world, &sizes) {
-            carry_out(&mut world, next);
+            execute(&mut world, next);
         }
         let hosted = |node| world.image.topics().hosted_by(NodeId(node)).map(|it| sizes[&(it.0.id, it.1)]);
         let gib: Vec<u64> = (1..=4).map(|node| hosted(node).sum::<u64>() >> 30).collect();
         assert!(gib.iter().max().unwrap() - gib.iter().min().unwrap() <= 1, "{gib:?}");
         assert!((1..=4).all(|node| hosted(node).count() == 6 * replication_factor as usize));
-        assert_eq!(planned(&world, &sizes), [], "the next plan does not undo this one");
+        assert_eq!(planned(&world, &sizes), [], "the next plan should be empty");
     }
 }
 
-/// Returns how many replicas were copied.
+/// Rebalances until the plan is empty, and returns the number of replicas copied.
 fn rebalance(world: &mut World, at_once: usize) -> usize {
     let mut copied = 0;
     for _ in 0..3 * PARTITIONS {
@@ -86,14 +90,14 @@ fn rebalance(world: &mut World, at_once: usize) -> usize {
         if planned.is_empty() {
             return copied;
         }
-        copied += planned.into_iter().take(at_once).map(|next| carry_out(world, next)).sum::<usize>();
+        copied += planned.into_iter().take(at_once).map(|next| execute(world, next)).sum::<usize>();
     }
-    panic!("plans undo each other");
+    panic!("rebalancing did not converge");
 }
 
-fn carry_out(world: &mut World, next: Reassignment) -> usize {
+fn execute(world: &mut World, next: Reassignment) -> usize {
     let (name, index) = (next.topic.clone(), next.partition);
-    world.must(Command::AlterReassignments(AlterReassignments {
+    world.run_ok(Command::AlterReassignments(AlterReassignments {
         partitions: vec![next],
         keeps_replication_factor: true,
     }));
@@ -106,10 +110,10 @@ fn carry_out(world: &mut World, next: Reassignment) -> usize {
         leader_epoch: state.leader_epoch,
         partition_epoch: state.partition_epoch,
         isr: partition.replicas.iter().map(|node| IsrMember { node: *node, epoch: world.epoch(*node) }).collect(),
-        recovery: Recovery::Recovered,
+        recovery: LeaderRecovery::Recovered,
         flushed: false,
     };
-    world.must(Command::AlterPartitions(AlterPartitions {
+    world.run_ok(Command::AlterPartitions(AlterPartitions {
         leader,
         epoch: world.epoch(leader),
         partitions: vec![all_in_sync],

@@ -1,7 +1,7 @@
-//! Script tests: a file of commands, and under each the facts and the answer.
+//! Runs the controller scripts in `tests/scripts/controller`, which list commands and their expected output.
 //!
-//! A line without indent is a command, the indented lines below it are the facts and, after `=`, the answer. Lines
-//! with `#` and empty lines are for the reader. With `UPDATE=1` the files are rewritten; read the difference.
+//! An unindented line is a command. The indented lines below it are its metadata records and, after `=`, its reply.
+//! Comments (`#`) and blank lines are ignored. Set `UPDATE=1` to rewrite the expected output, then review the diff.
 
 use super::world::{CLUSTER, World, registration, text_id};
 use crate::base::ids::{
@@ -12,11 +12,11 @@ use crate::base::time::Millis;
 use crate::controller::liveness::{FailureDetectorConfig, Liveness};
 use crate::controller::*;
 use crate::metadata::configs::ConfigScope;
-use crate::metadata::nodes::Boot;
-use crate::metadata::partitions::{Partition, Recovery};
+use crate::metadata::nodes::BootKind;
+use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::reports::Strays;
-use crate::metadata::{Fact, Image};
+use crate::metadata::{Image, MetadataRecord};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
@@ -24,36 +24,36 @@ use std::path::Path;
 use std::sync::Arc;
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "stories are read from the repository")]
-fn stories_come_out_as_written() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/controller");
-    let mut told = 0;
-    for entry in fs::read_dir(&folder).expect("the stories are there") {
-        let path = entry.expect("the folder can be read").path();
-        let written = fs::read_to_string(&path).expect("a story is text");
-        let name = path.file_stem().and_then(|name| name.to_str()).expect("stories have plain names");
-        let came_out = tell(name, &written);
-        told += 1;
+#[expect(clippy::disallowed_methods, reason = "scripts are read from the repository")]
+fn scripts_match_expected_output() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/controller");
+    let mut count = 0;
+    for entry in fs::read_dir(&dir).expect("failed to open the script directory") {
+        let path = entry.expect("failed to list the script directory").path();
+        let expected = fs::read_to_string(&path).expect("failed to read the script");
+        let name = path.file_stem().and_then(|name| name.to_str()).expect("script names should be UTF-8");
+        let actual = run_script(name, &expected);
+        count += 1;
         if std::env::var_os("UPDATE").is_some() {
-            fs::write(&path, came_out).expect("a story can be rewritten");
+            fs::write(&path, actual).expect("failed to update the script");
         } else {
-            assert_eq!(came_out, written, "{name}: run with UPDATE=1 and read the difference");
+            assert_eq!(actual, expected, "{name}: run with UPDATE=1 and review the diff");
         }
     }
-    assert!(told > 0, "no stories in {}", folder.display());
+    assert!(count > 0, "no scripts in {}", dir.display());
 }
 
-/// The script with the results that come out now.
-fn tell(name: &str, written: &str) -> String {
-    let mut stage =
-        Stage { world: World::new(), liveness: Liveness::new(FailureDetectorConfig::default()), now: Millis(0) };
+/// Runs a script and returns its text with the actual output under each command.
+fn run_script(name: &str, expected: &str) -> String {
+    let mut runner =
+        ScriptRunner { world: World::new(), liveness: Liveness::new(FailureDetectorConfig::default()), now: Millis(0) };
     let mut out = String::new();
-    for line in written.lines().filter(|line| !line.starts_with("    ")) {
+    for line in expected.lines().filter(|line| !line.starts_with("    ")) {
         let _ = writeln!(out, "{line}");
-        let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
-        if let Some((verb, rest)) = words.split_first() {
-            let words = Words::of(rest);
-            for line in stage.act(verb, &words).unwrap_or_else(|| panic!("{name}: what is {line:?}?")) {
+        let tokens: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
+        if let Some((verb, rest)) = tokens.split_first() {
+            let args = Args::parse(rest);
+            for line in runner.execute(verb, &args).unwrap_or_else(|| panic!("{name}: unknown command {line:?}")) {
                 let _ = writeln!(out, "    {line}");
             }
         }
@@ -61,22 +61,22 @@ fn tell(name: &str, written: &str) -> String {
     out
 }
 
-struct Stage {
+struct ScriptRunner {
     world: World,
     liveness: Liveness,
     now: Millis,
 }
 
-/// What follows a verb: plain words, and `key=value`s.
-struct Words<'a> {
+/// The arguments of a script command: positional words and `key=value` pairs.
+struct Args<'a> {
     plain: Vec<&'a str>,
     named: BTreeMap<&'a str, &'a str>,
 }
 
-impl<'a> Words<'a> {
-    fn of(words: &[&'a str]) -> Self {
-        let plain = words.iter().filter(|word| !word.contains('=')).copied().collect();
-        Self { plain, named: words.iter().filter_map(|word| word.split_once('=')).collect() }
+impl<'a> Args<'a> {
+    fn parse(tokens: &[&'a str]) -> Self {
+        let plain = tokens.iter().filter(|word| !word.contains('=')).copied().collect();
+        Self { plain, named: tokens.iter().filter_map(|word| word.split_once('=')).collect() }
     }
 
     fn number<T: std::str::FromStr>(&self, key: &str) -> Option<T> {
@@ -88,55 +88,56 @@ impl<'a> Words<'a> {
     }
 
     fn node(&self) -> NodeId {
-        NodeId(self.plain[0].parse().expect("the first word is a node"))
+        NodeId(self.plain[0].parse().expect("the first argument should be a node id"))
     }
 }
 
 fn nodes(text: &str) -> Vec<NodeId> {
-    text.split(',').filter(|it| !it.is_empty()).map(|it| NodeId(it.parse().expect("a node is a number"))).collect()
+    text.split(',').filter(|it| !it.is_empty()).map(|it| NodeId(it.parse().expect("invalid node id"))).collect()
 }
 
-impl Stage {
-    fn act(&mut self, verb: &str, words: &Words<'_>) -> Option<Vec<String>> {
-        if let Some(command) = self.command(verb, words) {
+impl ScriptRunner {
+    fn execute(&mut self, verb: &str, args: &Args<'_>) -> Option<Vec<String>> {
+        if let Some(command) = self.command(verb, args) {
             return Some(self.decide(&command));
         }
         match verb {
             "nodes" => {
                 let before = self.world.image.clone();
-                nodes(words.plain[0]).into_iter().for_each(|node| self.world.join(registration(node.0), None));
-                assert!(before != self.world.image, "nobody joined");
+                nodes(args.plain[0]).into_iter().for_each(|node| self.world.join(registration(node.0), None));
+                assert!(before != self.world.image, "no node joined");
                 Some(Vec::new())
             }
             "recover" => {
-                self.world.recover(&nodes(words.named.get("lost").unwrap_or(&"")));
+                self.world.recover(&nodes(args.named.get("lost").unwrap_or(&"")));
                 Some(Vec::new())
             }
             "hear" => {
-                self.world.heard = nodes(words.plain.first().unwrap_or(&""));
+                self.world.connected = nodes(args.plain.first().unwrap_or(&""));
                 Some(Vec::new())
             }
             "controllers" => {
-                let said = |(node, level): (&&str, &&str)| (nodes(node)[0], level.parse().ok().map(FeatureLevel));
-                self.world.controllers = words.named.iter().map(said).collect();
+                let parse_level =
+                    |(node, level): (&&str, &&str)| (nodes(node)[0], level.parse().ok().map(FeatureLevel));
+                self.world.controllers = args.named.iter().map(parse_level).collect();
                 Some(Vec::new())
             }
             "pace" => {
-                self.world.pace_ms = words.plain[0].parse().expect("a pace is a number of milliseconds");
+                self.world.pace_ms = args.plain[0].parse().expect("the pace should be in milliseconds");
                 Some(Vec::new())
             }
-            "plan" => Some(self.plan(words)),
-            "show" => Some(self.show(words.plain[0])),
-            _ => self.watch(verb, words),
+            "plan" => Some(self.plan(args)),
+            "show" => Some(self.show(args.plain[0])),
+            _ => self.run_liveness(verb, args),
         }
     }
 
     fn decide(&mut self, command: &Command) -> Vec<String> {
         let before = self.world.image.clone();
-        let (facts, reply) = self.world.run(command);
-        let teller = Teller { before: &before, after: &self.world.image };
-        let mut lines: Vec<String> = facts.iter().flat_map(|fact| teller.fact(fact)).collect();
-        lines.extend(teller.reply(&reply).into_iter().map(|line| format!("= {line}")));
+        let (records, reply) = self.world.run(command);
+        let printer = Printer { before: &before, after: &self.world.image };
+        let mut lines: Vec<String> = records.iter().flat_map(|record| printer.record(record)).collect();
+        lines.extend(printer.reply(&reply).into_iter().map(|line| format!("= {line}")));
         lines
     }
 
@@ -145,17 +146,17 @@ impl Stage {
     }
 
     fn partition(&self, text: &str) -> (String, PartitionIndex) {
-        let (topic, index) = text.rsplit_once('-').expect("a partition is a topic and a number");
-        (topic.to_owned(), PartitionIndex(index.parse().expect("a partition has a number")))
+        let (topic, index) = text.rsplit_once('-').expect("expected TOPIC-INDEX");
+        (topic.to_owned(), PartitionIndex(index.parse().expect("invalid partition index")))
     }
 
     /// Parses `log-ends NODE orders-0=EPOCH/OFFSET`, `strays NODE orders-0=EPOCH/OFFSET`, `adopt orders` and
     /// `purge orders`. Before a recovery, the id of a stray topic is derived from its name.
-    fn log_command(&self, verb: &str, words: &Words<'_>) -> Command {
+    fn log_command(&self, verb: &str, args: &Args<'_>) -> Command {
         let existing =
             |name: &str| self.world.image.topics().named(name).filter(|_| self.world.recovery.has_happened());
         let stray_id = |name: &str| existing(name).map_or_else(|| TopicId(text_id(name)), |topic| topic.id);
-        let logs = words.named.iter().map(|(partition, end)| {
+        let logs = args.named.iter().map(|(partition, end)| {
             let (epoch, offset) = end.split_once('/').unwrap();
             let end = LogEnd { epoch: LeaderEpoch(epoch.parse().unwrap()), offset: Offset(offset.parse().unwrap()) };
             (self.partition(partition), end)
@@ -167,7 +168,7 @@ impl Stage {
                     ((topic.id, index), (topic.partition(index).unwrap().state.leader_epoch, end))
                 };
                 let log_ends = Arc::new(logs.map(report).collect());
-                Command::ReportLogEnds { node: words.node(), epoch: self.world.epoch(words.node()), log_ends }
+                Command::ReportLogEnds { node: args.node(), epoch: self.world.epoch(args.node()), log_ends }
             }
             "strays" => {
                 let mut strays = Strays::new();
@@ -176,178 +177,181 @@ impl Stage {
                     topic.name = name;
                     topic.partitions.insert(index, end);
                 }
-                let (node, strays) = (words.node(), Arc::new(strays));
+                let (node, strays) = (args.node(), Arc::new(strays));
                 Command::ReportStrays { node, epoch: self.world.epoch(node), strays }
             }
             "adopt" => {
-                let name = words.named.get("name").map(|name| (*name).to_owned());
-                Command::AdoptStrays(AdoptStrays { topic: stray_id(words.plain[0]), name, configs: Vec::new() })
+                let name = args.named.get("name").map(|name| (*name).to_owned());
+                Command::AdoptStrays(AdoptStrays { topic: stray_id(args.plain[0]), name, configs: Vec::new() })
             }
-            _ => Command::PurgeStrays { topic: stray_id(words.plain[0]) },
+            _ => Command::PurgeStrays { topic: stray_id(args.plain[0]) },
         }
     }
 
-    fn command(&self, verb: &str, words: &Words<'_>) -> Option<Command> {
-        let known = |node| words.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
+    fn command(&self, verb: &str, args: &Args<'_>) -> Option<Command> {
+        let epoch_of = |node| args.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
         Some(match verb {
             "found" => Command::CreateCluster(CreateCluster {
                 cluster: ClusterIdentity { id: CLUSTER, ..Default::default() },
-                founders: (1..).map(NodeId).zip(words.plain.iter().map(|disk| DirectoryId(text_id(disk)))).collect(),
-                configs: words.named.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+                initial_voters: (1..)
+                    .map(NodeId)
+                    .zip(args.plain.iter().map(|disk| DirectoryId(text_id(disk))))
+                    .collect(),
+                configs: args.named.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
             }),
-            "activate" => Command::Activate { node: words.node() },
-            "allocate" => Command::AllocateNodeId { directory: DirectoryId(text_id(words.named["disk"])) },
-            "register" => Command::Register(self.registration(words)),
+            "activate" => Command::Activate { node: args.node() },
+            "allocate" => Command::AllocateNodeId { directory: DirectoryId(text_id(args.named["disk"])) },
+            "register" => Command::Register(self.registration(args)),
             "unfence" => {
-                let (node, applied) = (words.node(), words.number("applied").unwrap_or(self.world.index.0));
-                Command::Unfence(Unfence { node, epoch: known(node), applied: MetadataIndex(applied) })
+                let (node, applied) = (args.node(), args.number("applied").unwrap_or(self.world.index.0));
+                Command::Unfence(Unfence { node, epoch: epoch_of(node), applied: MetadataIndex(applied) })
             }
-            "fence" => Command::Fence(Fence { node: words.node(), epoch: known(words.node()) }),
-            "shutdown" => Command::ShutDown { node: words.node(), epoch: known(words.node()) },
-            "drain" => Command::Drain { node: words.node(), draining: true },
-            "undrain" => Command::Drain { node: words.node(), draining: false },
+            "fence" => Command::Fence(Fence { node: args.node(), epoch: epoch_of(args.node()) }),
+            "shutdown" => Command::ShutDown { node: args.node(), epoch: epoch_of(args.node()) },
+            "drain" => Command::Drain { node: args.node(), draining: true },
+            "undrain" => Command::Drain { node: args.node(), draining: false },
             "full" => Command::ReportFull(ReportFull {
-                node: words.node(),
-                epoch: known(words.node()),
-                log_dirs: words.plain[1..].iter().map(|dir| (*dir).to_owned()).collect(),
+                node: args.node(),
+                epoch: epoch_of(args.node()),
+                log_dirs: args.plain[1..].iter().map(|dir| (*dir).to_owned()).collect(),
             }),
             "disks" => Command::ReportDiskSize {
-                node: words.node(),
-                epoch: known(words.node()),
-                bytes: words.number("bytes")?,
+                node: args.node(),
+                epoch: epoch_of(args.node()),
+                bytes: args.number("bytes")?,
             },
-            "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, words),
-            "remove" => Command::Remove { node: words.node() },
-            "offline" => self.take_offline(words),
-            "create" => self.create(words),
+            "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, args),
+            "remove" => Command::Remove { node: args.node() },
+            "offline" => self.take_offline(args),
+            "create" => self.create(args),
             "delete" => Command::DeleteTopics(DeleteTopics {
-                topics: self.names(words),
-                validate_only: words.has("validate-only"),
+                topics: self.names(args),
+                validate_only: args.has("validate-only"),
             }),
-            "grow" => self.grow(words),
-            "isr" => self.alter(words),
-            "elect" => self.elect(words),
+            "grow" => self.grow(args),
+            "isr" => self.alter(args),
+            "elect" => self.elect(args),
             "reassign" => {
-                let (topic, partition) = self.partition(words.plain[0]);
-                let replicas = words.named.get("to").map(|list| nodes(list));
+                let (topic, partition) = self.partition(args.plain[0]);
+                let replicas = args.named.get("to").map(|list| nodes(list));
                 Command::AlterReassignments(AlterReassignments {
                     partitions: vec![Reassignment { topic, partition, replicas }],
-                    keeps_replication_factor: words.has("same-factor"),
+                    keeps_replication_factor: args.has("same-factor"),
                 })
             }
             "rebalance" => {
-                let partitions = Some(imbalanced(&self.world.image, self.world.now));
+                let partitions = Some(find_imbalanced(&self.world.image, self.world.now));
                 Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Preferred, partitions })
             }
-            "config" => self.configure(words),
-            "features" => Self::update_features(words),
-            "producer-ids" => Command::AllocateProducerIds { node: words.node(), epoch: known(words.node()) },
+            "config" => self.configure(args),
+            "features" => Self::update_features(args),
+            "producer-ids" => Command::AllocateProducerIds { node: args.node(), epoch: epoch_of(args.node()) },
             _ => return None,
         })
     }
 
-    fn registration(&self, words: &Words<'_>) -> Register {
-        let node = words.node();
+    fn registration(&self, args: &Args<'_>) -> Register {
+        let node = args.node();
         let mut it = registration(node.0);
-        if let Some(run) = words.named.get("run") {
-            it.incarnation = IncarnationId(text_id(run));
+        if let Some(incarnation) = args.named.get("run") {
+            it.incarnation = IncarnationId(text_id(incarnation));
         }
-        if let Some(disks) = words.named.get("disk") {
+        if let Some(disks) = args.named.get("disk") {
             it.directories = disks.split(',').map(|disk| DirectoryId(text_id(disk))).collect();
         }
-        it.boot = match words.named.get("boot") {
-            Some(&"process-crash") => Boot::ProcessCrash,
-            Some(&"machine-crash") => Boot::MachineCrash,
-            _ => Boot::Clean,
+        it.boot = match args.named.get("boot") {
+            Some(&"process-crash") => BootKind::ProcessCrash,
+            Some(&"machine-crash") => BootKind::MachineCrash,
+            _ => BootKind::Clean,
         };
-        it.rack = words.named.get("rack").map(|rack| (*rack).to_owned());
-        it.feature_level_max = words.number("level").map_or(FeatureLevel::MAX, FeatureLevel);
+        it.rack = args.named.get("rack").map(|rack| (*rack).to_owned());
+        it.max_feature_level = args.number("level").map_or(FeatureLevel::MAX, FeatureLevel);
         let before = self.world.image.nodes().last_registration(node).map(|node| node.epoch);
-        let previous_epoch = words.number("previous").map(BrokerEpoch).or(before);
-        let cluster = words.named.get("cluster").map_or(CLUSTER, |cluster| ClusterId(text_id(cluster)));
+        let previous_epoch = args.number("previous").map(BrokerEpoch).or(before);
+        let cluster = args.named.get("cluster").map_or(CLUSTER, |cluster| ClusterId(text_id(cluster)));
         Register { cluster, node, previous_epoch, registration: it }
     }
 
-    fn take_offline(&self, words: &Words<'_>) -> Command {
-        let node = words.node();
-        let replicas = words.plain[1..].iter().map(|text| self.partition(text));
+    fn take_offline(&self, args: &Args<'_>) -> Command {
+        let node = args.node();
+        let replicas = args.plain[1..].iter().map(|text| self.partition(text));
         let replicas = replicas.map(|(topic, index)| (self.topic(&topic), index)).collect();
-        let epoch = words.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
+        let epoch = args.number("epoch").map_or_else(|| self.world.epoch(node), BrokerEpoch);
         Command::TakeOffline(TakeOffline { node, epoch, replicas })
     }
 
-    fn create(&self, words: &Words<'_>) -> Command {
-        let own = ["partitions", "replicas", "assign"];
-        let configs = words.named.iter().filter(|(key, _)| !own.contains(key));
-        let assigned = words.named.get("assign").map_or(Vec::new(), |text| text.split('/').collect());
+    fn create(&self, args: &Args<'_>) -> Command {
+        let reserved = ["partitions", "replicas", "assign"];
+        let configs = args.named.iter().filter(|(key, _)| !reserved.contains(key));
+        let assigned = args.named.get("assign").map_or(Vec::new(), |text| text.split('/').collect());
         let topic = NewTopic {
             name: String::new(),
-            partitions: words.number("partitions").unwrap_or(-1),
-            replication_factor: words.number("replicas").unwrap_or(-1),
+            partitions: args.number("partitions").unwrap_or(-1),
+            replication_factor: args.number("replicas").unwrap_or(-1),
             assignments: (0..).map(PartitionIndex).zip(assigned.into_iter().map(nodes)).collect(),
             configs: configs.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
         };
-        let names = words.plain.iter().filter(|word| **word != "validate-only");
-        let spelt = |name: &str| match name.split_once('*') {
-            Some((letter, times)) => letter.repeat(times.parse().expect("a letter is repeated some times")),
+        let names = args.plain.iter().filter(|word| **word != "validate-only");
+        let expand_name = |name: &str| match name.split_once('*') {
+            Some((letter, times)) => letter.repeat(times.parse().expect("invalid repeat count")),
             None => name.trim_matches('"').to_owned(),
         };
-        let named = |name: &&str| NewTopic { name: spelt(name), ..topic.clone() };
+        let named = |name: &&str| NewTopic { name: expand_name(name), ..topic.clone() };
         Command::CreateTopics(CreateTopics {
             topics: names.map(named).collect(),
-            validate_only: words.has("validate-only"),
+            validate_only: args.has("validate-only"),
         })
     }
 
-    fn names(&self, words: &Words<'_>) -> Vec<TopicName> {
-        let names = words.plain.iter().filter(|word| **word != "validate-only");
-        let names = names.map(|name| TopicName::Name((*name).to_owned()));
-        names.chain(words.named.get("id").map(|name| TopicName::Id(self.topic(name)))).collect()
+    fn names(&self, args: &Args<'_>) -> Vec<TopicRef> {
+        let names = args.plain.iter().filter(|word| **word != "validate-only");
+        let names = names.map(|name| TopicRef::Name((*name).to_owned()));
+        names.chain(args.named.get("id").map(|name| TopicRef::Id(self.topic(name)))).collect()
     }
 
-    fn grow(&self, words: &Words<'_>) -> Command {
-        let topic = |name: &str| MorePartitions {
+    fn grow(&self, args: &Args<'_>) -> Command {
+        let topic = |name: &str| NewPartitions {
             name: name.to_owned(),
-            count: words.number("to").expect("grow needs to="),
-            assignments: words.named.get("assign").map(|text| text.split('/').map(nodes).collect()),
+            count: args.number("to").expect("grow needs to="),
+            assignments: args.named.get("assign").map(|text| text.split('/').map(nodes).collect()),
         };
-        let topics = words.plain[0].split(',').map(topic).collect();
-        Command::CreatePartitions(CreatePartitions { topics, validate_only: words.has("validate-only") })
+        let topics = args.plain[0].split(',').map(topic).collect();
+        Command::CreatePartitions(CreatePartitions { topics, validate_only: args.has("validate-only") })
     }
 
-    /// As the present leader with the present epochs, if nothing else is said.
-    fn alter(&self, words: &Words<'_>) -> Command {
-        let (name, index) = self.partition(words.plain[0]);
-        let topic = self.topic(words.named.get("id").unwrap_or(&name.as_str()));
+    /// Builds an ISR change. The sender and the epochs default to the partition's current leader and epochs.
+    fn alter(&self, args: &Args<'_>) -> Command {
+        let (name, index) = self.partition(args.plain[0]);
+        let topic = self.topic(args.named.get("id").unwrap_or(&name.as_str()));
         let now = self.world.image.topics().get(topic).and_then(|topic| topic.partition(index));
         let state = now.map(|partition| partition.state).unwrap_or_default();
-        let leader = words.number("by").map(NodeId).or(state.leader).unwrap_or_default();
+        let leader = args.number("by").map(NodeId).or(state.leader).unwrap_or_default();
         let member = |node| IsrMember {
             node,
-            epoch: words.number(&format!("epoch-of-{node}")).map_or_else(|| self.world.epoch(node), BrokerEpoch),
+            epoch: args.number(&format!("epoch-of-{node}")).map_or_else(|| self.world.epoch(node), BrokerEpoch),
         };
-        let recovery = if words.has("recovering") { Recovery::Recovering } else { Recovery::Recovered };
-        let wish = AlterPartition {
+        let recovery = if args.has("recovering") { LeaderRecovery::Recovering } else { LeaderRecovery::Recovered };
+        let change = AlterPartition {
             topic,
             partition: index,
-            leader_epoch: words.number("leader-epoch").map_or(state.leader_epoch, LeaderEpoch),
-            partition_epoch: words.number("partition-epoch").map_or(state.partition_epoch, PartitionEpoch),
-            isr: nodes(words.named["isr"]).into_iter().map(member).collect(),
+            leader_epoch: args.number("leader-epoch").map_or(state.leader_epoch, LeaderEpoch),
+            partition_epoch: args.number("partition-epoch").map_or(state.partition_epoch, PartitionEpoch),
+            isr: nodes(args.named["isr"]).into_iter().map(member).collect(),
             recovery,
-            flushed: words.has("flushed"),
+            flushed: args.has("flushed"),
         };
-        let epoch = words.number("epoch").map_or_else(|| self.world.epoch(leader), BrokerEpoch);
-        Command::AlterPartitions(AlterPartitions { leader, epoch, partitions: vec![wish] })
+        let epoch = args.number("epoch").map_or_else(|| self.world.epoch(leader), BrokerEpoch);
+        Command::AlterPartitions(AlterPartitions { leader, epoch, partitions: vec![change] })
     }
 
-    fn elect(&self, words: &Words<'_>) -> Command {
-        let kind = if words.has("unclean") { ElectionKind::Unclean } else { ElectionKind::Preferred };
-        let named = || words.plain[1..].iter().map(|text| self.partition(text)).collect();
-        Command::ElectLeaders(ElectLeaders { kind, partitions: (!words.has("all")).then(named) })
+    fn elect(&self, args: &Args<'_>) -> Command {
+        let kind = if args.has("unclean") { ElectionKind::Unclean } else { ElectionKind::Preferred };
+        let named = || args.plain[1..].iter().map(|text| self.partition(text)).collect();
+        Command::ElectLeaders(ElectLeaders { kind, partitions: (!args.has("all")).then(named) })
     }
 
-    fn configure(&self, words: &Words<'_>) -> Command {
-        let target = match words.plain[0] {
+    fn configure(&self, args: &Args<'_>) -> Command {
+        let target = match args.plain[0] {
             "cluster" => ConfigTarget::Cluster,
             text => match text.strip_prefix("node:") {
                 Some(node) => ConfigTarget::Node(nodes(node)[0]),
@@ -363,62 +367,62 @@ impl Stage {
             _ if value.is_empty() => ((*key).to_owned(), ConfigOperation::Delete),
             _ => ((*key).to_owned(), ConfigOperation::Set((*value).to_owned())),
         };
-        let operations = words.named.iter().map(operation).collect();
-        let resources = vec![ConfigAlteration { target, operations, replaces: words.has("replace") }];
-        Command::AlterConfigs(AlterConfigs { resources, validate_only: words.has("validate-only") })
+        let operations = args.named.iter().map(operation).collect();
+        let resources = vec![ConfigAlteration { target, operations, replace_all: args.has("replace") }];
+        Command::AlterConfigs(AlterConfigs { resources, validate_only: args.has("validate-only") })
     }
 
-    fn update_features(words: &Words<'_>) -> Command {
-        let is_downgrade = words.has("downgrade");
+    fn update_features(args: &Args<'_>) -> Command {
+        let is_downgrade = args.has("downgrade");
         let update = |(feature, level): (&&str, &&str)| FeatureUpdate {
             feature: (*feature).to_owned(),
-            level: level.parse().expect("a level is a number"),
+            level: level.parse().expect("invalid feature level"),
             is_downgrade,
         };
-        let updates = words.named.iter().map(update).collect();
-        Command::UpdateFeatures(UpdateFeatures { updates, validate_only: words.has("validate-only") })
+        let updates = args.named.iter().map(update).collect();
+        Command::UpdateFeatures(UpdateFeatures { updates, validate_only: args.has("validate-only") })
     }
 
-    /// What would move, and how the replicas would then be spread.
-    fn plan(&self, words: &Words<'_>) -> Vec<String> {
-        let emptied = nodes(words.named.get("emptied").unwrap_or(&"")).into_iter().collect();
-        let planned = plan(&self.world.image, &emptied);
+    /// Returns the planned reassignments, one per line.
+    fn plan(&self, args: &Args<'_>) -> Vec<String> {
+        let evacuated = nodes(args.named.get("emptied").unwrap_or(&"")).into_iter().collect();
+        let planned = plan(&self.world.image, &evacuated);
         let list = |nodes: &[NodeId]| nodes.iter().map(|it| it.to_string()).collect::<Vec<_>>().join(",");
-        let told = |it: &Reassignment| {
+        let format_move = |it: &Reassignment| {
             format!("{}-{} to={}", it.topic, it.partition, list(it.replicas.as_deref().unwrap_or_default()))
         };
-        planned.iter().map(told).collect()
+        planned.iter().map(format_move).collect()
     }
 
     fn show(&self, name: &str) -> Vec<String> {
-        let topic = self.world.image.topics().named(name).expect("only what is there can be shown");
-        topic.partitions().map(|(index, it)| format!("{name}-{index} {}", told(it))).collect()
+        let topic = self.world.image.topics().named(name).expect("the topic should exist");
+        topic.partitions().map(|(index, it)| format!("{name}-{index} {}", describe(it))).collect()
     }
 
-    /// The verbs of liveness: `at 120 broken 1`, `until 900 heard=2,3`.
-    fn watch(&mut self, verb: &str, words: &Words<'_>) -> Option<Vec<String>> {
-        let time = Millis(words.plain.first()?.parse().ok()?);
+    /// Runs a failure detector command, such as `at 120 broken 1` or `until 900 heard=2,3`.
+    fn run_liveness(&mut self, verb: &str, args: &Args<'_>) -> Option<Vec<String>> {
+        let time = Millis(args.plain.first()?.parse().ok()?);
         match verb {
             "at" => {
                 self.now = time;
-                let witness = words.number("by").map_or(NodeId(0), NodeId);
-                for node in nodes(words.plain.get(2)?) {
-                    match *words.plain.get(1)? {
-                        "expect" => self.liveness.expect(node, time),
+                let reporter = args.number("by").map_or(NodeId(0), NodeId);
+                for node in nodes(args.plain.get(2)?) {
+                    match *args.plain.get(1)? {
+                        "expect" => self.liveness.track(node, time),
                         "heard" => self.liveness.on_heartbeat(node, time),
                         "goodbye" => self.liveness.on_stream_closed(node, true, time),
                         "broken" => self.liveness.on_stream_closed(node, false, time),
                         "refused" => self.liveness.on_probe_refused(node),
-                        "taken" => self.liveness.on_probe_taken(node),
-                        "answered" => self.liveness.on_answered(node, time),
-                        "unanswered" => self.liveness.on_unanswered(node, time),
-                        "lost" => self.liveness.on_peer_report(witness, node, time),
+                        "taken" => self.liveness.on_probe_accepted(node),
+                        "answered" => self.liveness.on_probe_response(node, time),
+                        "unanswered" => self.liveness.on_probe_failed(node, time),
+                        "lost" => self.liveness.on_peer_report(reporter, node, time),
                         _ => return None,
                     }
                 }
                 Some(Vec::new())
             }
-            "until" => Some(self.tick_until(time, words)),
+            "until" => Some(self.tick_until(time, args)),
             "suspects" => {
                 let suspects = self.liveness.suspects(time).into_iter().map(|node| node.to_string());
                 Some(vec![format!("suspects: {}", suspects.collect::<Vec<_>>().join(","))])
@@ -427,16 +431,16 @@ impl Stage {
         }
     }
 
-    /// Ticks, with heartbeats of those who are `heard`; who is to be fenced is, and says nothing more.
-    fn tick_until(&mut self, until: Millis, words: &Words<'_>) -> Vec<String> {
-        let heard = nodes(words.named.get("heard").unwrap_or(&""));
+    /// Ticks the failure detector, with heartbeats from the nodes in `heard=`. Each fenced node is reported once.
+    fn tick_until(&mut self, until: Millis, args: &Args<'_>) -> Vec<String> {
+        let alive = nodes(args.named.get("heard").unwrap_or(&""));
         let mut lines = Vec::new();
-        let step = words.number("stall").unwrap_or(50);
+        let step = args.number("stall").unwrap_or(50);
         while self.now.0 + step <= until.0 {
             self.now = Millis(self.now.0 + step);
-            heard.iter().for_each(|node| self.liveness.on_heartbeat(*node, self.now));
-            for verdict in self.liveness.tick(self.now, !words.has("unconfirmed")) {
-                lines.push(format!("{}: fence {}, {}", self.now, verdict.node, verdict.why));
+            alive.iter().for_each(|node| self.liveness.on_heartbeat(*node, self.now));
+            for verdict in self.liveness.tick(self.now, !args.has("unconfirmed")) {
+                lines.push(format!("{}: fence {}, {}", self.now, verdict.node, verdict.reason));
                 self.liveness.forget(verdict.node);
             }
         }
@@ -444,69 +448,76 @@ impl Stage {
     }
 }
 
-/// Puts facts and replies into words.
-struct Teller<'a> {
+/// A formatter that turns metadata records and replies into script output.
+struct Printer<'a> {
     before: &'a Image,
     after: &'a Image,
 }
 
-impl Teller<'_> {
+impl Printer<'_> {
     fn name(&self, topic: TopicId) -> String {
         let topics = [self.after, self.before].map(Image::topics);
         let topic = topics.into_iter().find_map(|topics| topics.get(topic));
         topic.map_or_else(|| "?".to_owned(), |topic| topic.name.to_string())
     }
 
-    fn fact(&self, fact: &Fact) -> Vec<String> {
-        vec![match fact {
-            Fact::ClusterFounded { .. } => "ClusterFounded".to_owned(),
-            Fact::FeatureLevelSet { level } => format!("FeatureLevelSet {level}"),
-            Fact::FeatureSet { feature, level } => format!("FeatureSet {feature}={level}"),
-            Fact::ControllerActivated { node, epoch, activation } => {
+    fn record(&self, record: &MetadataRecord) -> Vec<String> {
+        vec![match record {
+            MetadataRecord::ClusterCreated { .. } => "ClusterFounded".to_owned(),
+            MetadataRecord::FeatureLevelSet { level } => format!("FeatureLevelSet {level}"),
+            MetadataRecord::FeatureSet { feature, level } => format!("FeatureSet {feature}={level}"),
+            MetadataRecord::ControllerActivated { node, epoch, activation } => {
                 format!("ControllerActivated {node} epoch={epoch} activation={}", activation.0)
             }
-            Fact::NodeIdAllocated { node, .. } => format!("NodeIdAllocated {node}"),
-            Fact::NodeRegistered { node, epoch, registration, .. } => {
+            MetadataRecord::NodeIdAllocated { node, .. } => format!("NodeIdAllocated {node}"),
+            MetadataRecord::NodeRegistered { node, epoch, registration, .. } => {
                 format!("NodeRegistered {node} epoch={epoch} boot={:?}", registration.boot)
             }
-            Fact::NodeFenced { node, .. } => format!("NodeFenced {node}"),
-            Fact::NodeUnfenced { node, .. } => format!("NodeUnfenced {node}"),
-            Fact::NodeShuttingDown { node, .. } => format!("NodeShuttingDown {node}"),
-            Fact::NodeDraining { node, draining } => format!("NodeDraining {node} {draining}"),
-            Fact::NodeDiskSize { node, bytes } => format!("NodeDiskSize {node} {bytes}"),
-            Fact::NodeFull { node, log_dirs, .. } => format!("NodeFull {node} {}", log_dirs.join(" ")),
-            Fact::NodeStrays { node, strays } => format!("NodeStrays {node} topics={}", strays.len()),
-            Fact::NodeLogEnds { node, log_ends } => format!("NodeLogEnds {node} partitions={}", log_ends.len()),
-            Fact::TopicTombstones { topics } => format!("TopicTombstones count={}", topics.len()),
-            Fact::NodeRemoved { node } => format!("NodeRemoved {node}"),
-            Fact::TopicCreated { name, .. } => format!("TopicCreated {name}"),
-            Fact::TopicDeleted { topic } => format!("TopicDeleted {}", self.name(*topic)),
-            Fact::PartitionsCreated { topic, first, partitions } => {
-                let name = self.name(*topic);
-                let created = (first.0..).zip(partitions);
-                return created.map(|(index, it)| format!("Partition {name}-{index} {}", told(it))).collect();
+            MetadataRecord::NodeFenced { node, .. } => format!("NodeFenced {node}"),
+            MetadataRecord::NodeUnfenced { node, .. } => format!("NodeUnfenced {node}"),
+            MetadataRecord::NodeShuttingDown { node, .. } => format!("NodeShuttingDown {node}"),
+            MetadataRecord::NodeDraining { node, draining } => format!("NodeDraining {node} {draining}"),
+            MetadataRecord::NodeDiskSize { node, bytes } => format!("NodeDiskSize {node} {bytes}"),
+            MetadataRecord::NodeFull { node, log_dirs, .. } => format!("NodeFull {node} {}", log_dirs.join(" ")),
+            MetadataRecord::NodeStrays { node, strays } => format!("NodeStrays {node} topics={}", strays.len()),
+            MetadataRecord::NodeLogEnds { node, log_ends } => {
+                format!("NodeLogEnds {node} partitions={}", log_ends.len())
             }
-            Fact::PartitionsReassigned { topic, partitions } => {
+            MetadataRecord::TopicTombstones { topics } => format!("TopicTombstones count={}", topics.len()),
+            MetadataRecord::NodeRemoved { node } => format!("NodeRemoved {node}"),
+            MetadataRecord::TopicCreated { name, .. } => format!("TopicCreated {name}"),
+            MetadataRecord::TopicDeleted { topic } => format!("TopicDeleted {}", self.name(*topic)),
+            MetadataRecord::PartitionsCreated { topic, first, partitions } => {
                 let name = self.name(*topic);
-                return partitions.iter().map(|(index, it)| format!("Partition {name}-{index} {}", told(it))).collect();
+                let indexed = (first.0..).zip(partitions);
+                return indexed.map(|(index, it)| format!("Partition {name}-{index} {}", describe(it))).collect();
             }
-            Fact::PartitionsChanged { topic, changes } => {
+            MetadataRecord::PartitionsReassigned { topic, partitions } => {
+                let name = self.name(*topic);
+                return partitions
+                    .iter()
+                    .map(|(index, it)| format!("Partition {name}-{index} {}", describe(it)))
+                    .collect();
+            }
+            MetadataRecord::PartitionsChanged { topic, changes } => {
                 let name = self.name(*topic);
                 let image = if self.after.topics().get(*topic).is_some() { self.after } else { self.before };
                 let partition = |index| image.topics().get(*topic).and_then(|topic| topic.partition(index));
                 let now = changes.iter().map(|change| {
-                    let replicas = partition(change.partition).expect("it has changed").replicas.clone();
+                    let replicas = partition(change.partition).expect("the partition should exist").replicas.clone();
                     format!(
                         "Partition {name}-{} {}",
                         change.partition,
-                        told(&Partition { replicas, state: change.state })
+                        describe(&Partition { replicas, state: change.state })
                     )
                 });
                 return now.collect();
             }
-            Fact::ConfigSet { scope, key, value } => format!("ConfigSet {} {key}={value}", self.scope(scope)),
-            Fact::ConfigUnset { scope, key } => format!("ConfigUnset {} {key}", self.scope(scope)),
-            Fact::ProducerIdsAllocated { node, next, .. } => format!("ProducerIdsAllocated {node} next={next}"),
+            MetadataRecord::ConfigSet { scope, key, value } => format!("ConfigSet {} {key}={value}", self.scope(scope)),
+            MetadataRecord::ConfigUnset { scope, key } => format!("ConfigUnset {} {key}", self.scope(scope)),
+            MetadataRecord::ProducerIdsAllocated { node, next, .. } => {
+                format!("ProducerIdsAllocated {node} next={next}")
+            }
         }]
     }
 
@@ -519,50 +530,56 @@ impl Teller<'_> {
         }
     }
 
-    fn reply(&self, reply: &Result<Reply, Refused>) -> Vec<String> {
+    fn reply(&self, reply: &Result<Reply, Rejection>) -> Vec<String> {
         let altered = |it: &AlteredPartition| format!("{}-{}", self.name(it.topic), it.partition);
         match reply {
-            Err(refused) => vec![refused.to_string()],
+            Err(error) => vec![error.to_string()],
             Ok(Reply::Done) => vec!["done".to_owned()],
             Ok(Reply::NodeId(node)) => vec![format!("node {node}")],
             Ok(Reply::Registered { epoch }) => vec![format!("epoch {epoch}")],
             Ok(Reply::Unfenced(active)) => vec![if *active { "active" } else { "not yet" }.to_owned()],
             Ok(Reply::ShuttingDown { still_leads }) => vec![format!("still leads {still_leads}")],
-            Ok(Reply::CreatedTopics(topics)) => topics.iter().map(created).collect(),
-            Ok(Reply::DeletedTopics(topics)) => topics.iter().map(deleted).collect(),
-            Ok(Reply::GrownTopics(topics)) => topics.iter().map(|it| came(&it.name, &it.outcome)).collect(),
-            Ok(Reply::AlteredPartitions(all)) => all.iter().map(|it| came(&altered(it), &it.outcome)).collect(),
+            Ok(Reply::CreatedTopics(topics)) => topics.iter().map(format_created).collect(),
+            Ok(Reply::DeletedTopics(topics)) => topics.iter().map(format_deleted).collect(),
+            Ok(Reply::ExpandedTopics(topics)) => {
+                topics.iter().map(|it| format_outcome(&it.name, &it.outcome)).collect()
+            }
+            Ok(Reply::AlteredPartitions(all)) => {
+                all.iter().map(|it| format_outcome(&altered(it), &it.outcome)).collect()
+            }
             Ok(Reply::PartitionOutcomes(all)) if all.is_empty() => vec!["nobody".to_owned()],
             Ok(Reply::PartitionOutcomes(all)) => {
-                all.iter().map(|it| came(&format!("{}-{}", it.topic, it.partition), &it.outcome)).collect()
+                all.iter().map(|it| format_outcome(&format!("{}-{}", it.topic, it.partition), &it.outcome)).collect()
             }
-            Ok(Reply::AlteredConfigs(all)) => all.iter().map(|it| came(&target(&it.target), &it.outcome)).collect(),
+            Ok(Reply::AlteredConfigs(all)) => {
+                all.iter().map(|it| format_outcome(&format_target(&it.target), &it.outcome)).collect()
+            }
             Ok(Reply::ProducerIds(block)) => vec![format!("{} ids from {}", block.len, block.first)],
         }
     }
 }
 
-/// What came of one part of a request.
-fn came<T>(what: &str, outcome: &Result<T, Refused>) -> String {
+/// Formats the result for one item of a request.
+fn format_outcome<T>(label: &str, outcome: &Result<T, Rejection>) -> String {
     match outcome {
-        Ok(_) => format!("{what}: done"),
-        Err(refused) => format!("{what}: {refused}"),
+        Ok(_) => format!("{label}: done"),
+        Err(error) => format!("{label}: {error}"),
     }
 }
 
-fn created(it: &CreatedTopic) -> String {
+fn format_created(it: &CreatedTopic) -> String {
     match &it.outcome {
         Ok(shape) => format!("{}: {} x {}", it.name, shape.partitions, shape.replication_factor),
-        refused => came(&it.name, refused),
+        error => format_outcome(&it.name, error),
     }
 }
 
-fn deleted(it: &DeletedTopic) -> String {
-    came(it.name.as_deref().unwrap_or("?"), &it.outcome)
+fn format_deleted(it: &DeletedTopic) -> String {
+    format_outcome(it.name.as_deref().unwrap_or("?"), &it.outcome)
 }
 
-fn target(target: &ConfigTarget) -> String {
-    match target {
+fn format_target(format_target: &ConfigTarget) -> String {
+    match format_target {
         ConfigTarget::Cluster => "cluster".to_owned(),
         ConfigTarget::Node(node) => format!("node:{node}"),
         ConfigTarget::Topic(name) => name.clone(),
@@ -570,8 +587,8 @@ fn target(target: &ConfigTarget) -> String {
     }
 }
 
-/// A partition in one line.
-fn told(partition: &Partition) -> String {
+/// Formats a partition's replicas and state as one line.
+fn describe(partition: &Partition) -> String {
     let list = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.map(|it| it.to_string()).collect::<Vec<_>>().join(",");
     let state = &partition.state;
     let mut line = format!("replicas={}", list(&mut partition.replicas.iter().copied()));
@@ -596,7 +613,7 @@ fn told(partition: &Partition) -> String {
         let _ = write!(line, " last={last}");
     }
     let _ = write!(line, " epochs={}/{}", state.leader_epoch, state.partition_epoch);
-    if state.recovery == Recovery::Recovering {
+    if state.recovery == LeaderRecovery::Recovering {
         line.push_str(" RECOVERING");
     }
     if let Some(epoch) = state.unclean_epoch {

@@ -1,6 +1,6 @@
-//! A cluster's metadata without a cluster: commands go in, facts are written, read back and applied.
+//! A test harness that runs controller commands against an in-memory image, without Raft or brokers.
 
-use super::promises::Promises;
+use super::promises::InvariantChecker;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId,
@@ -9,26 +9,26 @@ use crate::base::ids::{
 use crate::base::machine::Decision;
 use crate::config::Roles;
 use crate::controller::{
-    Command, ControllerLevel, CreateCluster, Defaults, Env, Fence, Refused, Register, Reply, Unfence, decide,
+    Command, ControllerLevel, CreateCluster, Defaults, Env, Fence, Register, Rejection, Reply, Unfence, decide,
 };
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Registration;
-use crate::metadata::record::{FeatureLevel, Header};
+use crate::metadata::record::{FeatureLevel, MetadataHeader};
 use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
-use crate::metadata::{Batch, Fact, Image, codec};
+use crate::metadata::{Image, MetadataBatch, MetadataRecord, codec};
 
 pub const CLUSTER: ClusterId = ClusterId(Uuid([0x4d; 16]));
 
-/// An image and the place in the log where it stands.
+/// A metadata image with its log index and a simulated controller environment.
 pub struct World {
     pub image: Image,
     pub index: MetadataIndex,
-    pub promises: Promises,
-    /// Nodes that are heard although they may be fenced.
-    pub heard: Vec<NodeId>,
+    pub invariants: InvariantChecker,
+    /// The nodes that count as connected to the controller, even if they are fenced.
+    pub connected: Vec<NodeId>,
     pub controllers: Vec<ControllerLevel>,
     pub now: WallMillis,
-    /// The time between two commands: so long that no node has registered only lately, unless a test wants that.
+    /// The time between commands. The default is long enough that no node counts as recently registered.
     pub pace_ms: i64,
     pub recovery: RecoveryId,
     commands: u128,
@@ -39,8 +39,8 @@ impl World {
         Self {
             image: Image::default(),
             index: MetadataIndex(1),
-            promises: Promises::default(),
-            heard: Vec::new(),
+            invariants: InvariantChecker::default(),
+            connected: Vec::new(),
             controllers: Vec::new(),
             now: WallMillis(1_000_000),
             pace_ms: 60_000,
@@ -49,35 +49,35 @@ impl World {
         }
     }
 
-    /// A founded cluster with these nodes, all active.
-    pub fn of(nodes: i32) -> Self {
+    /// Creates a bootstrapped cluster with `nodes` active brokers.
+    pub fn with_nodes(nodes: i32) -> Self {
         Self::at_level(nodes, FeatureLevel::MAX)
     }
 
-    /// Like [`Self::of`], at the given feature level.
+    /// Creates a bootstrapped cluster with `nodes` active brokers, at the given feature level.
     pub fn at_level(nodes: i32, level: FeatureLevel) -> Self {
         let mut world = Self { controllers: vec![(NodeId(1), Some(level))], ..Self::new() };
-        world.must(Command::CreateCluster(CreateCluster {
+        world.run_ok(Command::CreateCluster(CreateCluster {
             cluster: ClusterIdentity { id: CLUSTER, ..Default::default() },
-            founders: Vec::new(),
+            initial_voters: Vec::new(),
             configs: Vec::new(),
         }));
-        world.must(Command::Activate { node: NodeId(1) });
+        world.run_ok(Command::Activate { node: NodeId(1) });
         for node in 1..=nodes {
             world.join(registration(node), None);
         }
         world
     }
 
-    /// Registers and unfences a run of a node.
+    /// Registers and unfences a node.
     pub fn join(&mut self, registration: Registration, previous_epoch: Option<BrokerEpoch>) {
         let node = node_of(&registration);
-        self.must(Command::Register(Register { cluster: CLUSTER, node, previous_epoch, registration }));
+        self.run_ok(Command::Register(Register { cluster: CLUSTER, node, previous_epoch, registration }));
         let (epoch, applied) = (self.epoch(node), self.index);
-        self.must(Command::Unfence(Unfence { node, epoch, applied }));
+        self.run_ok(Command::Unfence(Unfence { node, epoch, applied }));
     }
 
-    /// Recovers the metadata as `dohle quorum recover` does, with these nodes lost.
+    /// Simulates `dohle quorum recover` after the loss of the given nodes.
     pub fn recover(&mut self, lost: &[NodeId]) {
         let next = RecoveryId::after(highest_leader_epoch(&self.image), 0, NodeId(0), 0).unwrap();
         self.image = recovered_image(&self.image, self.recovery, next, lost);
@@ -87,21 +87,20 @@ impl World {
     pub fn fence(&mut self, node: i32) {
         let node = NodeId(node);
         let epoch = self.epoch(node);
-        self.must(Command::Fence(Fence { node, epoch }));
+        self.run_ok(Command::Fence(Fence { node, epoch }));
     }
 
-    /// The epoch of a node's registration; 0, which no node has, if there is none.
+    /// Returns the node's broker epoch, or the invalid epoch 0 if the node is not registered.
     pub fn epoch(&self, node: NodeId) -> BrokerEpoch {
         self.image.nodes().get(node).map_or(BrokerEpoch(0), |node| node.epoch)
     }
 
-    pub fn must(&mut self, command: Command) -> Reply {
-        self.run(&command).1.unwrap_or_else(|refused| panic!("{command:?}: {refused}"))
+    pub fn run_ok(&mut self, command: Command) -> Reply {
+        self.run(&command).1.unwrap_or_else(|error| panic!("{command:?}: {error}"))
     }
 
-    /// Decides a command and applies it: the facts become an entry, the entry becomes facts again, and what is promised
-    /// must still hold.
-    pub fn run(&mut self, command: &Command) -> (Vec<Fact>, Result<Reply, Refused>) {
+    /// Runs a command, encodes and decodes its records, applies them and checks the invariants.
+    pub fn run(&mut self, command: &Command) -> (Vec<MetadataRecord>, Result<Reply, Rejection>) {
         self.commands += 1;
         self.now.0 += self.pace_ms;
         let at = MetadataIndex(self.index.0 + 1);
@@ -112,29 +111,29 @@ impl World {
             defaults: Defaults { partitions: 1, replication_factor: 1 },
             recovery: self.recovery,
             controllers: &self.controllers,
-            hears: &|node| self.heard.contains(&node.id),
+            is_connected: &|node| self.connected.contains(&node.id),
             check_config: &check_config,
-            check_together: &|_, _| Ok(()),
+            check_combined: &|_, _| Ok(()),
             list_default: &list_default,
         };
-        let Decision { facts, reply } = decide(&self.image, command, &env);
-        if facts.is_empty() {
-            return (facts, reply);
+        let Decision { records, reply } = decide(&self.image, command, &env);
+        if records.is_empty() {
+            return (records, reply);
         }
-        let entry = codec::encode(&Batch { header: self.header(), facts });
-        let batch = codec::decode(at, entry).expect("an entry that was just written can be read");
+        let entry = codec::encode(&MetadataBatch { header: self.header(), records });
+        let batch = codec::decode(at, entry).expect("failed to decode the encoded batch");
         let before = self.image.clone();
-        self.image.apply_batch(at, &batch).expect("the entry was decided on this image");
+        self.image.apply_batch(at, &batch).expect("failed to apply the batch");
         self.index = at;
-        // The model of which replicas are complete does not survive a rollback.
+        // The invariant checker's model is no longer valid once a recovery has rolled back the metadata.
         if !self.recovery.has_happened() {
-            self.promises.check(&before, &self.image, command);
+            self.invariants.check(&before, &self.image, command);
         }
-        (batch.facts, reply)
+        (batch.records, reply)
     }
 
-    fn header(&self) -> Header {
-        Header {
+    fn header(&self) -> MetadataHeader {
+        MetadataHeader {
             controller_epoch: ControllerEpoch(1),
             sequence: 0,
             wall: self.now,
@@ -145,7 +144,7 @@ impl World {
     }
 }
 
-/// A stand-in for the table of configurations: knows that numbers are numbers.
+/// Validates a few known keys, as a stand-in for the real configuration table.
 fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
     match key {
         "min.insync.replicas" | "retention.ms" if value.parse::<i64>().is_err() => {
@@ -166,24 +165,24 @@ fn list_default(_: &ConfigScope, key: &str) -> Option<String> {
     (key == "cleanup.policy").then(|| "delete".to_owned())
 }
 
-/// The first run of a broker.
+/// Returns the registration of a broker that starts for the first time.
 pub fn registration(node: i32) -> Registration {
     Registration {
         incarnation: IncarnationId(text_id(&format!("run-{node}"))),
         directories: vec![DirectoryId(text_id(&format!("disk-{node}")))],
         roles: Roles { controller: true, broker: true },
-        feature_level_max: FeatureLevel::MAX,
+        max_feature_level: FeatureLevel::MAX,
         ..Registration::example(node as u8)
     }
 }
 
-/// Whose registration this is, by the address it gives.
+/// Extracts the node id from a registration's peer address.
 fn node_of(registration: &Registration) -> NodeId {
-    let digits = registration.peer_address.trim_start_matches("node-").split(':').next().expect("a port follows");
-    NodeId(digits.parse().expect("test nodes are called by their number"))
+    let digits = registration.peer_address.trim_start_matches("node-").split(':').next().expect("invalid peer address");
+    NodeId(digits.parse().expect("the host should be node-ID"))
 }
 
-/// An id that a person can recognise in a dump.
+/// Builds an id from `text`, so that it is recognizable in a dump.
 pub fn text_id(text: &str) -> Uuid {
     let mut bytes = [b'.'; 16];
     bytes.iter_mut().zip(text.bytes()).for_each(|(byte, letter)| *byte = letter);

@@ -1,4 +1,4 @@
-//! What the groups of a partition are given for one step, and what they give back besides their answer.
+//! The inputs, outputs and settings of the group coordinator's state machine.
 
 use super::memory::MemberBudget;
 use crate::base::clock::WallMillis;
@@ -9,24 +9,24 @@ use crate::metadata::Image;
 use crate::wire::messages::join_group::JoinGroupResponse;
 use crate::wire::messages::sync_group::SyncGroupResponse;
 
-/// The outside, for the time of one step.
+/// The inputs and outputs of one step of the group coordinator.
 pub struct Env<'a> {
-    /// For deadlines.
+    /// The monotonic time, used for deadlines.
     pub now: Millis,
-    /// For timestamps that are written down.
+    /// The wall-clock time, used for timestamps in log records.
     pub wall: WallMillis,
     pub image: &'a Image,
     pub settings: &'a GroupSettings,
     pub member_budget: &'a MemberBudget,
     pub log: &'a mut dyn CoordinatorLog,
-    /// Makes random ids, for members.
+    /// The generator of random member IDs.
     pub new_id: &'a mut dyn FnMut() -> Uuid,
-    /// Answers to requests that have waited: of this step's request or of earlier ones.
-    pub answers: &'a mut Vec<Answer>,
+    /// The JoinGroup and SyncGroup responses that this step produces, including those to earlier requests.
+    pub replies: &'a mut Vec<DelayedReply>,
 }
 
-/// The answer to a request that has waited.
-pub type Answer = coordinator::Answer<Response>;
+/// A delayed response to a JoinGroup or SyncGroup request.
+pub type DelayedReply = coordinator::DelayedReply<Response>;
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
@@ -34,47 +34,47 @@ pub enum Response {
     SyncGroup(SyncGroupResponse),
 }
 
-/// Who sends a request, as `kafka-consumer-groups --describe --members` shows it.
+/// The client that sent a request, as shown by `kafka-consumer-groups --describe --members`.
 #[derive(Clone, Copy, Debug)]
-pub struct Client<'a> {
+pub struct ClientInfo<'a> {
     pub id: &'a str,
-    /// Its address, with the slash that Java puts before it.
+    /// The client's address, with a leading slash as in Java.
     pub host: &'a str,
 }
 
-/// The broker's settings that concern groups; Kafka's keys with the same names say what they mean.
+/// The group coordinator's settings. Each field has the meaning of the Kafka configuration key it is named after.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupSettings {
     pub initial_rebalance_delay_ms: u64,
     pub min_session_timeout_ms: i32,
     pub max_session_timeout_ms: i32,
     pub max_size: usize,
-    /// How long offsets are kept after the group is empty.
+    /// The time for which offsets are retained after their group becomes empty.
     pub offsets_retention_ms: i64,
-    /// How often offsets are looked for that are no longer kept.
+    /// The interval between checks for expired offsets.
     pub offsets_retention_check_ms: u64,
-    /// The longest metadata that a commit may carry.
+    /// The maximum length of the metadata of a committed offset.
     pub offset_metadata_max_bytes: usize,
     pub consumer: ConsumerSettings,
 }
 
-/// Settings of groups whose coordinator assigns (KIP-848). The first three can be set for each group.
+/// Settings of consumer groups (KIP-848). The first three can be overridden per group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumerSettings {
     pub session_timeout_ms: u64,
-    /// Nothing if no operator has set it: it then follows the size of the group.
+    /// The configured heartbeat interval. If `None`, the interval depends on the size of the group.
     pub heartbeat_interval_ms: Option<u64>,
     pub assignment_interval_ms: u64,
     pub max_size: usize,
-    /// The first is the default.
+    /// The enabled server-side assignors. The first is the default.
     pub assignors: Vec<String>,
-    pub migration: Migration,
+    pub migration: MigrationPolicy,
     pub regex_refresh_interval_ms: u64,
 }
 
-/// Which way a group may change its protocol while it has members.
+/// The directions in which a non-empty group may migrate between the classic and consumer protocols.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Migration {
+pub enum MigrationPolicy {
     Bidirectional,
     Upgrade,
     Downgrade,

@@ -1,11 +1,11 @@
-//! What members of groups ask: to join, to get their assignment, to stay, to leave.
+//! Handles JoinGroup, SyncGroup, Heartbeat and LeaveGroup by routing each request to its group.
 
-use super::classic::{Join, leave_result};
-use super::env::{Answer, Client, Env, GroupSettings, Response};
-use super::groups::Groups;
-use super::kind::{Group, Kind};
+use super::classic::{JoinContext, leave_result};
+use super::env::{ClientInfo, DelayedReply, Env, GroupSettings, Response};
+use super::groups::GroupCoordinatorShard;
+use super::kind::{Group, GroupKind};
 use crate::base::ids::Offset;
-use crate::base::limits::{GROUP_MEMBER_BYTES_MAX, GROUP_PROTOCOLS_MAX};
+use crate::base::limits::{MAX_GROUP_MEMBER_BYTES, MAX_GROUP_PROTOCOLS};
 use crate::coordinator::{AppendError, Reply, RequestId};
 use crate::wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use crate::wire::messages::join_group::JoinGroupRequest;
@@ -13,39 +13,39 @@ use crate::wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, 
 use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::wire::{ErrorCode, Text};
 
-/// Until then a LeaveGroup request is about one member, and its result is the request's.
-const LEAVE_TOGETHER_FIRST: i16 = 3;
+/// The first LeaveGroup version with a list of members. Older versions report their one member's error at top level.
+const MIN_BATCH_LEAVE_VERSION: i16 = 3;
 
-impl Groups {
-    /// A member wants to be in the next generation. It is answered through `env.answers`: now, or when that begins.
+impl GroupCoordinatorShard {
+    /// Handles JoinGroup. The response is added to `env.replies`, either now or when the next generation begins.
     pub fn join(
         &mut self,
         env: &mut Env<'_>,
-        to: RequestId,
-        client: Client<'_>,
+        request_id: RequestId,
+        client: ClientInfo<'_>,
         version: i16,
         request: &JoinGroupRequest,
     ) {
-        let join = Join { to, client, version, request };
-        let ready = check_join(env.settings, request)
+        let join = JoinContext { request_id, client, version, request };
+        let ready = validate_join(env.settings, request)
             .and_then(|()| self.prepare_classic_group(env, &request.group_id))
-            .and_then(|()| self.group_to_join(request));
+            .and_then(|()| self.find_or_create_group(request));
         match ready {
-            Ok(Group { kind: Kind::Classic(group), .. }) => group.join(env, &join),
-            Ok(Group { kind: Kind::Consumer(group), .. }) => match group.join(env, client, version, request) {
+            Ok(Group { kind: GroupKind::Classic(group), .. }) => group.join(env, &join),
+            Ok(Group { kind: GroupKind::Consumer(group), .. }) => match group.join(env, client, version, request) {
                 Ok(Reply { response, after }) => {
-                    env.answers.push(Answer { to, response: Response::JoinGroup(response), after });
+                    env.replies.push(DelayedReply { request_id, response: Response::JoinGroup(response), after });
                 }
-                Err(refused) => join.refuse(refused.code, env.answers),
+                Err(error) => join.reject(error.code, env.replies),
             },
-            Err(error) => join.refuse(error, env.answers),
+            Err(error) => join.reject(error, env.replies),
         }
-        self.give_back(env, &request.group_id);
-        self.settle(env, &request.group_id, env.now);
+        self.maybe_downgrade(env, &request.group_id);
+        self.reschedule(env, &request.group_id, env.now);
     }
 
-    /// Who comes without an id may found the group.
-    fn group_to_join(&mut self, request: &JoinGroupRequest) -> Result<&mut Group, ErrorCode> {
+    /// Returns the group to join. A request without a member ID creates the group if it does not exist.
+    fn find_or_create_group(&mut self, request: &JoinGroupRequest) -> Result<&mut Group, ErrorCode> {
         if request.member_id.is_empty() && !self.by_id.contains_key(&request.group_id) {
             let id = request.group_id.detached();
             self.by_id.insert(id.clone(), Group::new(id));
@@ -53,39 +53,43 @@ impl Groups {
         self.by_id.get_mut(&request.group_id).map(Box::as_mut).ok_or(ErrorCode::UnknownMemberId)
     }
 
-    /// A member asks for its assignment; the leader brings everybody's. Answered like `join`.
-    pub fn sync(&mut self, env: &mut Env<'_>, to: RequestId, request: &SyncGroupRequest) {
-        let result = match self.group_of_member(&request.group_id) {
-            Ok(Group { kind: Kind::Classic(group), .. }) => group.sync(env, to, request),
-            Ok(Group { kind: Kind::Consumer(group), .. }) => {
+    /// Handles SyncGroup, in which the group leader supplies all assignments. The response is added to `env.replies`.
+    pub fn sync(&mut self, env: &mut Env<'_>, request_id: RequestId, request: &SyncGroupRequest) {
+        let result = match self.find_group(&request.group_id) {
+            Ok(Group { kind: GroupKind::Classic(group), .. }) => group.sync(env, request_id, request),
+            Ok(Group { kind: GroupKind::Consumer(group), .. }) => {
                 group.sync(env, request).map_err(ErrorCode::from).map(|it| {
-                    env.answers.push(Answer { to, response: Response::SyncGroup(it.response), after: it.after });
+                    env.replies.push(DelayedReply {
+                        request_id,
+                        response: Response::SyncGroup(it.response),
+                        after: it.after,
+                    });
                 })
             }
             Err(error) => Err(error),
         };
         if let Err(error_code) = result {
             let response = SyncGroupResponse { error_code, ..Default::default() };
-            env.answers.push(Answer { to, response: Response::SyncGroup(response), after: None });
+            env.replies.push(DelayedReply { request_id, response: Response::SyncGroup(response), after: None });
         }
-        self.settle(env, &request.group_id, env.now);
+        self.reschedule(env, &request.group_id, env.now);
     }
 
-    fn group_of_member(&mut self, id: &Text) -> Result<&mut Group, ErrorCode> {
+    fn find_group(&mut self, id: &Text) -> Result<&mut Group, ErrorCode> {
         if id.is_empty() {
             return Err(ErrorCode::InvalidGroupId);
         }
         self.by_id.get_mut(id).map(Box::as_mut).ok_or(ErrorCode::UnknownMemberId)
     }
 
-    /// A member is alive. That it is not in the group may rest on a record that is not committed; everything else need
-    /// not wait, or a slow log would make members look dead.
+    /// Handles Heartbeat. Only an "unknown member" or "fenced" response waits for the log, because it may depend on an
+    /// uncommitted record. If all responses waited, a slow log would make live members appear dead.
     pub fn heartbeat(&mut self, env: &mut Env<'_>, request: &HeartbeatRequest) -> Reply<HeartbeatResponse> {
-        let result = match self.group_of_member(&request.group_id) {
-            Ok(Group { kind: Kind::Classic(group), .. }) => group.heartbeat(env.now, request),
-            Ok(Group { kind: Kind::Consumer(group), .. }) => {
+        let result = match self.find_group(&request.group_id) {
+            Ok(Group { kind: GroupKind::Classic(group), .. }) => group.heartbeat(env.now, request),
+            Ok(Group { kind: GroupKind::Consumer(group), .. }) => {
                 let result = group.classic_heartbeat(env, request);
-                self.settle(env, &request.group_id, env.now); // it may have to join by a certain time
+                self.reschedule(env, &request.group_id, env.now); // the heartbeat may have set a deadline for rejoining
                 result.map_err(ErrorCode::from)
             }
             Err(error) => Err(error),
@@ -96,46 +100,48 @@ impl Groups {
         Reply { response: HeartbeatResponse { error_code, ..Default::default() }, after }
     }
 
-    /// Members leave, or are taken out by an operator.
+    /// Handles LeaveGroup, sent by a member or by an admin client that removes members.
     pub fn leave(&mut self, env: &mut Env<'_>, version: i16, request: &LeaveGroupRequest) -> Reply<LeaveGroupResponse> {
-        let alone = [MemberIdentity { member_id: request.member_id.clone(), ..Default::default() }];
-        let who = if version < LEAVE_TOGETHER_FIRST { &alone } else { request.members.as_slice() };
-        let result = match self.group_of_member(&request.group_id) {
-            Ok(Group { kind: Kind::Classic(group), .. }) => group.leave(env, who).map_err(AppendError::code),
-            Ok(Group { kind: Kind::Consumer(group), .. }) => group.leave_group(env, who).map_err(ErrorCode::from),
+        let single = [MemberIdentity { member_id: request.member_id.clone(), ..Default::default() }];
+        let members = if version < MIN_BATCH_LEAVE_VERSION { &single } else { request.members.as_slice() };
+        let result = match self.find_group(&request.group_id) {
+            Ok(Group { kind: GroupKind::Classic(group), .. }) => group.leave(env, members).map_err(AppendError::code),
+            Ok(Group { kind: GroupKind::Consumer(group), .. }) => {
+                group.leave_group(env, members).map_err(ErrorCode::from)
+            }
             Err(ErrorCode::UnknownMemberId) => {
-                Ok(who.iter().map(|member| leave_result(member, Err(ErrorCode::UnknownMemberId))).collect())
+                Ok(members.iter().map(|member| leave_result(member, Err(ErrorCode::UnknownMemberId))).collect())
             }
             Err(error) => Err(error),
         };
-        self.give_back(env, &request.group_id);
-        self.settle(env, &request.group_id, env.now);
+        self.maybe_downgrade(env, &request.group_id);
+        self.reschedule(env, &request.group_id, env.now);
         let mut response = LeaveGroupResponse::default();
         match result {
-            Ok(alone) if version < LEAVE_TOGETHER_FIRST => {
-                response.error_code = alone.first().map_or(ErrorCode::None, |member| member.error_code);
+            Ok(results) if version < MIN_BATCH_LEAVE_VERSION => {
+                response.error_code = results.first().map_or(ErrorCode::None, |member| member.error_code);
             }
-            Ok(members) => response.members = members,
+            Ok(results) => response.members = results,
             Err(error) => response.error_code = error,
         }
         Reply { response, after: self.written_at(&request.group_id) }
     }
 
-    /// The last record that an answer about who is in a group may rest on.
+    /// Returns the log offset that must be committed before a response about the group's membership is sent.
     pub(super) fn written_at(&self, id: &Text) -> Option<Offset> {
         self.by_id.get(id).map_or(self.deleted_at, |group| group.written_at())
     }
 }
 
-/// Refuses what no group would take, and what would take too much memory or time.
-fn check_join(settings: &GroupSettings, request: &JoinGroupRequest) -> Result<(), ErrorCode> {
-    let sessions = settings.min_session_timeout_ms..=settings.max_session_timeout_ms;
+/// Rejects a JoinGroup request that is invalid for every group, or that would use too much memory or CPU time.
+fn validate_join(settings: &GroupSettings, request: &JoinGroupRequest) -> Result<(), ErrorCode> {
+    let allowed_timeouts = settings.min_session_timeout_ms..=settings.max_session_timeout_ms;
     let bytes: usize = request.protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum();
     if request.group_id.is_empty() {
         Err(ErrorCode::InvalidGroupId)
-    } else if !sessions.contains(&request.session_timeout_ms) {
+    } else if !allowed_timeouts.contains(&request.session_timeout_ms) {
         Err(ErrorCode::InvalidSessionTimeout)
-    } else if request.protocols.len() > GROUP_PROTOCOLS_MAX || bytes > GROUP_MEMBER_BYTES_MAX {
+    } else if request.protocols.len() > MAX_GROUP_PROTOCOLS || bytes > MAX_GROUP_MEMBER_BYTES {
         Err(ErrorCode::InvalidRequest)
     } else {
         Ok(())

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::base::limits::GROUP_MEMBER_SMALL_BYTES_MAX;
+use crate::base::limits::MAX_SMALL_MEMBER_BYTES;
 use crate::coordinator::AppendError;
 
 /// Estimated size of the structures of one member, without its strings and metadata.
@@ -63,7 +63,7 @@ impl MemberBudget {
     }
 
     fn admit_up_to(&self, small_limit: usize, growth: usize) -> Result<(), AppendError> {
-        let limit = if growth > GROUP_MEMBER_SMALL_BYTES_MAX { self.limit_bytes / 4 * 3 } else { small_limit };
+        let limit = if growth > MAX_SMALL_MEMBER_BYTES { self.limit_bytes / 4 * 3 } else { small_limit };
         if growth == 0 || self.used_bytes() + growth <= limit {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! The group coordinator's core: the groups of one partition of `__consumer_offsets`.
+//! The group coordinator's state machine, which manages the groups of one `__consumer_offsets` partition.
 
 mod assignor;
 mod classic;
@@ -16,8 +16,8 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-pub use env::{Answer, Client, ConsumerSettings, Env, GroupSettings, Migration, Response};
-pub use groups::Groups;
+pub use env::{ClientInfo, ConsumerSettings, DelayedReply, Env, GroupSettings, MigrationPolicy, Response};
+pub use groups::GroupCoordinatorShard;
 pub use memory::MemberBudget;
 
-pub use super::{RequestId, partition_of};
+pub use super::{RequestId, partition_for};

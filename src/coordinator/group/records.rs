@@ -1,7 +1,7 @@
-//! Records of `__consumer_offsets`: how the cores of groups write them.
+//! Encodes `__consumer_offsets` records and appends them to the coordinator log.
 
 use crate::base::ids::Offset;
-use crate::coordinator::log::log_records;
+use crate::coordinator::log::collect_batch;
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
 use crate::wire::{ErrorCode, Writer};
 
@@ -11,20 +11,20 @@ pub use crate::wire::internal_topics::consumer_offsets::group_metadata::{
 };
 pub use crate::wire::internal_topics::consumer_offsets::offset_commit::{OffsetCommitKey, OffsetCommitValue};
 
-/// After how long something is tried again that could not be written.
-pub const RETRY_MS: u64 = 1_000;
+/// The delay before a failed append is retried.
+pub const RETRY_BACKOFF_MS: u64 = 1_000;
 
-/// Appends all of these records or none of them, and says where the last one is.
+/// Appends the records atomically and returns the offset of the last one.
 pub fn append(log: &mut dyn CoordinatorLog, records: &[OffsetsRecord]) -> Result<Offset, AppendError> {
-    log.append(encoded(records)?)
+    log.append(encode_all(records)?)
 }
 
-pub fn encoded(records: &[OffsetsRecord]) -> Result<Vec<LogRecord>, AppendError> {
+pub fn encode_all(records: &[OffsetsRecord]) -> Result<Vec<LogRecord>, AppendError> {
     let mut writer = Writer::for_values(2 * records.len());
-    log_records(records.iter().map(|record| record.encode(&mut writer)))
+    collect_batch(records.iter().map(|record| record.encode(&mut writer)))
 }
 
-/// What a client is told when its offsets could not be written.
+/// Converts a failed append to the error code of an offset commit response.
 pub fn commit_error(error: AppendError) -> ErrorCode {
     match error {
         AppendError::TooLarge => ErrorCode::InvalidCommitOffsetSize,

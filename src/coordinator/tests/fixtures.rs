@@ -1,4 +1,4 @@
-//! What the tests of coordinators share: a log that can fail and be compacted, and runs by seed.
+//! Fixtures for coordinator tests: an in-memory log with fault injection and compaction, and a seeded test runner.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -9,28 +9,28 @@ use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
 use crate::record::TransactionMarker;
 
-/// A log that can be told to fail.
-pub struct Log {
-    pub records: Vec<Logged>,
-    pub fails: Option<AppendError>,
-    /// So many more appends succeed before it fails.
-    pub fails_after: usize,
-    /// How often something was to be appended.
+/// An in-memory coordinator log whose appends can be made to fail.
+pub struct TestLog {
+    pub records: Vec<LogEntry>,
+    pub error: Option<AppendError>,
+    /// The number of appends that still succeed before the injected error takes effect.
+    pub fail_after: usize,
+    /// The number of attempted appends, including failed ones.
     pub attempts: usize,
-    pub batch_bytes_max: usize,
+    pub max_batch_bytes: usize,
 }
 
-impl Default for Log {
-    /// A batch may hold what it may unless a topic says otherwise.
+impl Default for TestLog {
+    /// Creates an empty log with Kafka's default `max.message.bytes`.
     fn default() -> Self {
-        Self { records: Vec::new(), fails: None, fails_after: 0, attempts: 0, batch_bytes_max: 1_048_588 }
+        Self { records: Vec::new(), error: None, fail_after: 0, attempts: 0, max_batch_bytes: 1_048_588 }
     }
 }
 
-/// A record in its place. Compaction leaves gaps.
+/// A record with its log offset. Compaction leaves gaps between offsets.
 #[derive(Clone, Debug)]
-pub struct Logged {
-    pub at: Offset,
+pub struct LogEntry {
+    pub offset: Offset,
     pub origin: Origin,
     pub record: LogRecord,
 }
@@ -42,39 +42,39 @@ pub enum Origin {
     Marker(ProducerId, bool),
 }
 
-impl Log {
+impl TestLog {
     fn push(&mut self, origin: Origin, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
-        assert!(!records.is_empty(), "nothing was appended");
+        assert!(!records.is_empty(), "appended an empty batch");
         self.attempts += 1;
-        if let Some(error) = self.fails {
-            self.fails_after = self.fails_after.checked_sub(1).ok_or(error)?;
+        if let Some(error) = self.error {
+            self.fail_after = self.fail_after.checked_sub(1).ok_or(error)?;
         }
         let value_bytes = |record: &LogRecord| record.value.as_ref().map_or(0, Bytes::len);
         let bytes: usize = records.iter().map(|record| record.key.len() + value_bytes(record)).sum();
-        if bytes > self.batch_bytes_max {
+        if bytes > self.max_batch_bytes {
             return Err(AppendError::TooLarge);
         }
         for record in records {
-            self.records.push(Logged { at: self.end(), origin, record });
+            self.records.push(LogEntry { offset: self.end(), origin, record });
         }
         Ok(Offset(self.end().0 - 1))
     }
 
-    /// Where the next record will be.
+    /// Returns the offset of the next record.
     pub fn end(&self) -> Offset {
-        self.records.last().map_or(Offset(0), |last| last.at.plus(1))
+        self.records.last().map_or(Offset(0), |last| last.offset.plus(1))
     }
 }
 
-impl CoordinatorLog for Log {
+impl CoordinatorLog for TestLog {
     fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.push(Origin::Plain, records)
     }
 
     fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError> {
-        let limit = std::mem::replace(&mut self.batch_bytes_max, usize::MAX);
+        let limit = std::mem::replace(&mut self.max_batch_bytes, usize::MAX);
         let appended = self.append(vec![record]);
-        self.batch_bytes_max = limit;
+        self.max_batch_bytes = limit;
         appended
     }
 
@@ -93,31 +93,32 @@ impl CoordinatorLog for Log {
     }
 }
 
-/// What compaction leaves of a log: up to the first open transaction, of each key the last record that counts, without
-/// those that only delete. Markers stay.
-pub fn compacted(records: &[Logged]) -> Vec<Logged> {
-    let outcome = |it: &Logged| match it.origin {
+/// Simulates compaction up to the first open transaction. Keeps all markers and the latest committed record of each
+/// key, unless that record is a tombstone.
+pub fn compact(records: &[LogEntry]) -> Vec<LogEntry> {
+    let outcome = |entry: &LogEntry| match entry.origin {
         Origin::Plain | Origin::Marker(..) => Some(true),
-        Origin::Transaction(producer) => records.iter().filter(|later| later.at > it.at).find_map(|later| {
-            let Origin::Marker(of, is_commit) = later.origin else { return None };
-            (of == producer).then_some(is_commit)
+        Origin::Transaction(producer) => records.iter().filter(|later| later.offset > entry.offset).find_map(|later| {
+            let Origin::Marker(owner, is_commit) = later.origin else { return None };
+            (owner == producer).then_some(is_commit)
         }),
     };
     let outcomes: Vec<_> = records.iter().map(outcome).collect();
     let stable = outcomes.iter().position(Option::is_none).unwrap_or(records.len());
-    let counts = |place: usize| !matches!(records[place].origin, Origin::Marker(..)) && outcomes[place] == Some(true);
-    let last: BTreeMap<_, _> = (0..stable).filter(|at| counts(*at)).map(|at| (&records[at].record.key, at)).collect();
-    let stays = |(place, it): &(usize, &Logged)| {
+    let is_committed =
+        |index: usize| !matches!(records[index].origin, Origin::Marker(..)) && outcomes[index] == Some(true);
+    let last: BTreeMap<_, _> = (0..stable).filter(|i| is_committed(*i)).map(|i| (&records[i].record.key, i)).collect();
+    let is_kept = |(index, it): &(usize, &LogEntry)| {
         let is_marker = matches!(it.origin, Origin::Marker(..));
-        *place >= stable || is_marker || last.get(&it.record.key) == Some(place) && it.record.value.is_some()
+        *index >= stable || is_marker || last.get(&it.record.key) == Some(index) && it.record.value.is_some()
     };
-    records.iter().enumerate().filter(stays).map(|(_, it)| it.clone()).collect()
+    records.iter().enumerate().filter(is_kept).map(|(_, it)| it.clone()).collect()
 }
 
-/// Numbers that look random, the same for each seed.
-pub struct Dice(u64);
+/// A deterministic xorshift random number generator.
+pub struct Rng(u64);
 
-impl Dice {
+impl Rng {
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -130,18 +131,18 @@ impl Dice {
     }
 }
 
-/// Runs a test for many seeds, and says which one has failed. `{name}_SEED=17` replays one, `{name}_SEEDS=5000` runs
-/// more of them. The sum of what the runs give back tells whether they have got anywhere.
-pub fn for_seeds(name: &str, usual: u64, run: impl Fn(u64) -> u64) -> u64 {
+/// Runs a test for many seeds and prints the seed that fails. `{name}_SEED=17` replays one seed, and
+/// `{name}_SEEDS=5000` sets their number. Returns the sum of the results, so that callers can check for progress.
+pub fn for_seeds(name: &str, default_count: u64, run: impl Fn(u64) -> u64) -> u64 {
     let number = |key: String| std::env::var(key).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds = match number(format!("{name}_SEED")) {
         Some(seed) => seed..seed + 1,
-        None => 0..number(format!("{name}_SEEDS")).unwrap_or(usual),
+        None => 0..number(format!("{name}_SEEDS")).unwrap_or(default_count),
     };
     let run = |seed| match catch_unwind(AssertUnwindSafe(|| run(seed))) {
         Ok(count) => count,
         Err(panic) => {
-            eprintln!("{name}_SEED={seed} replays it");
+            eprintln!("rerun with {name}_SEED={seed} to reproduce this failure");
             resume_unwind(panic);
         }
     };

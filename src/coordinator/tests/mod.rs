@@ -1,3 +1,3 @@
-//! What the tests of the cores share.
+//! Code shared by the tests of both coordinators.
 
 pub mod fixtures;

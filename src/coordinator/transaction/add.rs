@@ -1,16 +1,16 @@
-//! AddPartitionsToTxn and AddOffsetsToTxn: partitions join a transaction before its first record in them, or are looked
-//! up in it.
+//! Handles AddPartitionsToTxn and AddOffsetsToTxn, which add a partition to a transaction before the producer first
+//! writes to it, or verify that it has been added.
 
 use std::collections::BTreeSet;
 
 use super::env::Env;
-use super::lifecycle::EPOCH_PER_TRANSACTION;
-use super::producer::Producer;
-use super::request::results;
-use super::state::State;
-use super::transactions::Transactions;
+use super::lifecycle::TXN_VERSION_2;
+use super::producer::ProducerIdAndEpoch;
+use super::request::build_result;
+use super::state::TxnState;
+use super::transactions::TxnCoordinatorShard;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId};
-use crate::coordinator::{AppendError, partition_of};
+use crate::coordinator::{AppendError, partition_for};
 use crate::metadata::Image;
 use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use crate::wire::messages::add_partitions_to_txn::{AddPartitionsToTxnResult, AddPartitionsToTxnTransaction};
@@ -18,86 +18,96 @@ use crate::wire::{ErrorCode, Text};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// From here on it is a broker that asks, for a client that knows transaction version 2 if partitions are to be added.
-const FROM_BROKERS_FIRST: i16 = 4;
+/// The first version sent by brokers. A broker adds partitions only for clients that use transaction version 2.
+const MIN_BROKER_REQUEST_VERSION: i16 = 4;
 
-impl Transactions {
-    /// All of the partitions join, or none of them.
-    pub(super) fn judge_partitions(
+impl TxnCoordinatorShard {
+    /// Handles AddPartitionsToTxn. Either all partitions are added, or none.
+    pub(super) fn handle_add_partitions(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
         version: i16,
-        asked: &AddPartitionsToTxnTransaction,
+        request: &AddPartitionsToTxnTransaction,
     ) -> Result<AddPartitionsToTxnResult, ErrorCode> {
-        let topics = asked.topics.iter();
+        let topics = request.topics.iter();
         let partitions = topics.flat_map(|topic| {
             let name = topic.name.detached();
             topic.partitions.iter().map(move |index| (name.clone(), *index))
         });
         let partitions: BTreeSet<_> = partitions.collect();
-        if !partitions.iter().all(|(topic, partition)| exists(env.image, topic, *partition)) {
-            let known = ErrorCode::OperationNotAttempted;
-            let judge = |it: bool| if it { known } else { ErrorCode::UnknownTopicOrPartition };
-            return Ok(results(asked, |topic, partition| judge(exists(env.image, topic, partition))));
+        if !partitions.iter().all(|(topic, partition)| partition_exists(env.image, topic, *partition)) {
+            let skipped = ErrorCode::OperationNotAttempted;
+            let code_for = |found: bool| if found { skipped } else { ErrorCode::UnknownTopicOrPartition };
+            return Ok(build_result(request, |topic, partition| {
+                code_for(partition_exists(env.image, topic, partition))
+            }));
         }
-        let producer = Producer { id: ProducerId(asked.producer_id), epoch: ProducerEpoch(asked.producer_epoch) };
-        if asked.verify_only {
-            return self.look_up(id, producer, asked);
+        let producer =
+            ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
+        if request.verify_only {
+            return self.verify_partitions(id, producer, request);
         }
-        let client_version = if version >= FROM_BROKERS_FIRST { EPOCH_PER_TRANSACTION } else { 0 };
-        self.join(env, id, producer, partitions, client_version)?;
-        Ok(results(asked, |_, _| ErrorCode::None))
+        let client_version = if version >= MIN_BROKER_REQUEST_VERSION { TXN_VERSION_2 } else { 0 };
+        self.add_to_transaction(env, id, producer, partitions, client_version)?;
+        Ok(build_result(request, |_, _| ErrorCode::None))
     }
 
-    /// Says for each partition whether the transaction has it.
-    fn look_up(
+    /// Reports for each partition whether it is part of the transaction.
+    fn verify_partitions(
         &self,
         id: &Text,
-        producer: Producer,
-        asked: &AddPartitionsToTxnTransaction,
+        producer: ProducerIdAndEpoch,
+        request: &AddPartitionsToTxnTransaction,
     ) -> Result<AddPartitionsToTxnResult, ErrorCode> {
-        let known = self.known(id)?;
-        known.check_decided()?;
-        known.check(producer)?;
-        let has = |topic: &Text, partition| known.partitions.contains(&(topic.clone(), partition));
-        let judge = |it: bool| if it { ErrorCode::None } else { ErrorCode::TransactionAbortable };
-        Ok(results(asked, |topic, partition| judge(has(topic, partition))))
+        let txn = self.get(id)?;
+        txn.check_not_ending()?;
+        txn.check_producer(producer)?;
+        let contains = |topic: &Text, partition| txn.partitions.contains(&(topic.clone(), partition));
+        let code_for = |found: bool| if found { ErrorCode::None } else { ErrorCode::TransactionAbortable };
+        Ok(build_result(request, |topic, partition| code_for(contains(topic, partition))))
     }
 
-    /// The partition with the offsets of a group joins.
-    pub(super) fn judge_offsets(
+    /// Handles AddOffsetsToTxn by adding the group's `__consumer_offsets` partition to the transaction.
+    pub(super) fn handle_add_offsets(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
-        asked: &AddOffsetsToTxnRequest,
+        request: &AddOffsetsToTxnRequest,
     ) -> Result<AddOffsetsToTxnResponse, ErrorCode> {
         let topic = env.image.topics().named(OFFSETS_TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-        let partition = partition_of(&asked.group_id, topic.partition_count());
-        let producer = Producer { id: ProducerId(asked.producer_id), epoch: ProducerEpoch(asked.producer_epoch) };
-        self.join(env, id, producer, BTreeSet::from([(Text::from_static(OFFSETS_TOPIC), partition.0)]), 0)?;
+        let partition = partition_for(&request.group_id, topic.partition_count());
+        let producer =
+            ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
+        self.add_to_transaction(
+            env,
+            id,
+            producer,
+            BTreeSet::from([(Text::from_static(OFFSETS_TOPIC), partition.0)]),
+            0,
+        )?;
         Ok(AddOffsetsToTxnResponse::default())
     }
 
-    fn join(
+    fn add_to_transaction(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
-        producer: Producer,
+        producer: ProducerIdAndEpoch,
         partitions: BTreeSet<(Text, i32)>,
         client_version: i16,
     ) -> Result<(), ErrorCode> {
-        let known = self.known(id)?;
-        known.check_decided()?;
-        known.check(producer)?;
-        if known.state == State::Ongoing && partitions.is_subset(&known.partitions) {
+        let txn = self.get(id)?;
+        txn.check_not_ending()?;
+        txn.check_producer(producer)?;
+        if txn.state == TxnState::Ongoing && partitions.is_subset(&txn.partitions) {
             return Ok(());
         }
-        let joined = known.joined_by(partitions, client_version, env.wall);
-        self.write(env, id, joined).map_err(AppendError::code)
+        let updated = txn.add_partitions(partitions, client_version, env.wall);
+        self.write(env, id, updated).map_err(AppendError::code)
     }
 }
 
-fn exists(image: &Image, topic: &Text, partition: i32) -> bool {
+fn partition_exists(image: &Image, topic: &Text, partition: i32) -> bool {
     image.topics().named(topic).and_then(|topic| topic.partition(PartitionIndex(partition))).is_some()
 }

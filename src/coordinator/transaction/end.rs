@@ -1,70 +1,68 @@
-//! EndTxn, and what the coordinator ends by itself: the outcome of a transaction is written down.
+//! Records the outcome of a transaction, on EndTxn or when the coordinator aborts the transaction.
 
 use super::env::Env;
-use super::init::new_id;
-use super::lifecycle::{End, Transaction};
-use super::producer::Producer;
-use super::transactions::Transactions;
+use super::init::allocate_id;
+use super::lifecycle::{EndAttempt, TxnMetadata};
+use super::producer::ProducerIdAndEpoch;
+use super::transactions::TxnCoordinatorShard;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
 use crate::record::TxnOutcome;
 use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use crate::wire::{ErrorCode, Text};
 
-/// From here on a client knows that the end of a transaction raises its epoch.
-const NEXT_EPOCH_FIRST: i16 = 5;
+/// The first EndTxn version whose clients expect an epoch bump at the end of each transaction.
+const MIN_EPOCH_BUMP_VERSION: i16 = 5;
 
-impl Transactions {
-    /// The client hears who it is in its next transaction as soon as the outcome is decided, before the markers are
-    /// written. It hears the same if it asks again.
-    pub(super) fn judge_end(
+impl TxnCoordinatorShard {
+    /// Handles EndTxn. The response carries the producer ID and epoch for the next transaction, and does not wait for
+    /// the markers to be written. A retry gets the same response.
+    pub(super) fn handle_end_txn(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
         version: i16,
-        asked: &EndTxnRequest,
+        request: &EndTxnRequest,
     ) -> Result<EndTxnResponse, ErrorCode> {
-        let producer = Producer { id: ProducerId(asked.producer_id), epoch: ProducerEpoch(asked.producer_epoch) };
-        let outcome = if asked.committed { TxnOutcome::Commit } else { TxnOutcome::Abort };
-        let (known, has_next_epoch) = (self.known(id)?, version >= NEXT_EPOCH_FIRST);
-        let end = if has_next_epoch {
-            known.judge_end(producer, outcome)?
-        } else {
-            known.judge_end_in_epoch(producer, outcome)?
-        };
-        match end {
-            End::Repeated => {}
-            End::First if has_next_epoch => self.end_transaction(env, id, outcome)?,
-            End::First => {
-                let ended = known.ended_in_epoch(outcome, env.wall);
-                self.write_end(env, id, &ended, outcome)?;
+        let producer =
+            ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
+        let outcome = if request.committed { TxnOutcome::Commit } else { TxnOutcome::Abort };
+        let (txn, bumps_epoch) = (self.get(id)?, version >= MIN_EPOCH_BUMP_VERSION);
+        let attempt =
+            if bumps_epoch { txn.validate_end(producer, outcome)? } else { txn.validate_end_v1(producer, outcome)? };
+        match attempt {
+            EndAttempt::Retry => {}
+            EndAttempt::First if bumps_epoch => self.end_with_epoch_bump(env, id, outcome)?,
+            EndAttempt::First => {
+                let prepared = txn.prepare_end_v1(outcome, env.wall);
+                self.write_end(env, id, &prepared, outcome)?;
             }
         }
-        let Producer { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } =
-            self.known(id)?.successor();
+        let ProducerIdAndEpoch { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } =
+            self.get(id)?.successor();
         Ok(EndTxnResponse { producer_id, producer_epoch, ..Default::default() })
     }
 
-    /// Aborts a transaction that its producer has not ended: in an epoch of its own, so that the producer is fenced.
+    /// Aborts a transaction on the coordinator's initiative, and bumps the epoch to fence its producer.
     pub(super) fn abort(&mut self, env: &mut Env<'_>, id: &Text) -> Result<(), ErrorCode> {
-        self.end_transaction(env, id, TxnOutcome::Abort)
+        self.end_with_epoch_bump(env, id, TxnOutcome::Abort)
     }
 
-    fn end_transaction(&mut self, env: &mut Env<'_>, id: &Text, outcome: TxnOutcome) -> Result<(), ErrorCode> {
-        let next_id = if self.known(id)?.producer.is_exhausted() { Some(new_id(env)?) } else { None };
-        let ended = self.known(id)?.ended(outcome, next_id, env.wall);
-        self.write_end(env, id, &ended, outcome)
+    fn end_with_epoch_bump(&mut self, env: &mut Env<'_>, id: &Text, outcome: TxnOutcome) -> Result<(), ErrorCode> {
+        let next_id = if self.get(id)?.producer.is_exhausted() { Some(allocate_id(env)?) } else { None };
+        let prepared = self.get(id)?.prepare_end(outcome, next_id, env.wall);
+        self.write_end(env, id, &prepared, outcome)
     }
 
-    /// One that has written nothing is complete at once.
+    /// Writes the Prepare record, or the Complete record directly if the transaction has no partitions.
     fn write_end(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
-        ended: &Transaction,
+        prepared: &TxnMetadata,
         outcome: TxnOutcome,
     ) -> Result<(), ErrorCode> {
-        let next = if ended.partitions.is_empty() { ended.completed(outcome, env.wall) } else { ended.clone() };
+        let next = if prepared.partitions.is_empty() { prepared.complete(outcome, env.wall) } else { prepared.clone() };
         self.write(env, id, next).map_err(AppendError::code)
     }
 }

@@ -1,4 +1,4 @@
-//! What the transactions of a partition are given for one step, and what they give back.
+//! The inputs, outputs and settings of the transaction coordinator's state machine.
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
@@ -12,48 +12,49 @@ use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnResult;
 use crate::wire::messages::end_txn::EndTxnResponse;
 use crate::wire::messages::init_producer_id::InitProducerIdResponse;
 
-/// The outside, for the time of one step.
+/// The inputs and outputs of one step of the transaction coordinator.
 pub struct Env<'a> {
-    /// For deadlines.
+    /// The monotonic time, used for deadlines.
     pub now: Millis,
-    /// For timestamps that are written down.
+    /// The wall-clock time, used for timestamps in log records.
     pub wall: WallMillis,
     pub image: &'a Image,
     pub settings: &'a TransactionSettings,
     pub log: &'a mut dyn CoordinatorLog,
-    /// The leader epoch of the coordinator's partition, which markers carry.
+    /// The leader epoch of the coordinator's partition, which is included in transaction markers.
     pub coordinator_epoch: i32,
-    /// Gives out a producer id that nobody has had, if the broker has one at hand.
+    /// The allocator of unused producer IDs. It returns `None` if the broker currently has none left.
     pub new_producer_id: &'a mut dyn FnMut() -> Option<ProducerId>,
-    /// Answers to this step's request or to earlier ones.
-    pub answers: &'a mut Vec<Answer>,
-    /// What is to be written into the partitions of transactions that end.
-    pub markers: &'a mut Vec<MarkersToWrite>,
+    /// The responses that this step produces, including those to earlier requests.
+    pub replies: &'a mut Vec<DelayedReply>,
+    /// The markers that the caller must write to the partitions of ending transactions.
+    pub markers: &'a mut Vec<MarkerRequest>,
 }
 
-/// The answer to a request.
-pub type Answer = coordinator::Answer<Response>;
+/// A possibly delayed response from the transaction coordinator.
+pub type DelayedReply = coordinator::DelayedReply<Response>;
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
     InitProducerId(InitProducerIdResponse),
-    /// The result of one transaction: whoever passes the requests on puts it in the form of their version.
+    /// The result for one transaction. The caller converts it to the format of the request's version.
     AddPartitions(AddPartitionsToTxnResult),
     AddOffsets(AddOffsetsToTxnResponse),
     EndTxn(EndTxnResponse),
 }
 
-/// A marker, and where it belongs. It is tried until each partition has it or is no more, as long as this node leads.
+/// A transaction marker and its target partitions. While this broker is the coordinator, the caller retries until each
+/// partition has the marker or has been deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MarkersToWrite {
+pub struct MarkerRequest {
     pub transactional_id: Text,
     pub marker: TransactionMarker,
     pub partitions: Vec<(Text, i32)>,
-    /// It may be written once the coordinator's log is committed up to here.
+    /// The coordinator log offset that must be committed before the marker is written.
     pub after: Option<Offset>,
 }
 
-/// The broker's settings that concern transactions; Kafka's keys say what they mean.
+/// The transaction coordinator's settings, each of which corresponds to a Kafka configuration key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransactionSettings {
     /// `transaction.max.timeout.ms`

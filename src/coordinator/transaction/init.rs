@@ -1,85 +1,85 @@
-//! InitProducerId: a producer gets its id and epoch, and fences whoever had the transactional id before.
+//! Handles InitProducerId, which assigns a producer ID and epoch and fences the transactional ID's previous producer.
 
 use super::env::Env;
-use super::lifecycle::Transaction;
-use super::producer::Producer;
-use super::state::State;
-use super::transactions::Transactions;
+use super::lifecycle::TxnMetadata;
+use super::producer::ProducerIdAndEpoch;
+use super::state::TxnState;
+use super::transactions::TxnCoordinatorShard;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::wire::{ErrorCode, Text};
 
-impl Transactions {
-    /// A transaction that is still open is aborted first, in an epoch that nobody is told. So whoever has begun it can
-    /// neither go on with it nor take the next one for its own.
-    pub(super) fn judge_init(
+impl TxnCoordinatorShard {
+    /// Handles InitProducerId. An ongoing transaction is first aborted in an epoch that is given to no producer, so the
+    /// old producer can neither continue that transaction nor mistake the next one for its own.
+    pub(super) fn handle_init_producer_id(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
-        asked: &InitProducerIdRequest,
+        request: &InitProducerIdRequest,
     ) -> Result<InitProducerIdResponse, ErrorCode> {
-        let continued = continued(asked)?;
-        if !(1..=env.settings.max_timeout_ms).contains(&asked.transaction_timeout_ms) {
+        let expected = expected_producer(request)?;
+        if !(1..=env.settings.max_timeout_ms).contains(&request.transaction_timeout_ms) {
             return Err(ErrorCode::InvalidTransactionTimeout);
         }
-        if let Ok(known) = self.known(id) {
-            known.check_decided()?;
-            continued.map_or(Ok(()), |producer| may_continue(known, producer))?;
-            if known.state == State::Ongoing {
+        if let Ok(txn) = self.get(id) {
+            txn.check_not_ending()?;
+            expected.map_or(Ok(()), |producer| check_epoch_bump(txn, producer))?;
+            if txn.state == TxnState::Ongoing {
                 self.abort(env, id)?;
             }
         }
-        let next = match self.known(id) {
-            Ok(known) => {
-                known.check_decided()?;
-                next(env, known, continued, asked.transaction_timeout_ms)?
+        let next = match self.get(id) {
+            Ok(txn) => {
+                txn.check_not_ending()?;
+                next_metadata(env, txn, expected, request.transaction_timeout_ms)?
             }
-            Err(_) => Transaction::new(new_id(env)?, asked.transaction_timeout_ms, env.wall),
+            Err(_) => TxnMetadata::new(allocate_id(env)?, request.transaction_timeout_ms, env.wall),
         };
-        let Producer { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } = next.producer;
+        let ProducerIdAndEpoch { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } = next.producer;
         self.write(env, id, next).map_err(AppendError::code)?;
         Ok(InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() })
     }
 }
 
-/// The producer that wants its next epoch after an error (KIP-360); nothing if it is a new one.
-fn continued(asked: &InitProducerIdRequest) -> Result<Option<Producer>, ErrorCode> {
-    match (asked.producer_id, asked.producer_epoch) {
+/// Returns the ID and epoch of a producer that requests an epoch bump after an error (KIP-360), or `None` if it is new.
+fn expected_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerIdAndEpoch>, ErrorCode> {
+    match (request.producer_id, request.producer_epoch) {
         (-1, -1) => Ok(None),
         (-1, _) | (_, -1) => Err(ErrorCode::InvalidRequest),
-        (id, epoch) => Ok(Some(Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) })),
+        (id, epoch) => Ok(Some(ProducerIdAndEpoch { id: ProducerId(id), epoch: ProducerEpoch(epoch) })),
     }
 }
 
-/// Only the present producer may go on. It may come again with the epoch before, if it was not told the present one;
-/// but an open transaction shows that it was, and then that is an old request on its way.
-fn may_continue(known: &Transaction, producer: Producer) -> Result<(), ErrorCode> {
-    let is_repeated = known.state != State::Ongoing && has_continued(known, producer);
-    if producer == known.producer || is_repeated { Ok(()) } else { Err(ErrorCode::ProducerFenced) }
+/// Checks that the request comes from the current producer. The previous epoch is accepted too, in case the response
+/// was lost. An ongoing transaction proves that it was not lost, so such a request is stale.
+fn check_epoch_bump(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
+    let is_retry = txn.state != TxnState::Ongoing && is_already_bumped(txn, producer);
+    if producer == txn.producer || is_retry { Ok(()) } else { Err(ErrorCode::ProducerFenced) }
 }
 
-/// Whether the present epoch is what this producer has asked for already.
-fn has_continued(known: &Transaction, producer: Producer) -> bool {
-    known.last_epoch == Some(producer.epoch) && known.follows(producer)
+/// Returns whether the current epoch resulted from an earlier request by this same producer.
+fn is_already_bumped(txn: &TxnMetadata, producer: ProducerIdAndEpoch) -> bool {
+    txn.last_epoch == Some(producer.epoch) && txn.follows(producer)
 }
 
-fn next(
+fn next_metadata(
     env: &mut Env<'_>,
-    known: &Transaction,
-    continued: Option<Producer>,
+    txn: &TxnMetadata,
+    expected: Option<ProducerIdAndEpoch>,
     timeout_ms: i32,
-) -> Result<Transaction, ErrorCode> {
-    let last_epoch = continued.map(|_| known.producer.epoch);
-    let (producer, last_epoch) = match continued {
-        Some(producer) if has_continued(known, producer) => (known.producer, known.last_epoch),
-        _ if known.producer.is_exhausted() => (Producer::first(new_id(env)?), last_epoch),
-        _ => (known.producer.next(), last_epoch),
+) -> Result<TxnMetadata, ErrorCode> {
+    let last_epoch = expected.map(|_| txn.producer.epoch);
+    let (producer, last_epoch) = match expected {
+        Some(producer) if is_already_bumped(txn, producer) => (txn.producer, txn.last_epoch),
+        _ if txn.producer.is_exhausted() => (ProducerIdAndEpoch::first(allocate_id(env)?), last_epoch),
+        _ => (txn.producer.bump(), last_epoch),
     };
-    Ok(known.renewed(producer, last_epoch, timeout_ms, env.wall))
+    Ok(txn.reinitialize(producer, last_epoch, timeout_ms, env.wall))
 }
 
-/// Without one at hand, the client comes again while the broker gets more of them.
-pub fn new_id(env: &mut Env<'_>) -> Result<ProducerId, ErrorCode> {
+/// Allocates a producer ID. If none is available, returns a retriable error while the broker fetches more.
+pub fn allocate_id(env: &mut Env<'_>) -> Result<ProducerId, ErrorCode> {
     (env.new_producer_id)().ok_or(ErrorCode::CoordinatorLoadInProgress)
 }

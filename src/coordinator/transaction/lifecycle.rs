@@ -1,59 +1,59 @@
-//! [`Transaction`]: what the log says of a transactional id, and how it changes.
+//! Defines [`TxnMetadata`], the persistent state of a transactional ID, and its state transitions.
 
 use std::collections::BTreeSet;
 
-use super::producer::{LAST_EPOCH, Producer};
-use super::state::State;
+use super::producer::{MAX_EPOCH, ProducerIdAndEpoch};
+use super::state::TxnState;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::record::TxnOutcome;
 use crate::wire::{ErrorCode, Text};
 
-/// From this transaction version on, each end of a transaction raises the epoch (KIP-890).
-pub const EPOCH_PER_TRANSACTION: i16 = 2;
+/// The first transaction version that bumps the producer epoch at the end of every transaction (KIP-890).
+pub const TXN_VERSION_2: i16 = 2;
 
-/// A transaction that never times out: its producer ends it (KIP-939).
+/// The timeout value of a transaction that never times out and must be ended by its producer (KIP-939).
 const NO_TIMEOUT: i32 = i32::MAX;
 
-/// What the log says of a transactional id: its producer, and its transaction, the present one or the last.
+/// The persistent state of a transactional ID: its producer and its current or most recent transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Transaction {
-    pub producer: Producer,
-    /// The producer id before the last change. Another one than now only right after the last epoch of an id.
+pub struct TxnMetadata {
+    pub producer: ProducerIdAndEpoch,
+    /// The producer ID before the last transition. It differs from the current ID only right after epoch exhaustion.
     pub previous_id: ProducerId,
-    /// The producer id that follows when the transaction has ended, for want of epochs.
+    /// The producer ID to switch to when the transaction completes, if the current ID's epochs are exhausted.
     pub next_id: Option<ProducerId>,
-    /// The epoch that the producer had before, if it was the same one that asked for the next.
+    /// The previous epoch, if the same producer requested the bump. Used to recognize retries.
     pub last_epoch: Option<ProducerEpoch>,
     pub timeout_ms: i32,
-    pub state: State,
-    /// Where the transaction has written, or is about to. Nothing before it begins and when it is complete.
+    pub state: TxnState,
+    /// The partitions added to the transaction. Empty before the transaction begins and after it completes.
     pub partitions: BTreeSet<(Text, i32)>,
     pub started: Option<WallMillis>,
     pub updated: WallMillis,
-    /// The transaction version of the last change.
+    /// The transaction version (KIP-890) used for the last transition.
     pub version: i16,
 }
 
-/// What a request to end a transaction does.
+/// The classification of a valid EndTxn request as a first attempt or a retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum EndAttempt {
     First,
-    /// The answer to the first was lost, or is on its way.
-    Repeated,
+    /// A retry, sent because the response to the first attempt was lost or delayed.
+    Retry,
 }
 
-impl Transaction {
-    /// An id that is used for the first time.
+impl TxnMetadata {
+    /// Creates the state of a new transactional ID.
     pub fn new(id: ProducerId, timeout_ms: i32, now: WallMillis) -> Self {
         Self {
-            producer: Producer::first(id),
+            producer: ProducerIdAndEpoch::first(id),
             previous_id: id,
             next_id: None,
             last_epoch: None,
             timeout_ms,
-            state: State::Empty,
+            state: TxnState::Empty,
             partitions: BTreeSet::new(),
             started: None,
             updated: now,
@@ -61,91 +61,91 @@ impl Transaction {
         }
     }
 
-    /// When it has to have ended, unless its producer may keep it open.
+    /// Returns the timeout in milliseconds, or `None` if no transaction is ongoing or it never times out.
     pub fn timeout(&self) -> Option<u64> {
-        let is_limited = self.state == State::Ongoing && self.timeout_ms != NO_TIMEOUT;
-        let is_limited = is_limited && !Mutant::TransactionTimeoutIgnored.lives();
-        is_limited.then(|| self.timeout_ms.max(0).unsigned_abs().into())
+        let can_expire = self.state == TxnState::Ongoing && self.timeout_ms != NO_TIMEOUT;
+        let can_expire = can_expire && !Mutant::TransactionTimeoutIgnored.is_enabled();
+        can_expire.then(|| self.timeout_ms.max(0).unsigned_abs().into())
     }
 
-    /// Who the producer is once the transaction has ended.
-    pub fn successor(&self) -> Producer {
-        self.next_id.map_or(self.producer, Producer::first)
+    /// Returns the producer ID and epoch that apply after the transaction completes.
+    pub fn successor(&self) -> ProducerIdAndEpoch {
+        self.next_id.map_or(self.producer, ProducerIdAndEpoch::first)
     }
 
-    /// While the end of a transaction is written, nobody can say what is allowed: even the producer's id may change.
-    pub fn check_decided(&self) -> Result<(), ErrorCode> {
-        let is_ending = matches!(self.state, State::Prepare(_));
+    /// Fails with CONCURRENT_TRANSACTIONS in a Prepare state, because even the producer ID may still change.
+    pub fn check_not_ending(&self) -> Result<(), ErrorCode> {
+        let is_ending = matches!(self.state, TxnState::Prepare(_));
         if is_ending { Err(ErrorCode::ConcurrentTransactions) } else { Ok(()) }
     }
 
-    /// Whether this is the present producer.
-    pub fn check(&self, asked: Producer) -> Result<(), ErrorCode> {
-        if asked.id != self.producer.id {
+    /// Checks that `client` matches the current producer ID and epoch.
+    pub fn check_producer(&self, client: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
+        if client.id != self.producer.id {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
-        let is_present = asked.epoch == self.producer.epoch || Mutant::ReplacedProducerGoesOn.lives();
-        if is_present { Ok(()) } else { Err(ErrorCode::ProducerFenced) }
+        let is_current = client.epoch == self.producer.epoch || Mutant::ReplacedProducerGoesOn.is_enabled();
+        if is_current { Ok(()) } else { Err(ErrorCode::ProducerFenced) }
     }
 
-    /// Whether the present producer is the next one after `asked`, who need not know that yet.
-    pub fn follows(&self, asked: Producer) -> bool {
-        let now = self.producer;
-        let has_next_epoch = now.id == asked.id && now.epoch.0.checked_sub(1) == Some(asked.epoch.0);
-        let has_new_id = now == Producer::first(now.id) && asked.epoch == LAST_EPOCH;
-        has_next_epoch || has_new_id && now.id != asked.id && self.previous_id == asked.id
+    /// Returns whether the current producer ID and epoch are exactly one bump after `client`.
+    pub fn follows(&self, client: ProducerIdAndEpoch) -> bool {
+        let current = self.producer;
+        let has_next_epoch = current.id == client.id && current.epoch.0.checked_sub(1) == Some(client.epoch.0);
+        let has_new_id = current == ProducerIdAndEpoch::first(current.id) && client.epoch == MAX_EPOCH;
+        has_next_epoch || has_new_id && current.id != client.id && self.previous_id == client.id
     }
 
-    /// Whether the last end of a transaction has made the present producer of `asked`. Where it has kept the epoch, who
-    /// comes with the one before was replaced.
-    fn has_ended_for(&self, asked: Producer) -> bool {
-        self.version >= EPOCH_PER_TRANSACTION && self.follows(asked)
+    /// Returns whether ending the last transaction bumped `client` to the current epoch. If that transaction ended
+    /// without a bump, a request with the previous epoch comes from a fenced producer.
+    fn was_bumped_from(&self, client: ProducerIdAndEpoch) -> bool {
+        self.version >= TXN_VERSION_2 && self.follows(client)
     }
 
-    /// Judges who wants to end a transaction, and knows that this raises the epoch:
+    /// Validates an EndTxn request from a client that expects an epoch bump (transaction version 2):
     ///
-    /// | | abort | abort again | commit | commit again |
+    /// | | abort | abort retry | commit | commit retry |
     /// |---|---|---|---|---|
-    /// | Ongoing | yes | PRODUCER_FENCED | yes | PRODUCER_FENCED |
-    /// | Empty | yes | PRODUCER_FENCED | INVALID_TXN_STATE | PRODUCER_FENCED |
-    /// | Complete, aborted | yes | done already | INVALID_TXN_STATE | INVALID_TXN_STATE |
-    /// | Complete, committed | yes | INVALID_TXN_STATE | INVALID_TXN_STATE | done already |
+    /// | Ongoing | allowed | PRODUCER_FENCED | allowed | PRODUCER_FENCED |
+    /// | Empty | allowed | PRODUCER_FENCED | INVALID_TXN_STATE | PRODUCER_FENCED |
+    /// | CompleteAbort | allowed | already done | INVALID_TXN_STATE | INVALID_TXN_STATE |
+    /// | CompleteCommit | allowed | INVALID_TXN_STATE | INVALID_TXN_STATE | already done |
     ///
-    /// «Again» is who still has the epoch before. Aborting nothing is allowed, for a client may not know whether any of
-    /// its writes has begun a transaction.
-    pub fn judge_end(&self, asked: Producer, outcome: TxnOutcome) -> Result<End, ErrorCode> {
+    /// A retry is a request with the previous epoch. An abort is allowed without an ongoing transaction, because a
+    /// client may not know whether any of its writes started one.
+    pub fn validate_end(&self, client: ProducerIdAndEpoch, outcome: TxnOutcome) -> Result<EndAttempt, ErrorCode> {
         match self.state {
-            State::Prepare(decided) if self.has_ended_for(asked) && decided == outcome => Ok(End::Repeated),
-            State::Prepare(_) => Err(ErrorCode::ConcurrentTransactions),
-            State::Complete(decided) if self.has_ended_for(asked) => {
+            TxnState::Prepare(decided) if self.was_bumped_from(client) && decided == outcome => Ok(EndAttempt::Retry),
+            TxnState::Prepare(_) => Err(ErrorCode::ConcurrentTransactions),
+            TxnState::Complete(decided) if self.was_bumped_from(client) => {
                 if decided == outcome {
-                    Ok(End::Repeated)
+                    Ok(EndAttempt::Retry)
                 } else {
                     Err(ErrorCode::InvalidTxnState)
                 }
             }
             state => {
-                self.check(asked)?;
-                let may_end = state == State::Ongoing || outcome == TxnOutcome::Abort;
-                if may_end { Ok(End::First) } else { Err(ErrorCode::InvalidTxnState) }
+                self.check_producer(client)?;
+                let may_end = state == TxnState::Ongoing || outcome == TxnOutcome::Abort;
+                if may_end { Ok(EndAttempt::First) } else { Err(ErrorCode::InvalidTxnState) }
             }
         }
     }
 
-    /// Judges who wants to end a transaction, and keeps its epoch: what has ended can only have ended like this.
-    pub fn judge_end_in_epoch(&self, asked: Producer, outcome: TxnOutcome) -> Result<End, ErrorCode> {
-        self.check(asked)?;
+    /// Validates an EndTxn request that keeps the epoch. A retry must have the outcome that was already decided.
+    pub fn validate_end_v1(&self, client: ProducerIdAndEpoch, outcome: TxnOutcome) -> Result<EndAttempt, ErrorCode> {
+        self.check_producer(client)?;
         match self.state {
-            State::Ongoing => Ok(End::First),
-            State::Prepare(decided) | State::Complete(decided) if decided == outcome => Ok(End::Repeated),
+            TxnState::Ongoing => Ok(EndAttempt::First),
+            TxnState::Prepare(decided) | TxnState::Complete(decided) if decided == outcome => Ok(EndAttempt::Retry),
             _ => Err(ErrorCode::InvalidTxnState),
         }
     }
 
-    /// After InitProducerId: another producer, or the same one that begins anew.
-    pub fn renewed(
+    /// Returns the state after InitProducerId from a new or reinitialized producer.
+    pub fn reinitialize(
         &self,
-        producer: Producer,
+        producer: ProducerIdAndEpoch,
         last_epoch: Option<ProducerEpoch>,
         timeout_ms: i32,
         now: WallMillis,
@@ -155,7 +155,7 @@ impl Transaction {
             previous_id: self.producer.id,
             last_epoch,
             timeout_ms,
-            state: State::Empty,
+            state: TxnState::Empty,
             partitions: BTreeSet::new(),
             started: None,
             updated: now,
@@ -163,12 +163,12 @@ impl Transaction {
         }
     }
 
-    /// With more partitions, which may begin it.
-    pub fn joined_by(&self, partitions: BTreeSet<(Text, i32)>, version: i16, now: WallMillis) -> Self {
-        let started = if self.state == State::Ongoing { self.started } else { Some(now) };
+    /// Returns the state after adding partitions, which starts a transaction if none is ongoing.
+    pub fn add_partitions(&self, partitions: BTreeSet<(Text, i32)>, version: i16, now: WallMillis) -> Self {
+        let started = if self.state == TxnState::Ongoing { self.started } else { Some(now) };
         Self {
             previous_id: self.producer.id,
-            state: State::Ongoing,
+            state: TxnState::Ongoing,
             partitions: self.partitions.iter().cloned().chain(partitions).collect(),
             started,
             updated: now,
@@ -177,36 +177,36 @@ impl Transaction {
         }
     }
 
-    /// Its outcome is decided. With `next_id` the producer has had its last epoch.
-    pub fn ended(&self, outcome: TxnOutcome, next_id: Option<ProducerId>, now: WallMillis) -> Self {
+    /// Returns the Prepare state with a bumped epoch. `next_id` is set if the producer's epochs are exhausted.
+    pub fn prepare_end(&self, outcome: TxnOutcome, next_id: Option<ProducerId>, now: WallMillis) -> Self {
         Self {
-            producer: self.producer.next(),
+            producer: self.producer.bump(),
             next_id,
             last_epoch: Some(self.producer.epoch),
-            version: EPOCH_PER_TRANSACTION,
-            ..self.ended_in_epoch(outcome, now)
+            version: TXN_VERSION_2,
+            ..self.prepare_end_v1(outcome, now)
         }
     }
 
-    /// Its outcome is decided, and its producer goes on in the same epoch.
-    pub fn ended_in_epoch(&self, outcome: TxnOutcome, now: WallMillis) -> Self {
+    /// Returns the Prepare state without bumping the epoch.
+    pub fn prepare_end_v1(&self, outcome: TxnOutcome, now: WallMillis) -> Self {
         Self {
             previous_id: self.producer.id,
-            state: State::Prepare(outcome),
-            started: if self.state == State::Ongoing { self.started } else { Some(now) },
+            state: TxnState::Prepare(outcome),
+            started: if self.state == TxnState::Ongoing { self.started } else { Some(now) },
             updated: now,
             version: 0,
             ..self.clone()
         }
     }
 
-    /// All of its partitions have their markers.
-    pub fn completed(&self, outcome: TxnOutcome, now: WallMillis) -> Self {
+    /// Returns the Complete state, which follows once all partitions have their markers.
+    pub fn complete(&self, outcome: TxnOutcome, now: WallMillis) -> Self {
         Self {
             producer: self.successor(),
             previous_id: self.producer.id,
             next_id: None,
-            state: State::Complete(outcome),
+            state: TxnState::Complete(outcome),
             partitions: BTreeSet::new(),
             updated: now,
             ..self.clone()

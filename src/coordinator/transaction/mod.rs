@@ -1,4 +1,4 @@
-//! The transaction coordinator's core: the transactional ids of one partition of `__transaction_state`.
+//! The transaction coordinator's state machine, which manages one `__transaction_state` partition.
 //!
 //! ```text
 //!             AddPartitionsToTxn          EndTxn, timeout,             all partitions
@@ -10,15 +10,14 @@
 //! ```
 //!
 //! Invariants:
-//! - A transaction's outcome is decided by the record that says Prepare, and never changes. Markers are written once
-//!   that is committed, by whoever leads the partition, until all partitions have theirs.
-//! - An id has one producer: its id and its epoch. Whoever comes with another one is fenced.
-//! - Only who meets a transaction that is `Prepare…` has to wait: requests do so here, for a second at most, where
-//!   Kafka has clients come again.
+//! - The Prepare record decides a transaction's outcome, which never changes. Once that record is committed, the
+//!   current leader writes markers until every partition of the transaction has one.
+//! - A transactional ID has one producer ID and epoch. A request with any other is fenced.
+//! - Only requests that find the transaction in a Prepare state have to wait. They wait here for up to one second,
+//!   whereas Kafka makes the client retry.
 //!
-//! Transaction version 2 (KIP-890) raises the epoch with each end of a transaction, so that nothing late can touch the
-//! next one. A request's version says whether its client knows that; what the coordinator ends by itself is always
-//! ended so.
+//! Transaction version 2 (KIP-890) bumps the epoch at the end of each transaction, so that late requests cannot affect
+//! the next one. The request version shows whether a client supports this. Aborts by the coordinator always bump it.
 
 mod add;
 mod end;
@@ -36,7 +35,7 @@ mod waiting;
 #[cfg(test)]
 mod tests;
 
-pub use env::{Answer, Env, MarkersToWrite, Response, TransactionSettings};
+pub use env::{DelayedReply, Env, MarkerRequest, Response, TransactionSettings};
 pub use listing::TransactionFilter;
-pub use request::results;
-pub use transactions::Transactions;
+pub use request::build_result;
+pub use transactions::TxnCoordinatorShard;

@@ -1,30 +1,30 @@
-//! [`Producer`]: who writes for a transactional id.
+//! Defines [`ProducerIdAndEpoch`], which identifies the producer that owns a transactional ID.
 
 use crate::base::ids::{ProducerEpoch, ProducerId};
 
-/// The last epoch that a producer gets. The one after it is kept for the marker that fences it.
-pub const LAST_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
+/// The highest epoch given to a producer. The next one is reserved for the marker that fences that producer.
+pub const MAX_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
-/// A producer id with its epoch: who writes for a transactional id.
+/// The ID and epoch of the producer that owns a transactional ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Producer {
+pub struct ProducerIdAndEpoch {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,
 }
 
-impl Producer {
-    /// The first with this id.
+impl ProducerIdAndEpoch {
+    /// Returns `id` with epoch 0.
     pub fn first(id: ProducerId) -> Self {
         Self { id, epoch: ProducerEpoch(0) }
     }
 
-    /// The next one with the same id.
-    pub fn next(self) -> Self {
+    /// Returns the same ID with the next epoch.
+    pub fn bump(self) -> Self {
         Self { epoch: ProducerEpoch(self.epoch.0.saturating_add(1)), ..self }
     }
 
-    /// Whether the next one needs another id.
+    /// Returns whether all epochs are used up, so that the next bump needs a new producer ID.
     pub fn is_exhausted(self) -> bool {
-        self.epoch >= LAST_EPOCH
+        self.epoch >= MAX_EPOCH
     }
 }

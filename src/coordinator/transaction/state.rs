@@ -1,51 +1,51 @@
-//! [`State`]: how far the transaction of a transactional id is.
+//! Defines the transaction states, with the names and numeric IDs that Kafka uses for them.
 
 use crate::record::TxnOutcome;
 
-/// How far the transaction of a transactional id is.
+/// The state of a transactional ID's current or most recent transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
-    /// Its producer has begun none yet.
+pub enum TxnState {
+    /// The producer has not started a transaction yet.
     Empty,
     Ongoing,
-    /// Its outcome is decided, and its partitions get their markers.
+    /// The outcome is decided, and the markers are being written.
     Prepare(TxnOutcome),
     Complete(TxnOutcome),
 }
 
-/// Kafka's states by their numbers in the log. The last two are only in the memory of Kafka's coordinator, while it
-/// deletes an id or fences a producer: here that is one step.
-const STATES: [(&str, Option<State>); 8] = [
-    ("Empty", Some(State::Empty)),
-    ("Ongoing", Some(State::Ongoing)),
-    ("PrepareCommit", Some(State::Prepare(TxnOutcome::Commit))),
-    ("PrepareAbort", Some(State::Prepare(TxnOutcome::Abort))),
-    ("CompleteCommit", Some(State::Complete(TxnOutcome::Commit))),
-    ("CompleteAbort", Some(State::Complete(TxnOutcome::Abort))),
+/// Kafka's transaction states, indexed by their ID in the log. Kafka uses the last two only in memory, while it deletes
+/// a transactional ID or fences a producer. Dohle does each of those in one step.
+const STATES: [(&str, Option<TxnState>); 8] = [
+    ("Empty", Some(TxnState::Empty)),
+    ("Ongoing", Some(TxnState::Ongoing)),
+    ("PrepareCommit", Some(TxnState::Prepare(TxnOutcome::Commit))),
+    ("PrepareAbort", Some(TxnState::Prepare(TxnOutcome::Abort))),
+    ("CompleteCommit", Some(TxnState::Complete(TxnOutcome::Commit))),
+    ("CompleteAbort", Some(TxnState::Complete(TxnOutcome::Abort))),
     ("Dead", None),
     ("PrepareEpochFence", None),
 ];
 
-impl State {
-    /// The state with this number in the log.
-    pub fn of_number(number: i8) -> Option<Self> {
-        STATES.get(usize::try_from(number).ok()?)?.1
+impl TxnState {
+    /// Returns the state that has this ID in the log.
+    pub fn from_id(id: i8) -> Option<Self> {
+        STATES.get(usize::try_from(id).ok()?)?.1
     }
 
-    pub fn number(self) -> i8 {
-        self.place() as i8
+    pub fn id(self) -> i8 {
+        self.index() as i8
     }
 
     pub fn name(self) -> &'static str {
-        STATES[self.place()].0
+        STATES[self.index()].0
     }
 
-    /// Whether Kafka has a state of this name.
-    pub fn is_name(name: &str) -> bool {
+    /// Returns whether Kafka has a transaction state with this name.
+    pub fn is_valid_name(name: &str) -> bool {
         STATES.iter().any(|(known, _)| *known == name)
     }
 
-    fn place(self) -> usize {
+    fn index(self) -> usize {
         match self {
             Self::Empty => 0,
             Self::Ongoing => 1,

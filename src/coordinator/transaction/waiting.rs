@@ -1,8 +1,8 @@
-//! Every request comes in here. One that meets a transaction whose end is still being written waits for that, a while.
+//! Dispatches requests to the transaction coordinator, and delays those that arrive while a transaction is ending.
 
-use super::env::{Answer, Env, Response};
-use super::request::Request;
-use super::transactions::Transactions;
+use super::env::{DelayedReply, Env, Response};
+use super::request::TxnRequest;
+use super::transactions::TxnCoordinatorShard;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
 use crate::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
@@ -11,97 +11,98 @@ use crate::wire::messages::end_txn::EndTxnRequest;
 use crate::wire::messages::init_producer_id::InitProducerIdRequest;
 use crate::wire::{ErrorCode, Text};
 
-/// How long a request waits for the transaction before. Then its client hears CONCURRENT_TRANSACTIONS, and comes again.
-const WAIT_MS_MAX: u64 = 1_000;
+/// The longest wait for the previous transaction to complete. The request then fails with CONCURRENT_TRANSACTIONS.
+const MAX_WAIT_MS: u64 = 1_000;
 
-/// How many may wait for one id. A producer sends one request after the other, and has few predecessors.
-const WAITING_MAX: usize = 16;
+/// The limit on waiting requests per transactional ID. It can be low, as each producer sends one request at a time.
+const MAX_WAITING: usize = 16;
 
-/// A request that is not answered yet.
+/// A request that has not received its response yet.
 #[derive(Debug)]
-pub struct Waiting {
-    pub to: RequestId,
-    /// When it is answered in any case.
-    pub until: Millis,
-    pub request: Request,
+pub struct PendingRequest {
+    pub request_id: RequestId,
+    /// The time at which the request stops waiting and fails.
+    pub deadline: Millis,
+    pub request: TxnRequest,
 }
 
-impl Transactions {
-    /// A producer begins, or begins anew. What its predecessor has left open is aborted.
+impl TxnCoordinatorShard {
+    /// Handles InitProducerId, aborting any transaction that the previous producer left open.
     ///
-    /// Without a transactional id there is nothing to coordinate: any broker answers that by itself.
-    pub fn init_producer_id(&mut self, env: &mut Env<'_>, version: i16, asked: &InitProducerIdRequest, to: RequestId) {
-        self.take(env, to, Request::InitProducerId(version, asked.clone()));
+    /// Requests without a transactional ID need no coordinator and are handled directly by any broker.
+    pub fn init_producer_id(&mut self, env: &mut Env<'_>, version: i16, body: &InitProducerIdRequest, id: RequestId) {
+        self.submit(env, id, TxnRequest::InitProducerId(version, body.clone()));
     }
 
-    /// Partitions join a transaction, or are looked up in it. Requests before version 4 are brought into this form by
-    /// whoever calls.
+    /// Handles AddPartitionsToTxn for one transaction. The caller converts requests older than version 4 to this form.
     pub fn add_partitions(
         &mut self,
         env: &mut Env<'_>,
         version: i16,
-        asked: &AddPartitionsToTxnTransaction,
-        to: RequestId,
+        body: &AddPartitionsToTxnTransaction,
+        id: RequestId,
     ) {
-        self.take(env, to, Request::AddPartitions(version, asked.clone()));
+        self.submit(env, id, TxnRequest::AddPartitions(version, body.clone()));
     }
 
-    /// The offsets of a group join a transaction. `__consumer_offsets` has to exist by then.
-    pub fn add_offsets(&mut self, env: &mut Env<'_>, version: i16, asked: &AddOffsetsToTxnRequest, to: RequestId) {
-        self.take(env, to, Request::AddOffsets(version, asked.clone()));
+    /// Handles AddOffsetsToTxn. The `__consumer_offsets` topic must already exist.
+    pub fn add_offsets(&mut self, env: &mut Env<'_>, version: i16, body: &AddOffsetsToTxnRequest, id: RequestId) {
+        self.submit(env, id, TxnRequest::AddOffsets(version, body.clone()));
     }
 
-    /// A producer commits its transaction, or aborts it.
-    pub fn end(&mut self, env: &mut Env<'_>, version: i16, asked: &EndTxnRequest, to: RequestId) {
-        self.take(env, to, Request::EndTxn(version, asked.clone()));
+    /// Handles EndTxn, which commits or aborts the producer's transaction.
+    pub fn end_txn(&mut self, env: &mut Env<'_>, version: i16, body: &EndTxnRequest, id: RequestId) {
+        self.submit(env, id, TxnRequest::EndTxn(version, body.clone()));
     }
 
-    fn take(&mut self, env: &mut Env<'_>, to: RequestId, request: Request) {
-        self.answer(env, Waiting { to, until: env.now.plus(WAIT_MS_MAX), request });
+    fn submit(&mut self, env: &mut Env<'_>, request_id: RequestId, request: TxnRequest) {
+        self.respond_or_wait(env, PendingRequest { request_id, deadline: env.now.plus(MAX_WAIT_MS), request });
     }
 
-    /// Answers a request if the transaction before is complete, else lets it wait.
-    fn answer(&mut self, env: &mut Env<'_>, asked: Waiting) {
-        let id = asked.request.transactional_id();
-        let result = self.judge(env, &id, &asked.request);
-        let may_wait = matches!(result, Err(ErrorCode::ConcurrentTransactions)) && env.now < asked.until;
-        if may_wait && let Some(entry) = self.by_id.get_mut(&id).filter(|entry| entry.waiting.len() < WAITING_MAX) {
-            entry.waiting.push(asked);
+    /// Responds to a request, or queues it if the previous transaction has not completed.
+    fn respond_or_wait(&mut self, env: &mut Env<'_>, pending: PendingRequest) {
+        let id = pending.request.transactional_id();
+        let result = self.dispatch(env, &id, &pending.request);
+        let may_wait = matches!(result, Err(ErrorCode::ConcurrentTransactions)) && env.now < pending.deadline;
+        if may_wait && let Some(entry) = self.by_id.get_mut(&id).filter(|entry| entry.waiting.len() < MAX_WAITING) {
+            entry.waiting.push(pending);
         } else {
-            let response = result.unwrap_or_else(|code| asked.request.refuse(code));
-            env.answers.push(Answer { to: asked.to, response, after: self.written_at(&id) });
+            let response = result.unwrap_or_else(|code| pending.request.error_response(code));
+            env.replies.push(DelayedReply { request_id: pending.request_id, response, after: self.written_at(&id) });
         }
-        self.settle(&id, env.now);
+        self.reschedule(&id, env.now);
     }
 
-    fn judge(&mut self, env: &mut Env<'_>, id: &Text, request: &Request) -> Result<Response, ErrorCode> {
+    fn dispatch(&mut self, env: &mut Env<'_>, id: &Text, request: &TxnRequest) -> Result<Response, ErrorCode> {
         if id.is_empty() {
             return Err(ErrorCode::InvalidRequest);
         }
         match request {
-            Request::InitProducerId(_, asked) => self.judge_init(env, id, asked).map(Response::InitProducerId),
-            Request::AddPartitions(version, asked) => {
-                self.judge_partitions(env, id, *version, asked).map(Response::AddPartitions)
+            TxnRequest::InitProducerId(_, body) => {
+                self.handle_init_producer_id(env, id, body).map(Response::InitProducerId)
             }
-            Request::AddOffsets(_, asked) => self.judge_offsets(env, id, asked).map(Response::AddOffsets),
-            Request::EndTxn(version, asked) => self.judge_end(env, id, *version, asked).map(Response::EndTxn),
+            TxnRequest::AddPartitions(version, body) => {
+                self.handle_add_partitions(env, id, *version, body).map(Response::AddPartitions)
+            }
+            TxnRequest::AddOffsets(_, body) => self.handle_add_offsets(env, id, body).map(Response::AddOffsets),
+            TxnRequest::EndTxn(version, body) => self.handle_end_txn(env, id, *version, body).map(Response::EndTxn),
         }
     }
 
-    /// The transaction is complete: whoever waited for that goes on, in the order in which they came.
-    pub(super) fn wake(&mut self, env: &mut Env<'_>, id: &Text) {
+    /// Retries the waiting requests in arrival order, after the transaction has completed.
+    pub(super) fn retry_waiting(&mut self, env: &mut Env<'_>, id: &Text) {
         let waiting = self.by_id.get_mut(id).map(|entry| std::mem::take(&mut entry.waiting));
-        for asked in waiting.into_iter().flatten() {
-            self.answer(env, asked);
+        for pending in waiting.into_iter().flatten() {
+            self.respond_or_wait(env, pending);
         }
     }
 
-    /// Tells those who have waited for too long.
-    pub(super) fn refuse_late(&mut self, env: &mut Env<'_>, id: &Text) {
+    /// Fails the waiting requests whose deadline has passed with CONCURRENT_TRANSACTIONS.
+    pub(super) fn expire_waiting(&mut self, env: &mut Env<'_>, id: &Text) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
-        for late in entry.waiting.extract_if(.., |asked| asked.until <= env.now) {
-            let response = late.request.refuse(ErrorCode::ConcurrentTransactions);
-            env.answers.push(Answer { to: late.to, response, after: None });
+        for expired in entry.waiting.extract_if(.., |pending| pending.deadline <= env.now) {
+            let response = expired.request.error_response(ErrorCode::ConcurrentTransactions);
+            env.replies.push(DelayedReply { request_id: expired.request_id, response, after: None });
         }
     }
 }

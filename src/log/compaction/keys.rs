@@ -1,127 +1,126 @@
-//! The first part of a pass: the last offset of every key in the dirty part.
+//! The first stage of a compaction pass, which finds the latest offset of every key in the dirty range.
 //!
-//! A record of a transaction counts only if that was committed: an aborted one must not shadow what was there before.
-//! So when the first transaction is met, the pass looks ahead how all that follow have ended. One whose end lies behind
-//! the dirty part is left to a later pass, and with it everything after its beginning: what a pass has covered is no
-//! longer dirty, so its keys would never be looked at again.
+//! An aborted record must not supersede an earlier one, so the scan looks ahead for the outcome of all transactions
+//! when it reaches the first one. If a transaction ends after the dirty range, the pass stops where that transaction
+//! begins. Otherwise, its records would be marked clean and their keys never scanned.
 //!
-//! Where the memory for keys ends, the pass ends, if need be in the middle of a batch: each pass gets on by one key at
-//! least, or it would be made for ever.
+//! The pass also stops when the offset map is full, even in the middle of a batch. This way each pass advances by at
+//! least one key, and compaction cannot loop forever.
 
 use std::collections::BTreeMap;
 
 use super::offset_map::OffsetMap;
-use super::pass::{Place, Reads};
-use super::{Brief, Dirt};
+use super::pass::{ScanCursor, SourceReader};
+use super::{CleanerInput, DirtyRange};
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::log::LogError;
-use crate::record::check::STORED_EXPANDED_BYTES_MAX;
-use crate::record::{Batch, BatchHeader, EndTxnMarker, RecordError, TxnOutcome, Unpacked};
+use crate::record::check::MAX_STORED_EXPANDED_BYTES;
+use crate::record::{Batch, BatchHeader, DecodedBatch, EndTxnMarker, RecordError, TxnOutcome};
 
-pub(super) struct Keys {
+pub(super) struct KeyScan {
     from: Offset,
-    /// The pass covers no more than up to here.
+    /// The upper bound of the offsets that this pass covers.
     until: Offset,
     pub map: OffsetMap,
-    pub aborted: Aborted,
-    at: Place,
-    /// Once a transaction was met.
-    transactions: Option<Transactions>,
+    pub aborted: AbortedRanges,
+    cursor: ScanCursor,
+    /// The lookahead for transaction outcomes, started at the first transactional batch.
+    lookahead: Option<TxnLookahead>,
     end: Option<Offset>,
 }
 
-/// A walk over the rest of the dirty part, for how transactions have ended.
-struct Transactions {
-    at: Place,
-    /// Where those began whose end has not been seen.
+/// A scan of the rest of the dirty range that determines which transactions were aborted.
+struct TxnLookahead {
+    cursor: ScanCursor,
+    /// The first offset of each transaction whose marker has not been read yet.
     open: BTreeMap<ProducerId, Offset>,
 }
 
-/// Where which producer's transactions were given up: the first batch and the end of each, in ascending order.
+/// The first offset and marker offset of each producer's aborted transactions, in ascending order.
 #[derive(Default)]
-pub(super) struct Aborted(BTreeMap<ProducerId, Vec<(Offset, Offset)>>);
+pub(super) struct AbortedRanges(BTreeMap<ProducerId, Vec<(Offset, Offset)>>);
 
-impl Aborted {
-    /// Whether a batch of a transaction was given up.
-    pub(super) fn has(&self, header: &BatchHeader) -> bool {
-        let Some(spans) = self.0.get(&header.producer_id) else { return false };
-        let next = spans.partition_point(|(_, marker)| *marker <= header.base_offset);
-        spans.get(next).is_some_and(|(first, _)| *first <= header.base_offset)
+impl AbortedRanges {
+    /// Returns whether the batch belongs to an aborted transaction.
+    pub(super) fn contains(&self, header: &BatchHeader) -> bool {
+        let Some(ranges) = self.0.get(&header.producer_id) else { return false };
+        let next = ranges.partition_point(|(_, marker)| *marker <= header.base_offset);
+        ranges.get(next).is_some_and(|(first, _)| *first <= header.base_offset)
     }
 }
 
-impl Keys {
-    pub(super) fn new(reads: &Reads, dirt: &Dirt, brief: &Brief) -> Self {
-        let keys = usize::try_from(dirt.until.0 - dirt.from.0).unwrap_or(usize::MAX);
-        let first = reads.pieces.iter().position(|piece| piece.next > dirt.from);
+impl KeyScan {
+    pub(super) fn new(reader: &SourceReader, dirty: &DirtyRange, input: &CleanerInput) -> Self {
+        let max_keys = usize::try_from(dirty.until.0 - dirty.from.0).unwrap_or(usize::MAX);
+        let first = reader.sources.iter().position(|source| source.next > dirty.from);
         Self {
-            from: dirt.from,
-            until: dirt.until,
-            map: OffsetMap::new(brief.key_bytes_max, keys),
-            aborted: Aborted::default(),
-            at: Place { piece: first.unwrap_or(reads.pieces.len()), position: 0 },
-            transactions: None,
+            from: dirty.from,
+            until: dirty.until,
+            map: OffsetMap::new(input.max_map_bytes, max_keys),
+            aborted: AbortedRanges::default(),
+            cursor: ScanCursor { source: first.unwrap_or(reader.sources.len()), position: 0 },
+            lookahead: None,
             end: None,
         }
     }
 
-    pub(super) fn from(&self) -> Offset {
+    pub(super) fn start(&self) -> Offset {
         self.from
     }
 
-    /// Up to where the keys are known, once all that can be is.
+    /// Returns the offset up to which keys were collected, or `None` while the scan is still running.
     pub(super) fn end(&self) -> Option<Offset> {
         self.end
     }
 
-    /// Reads on; says how many bytes that were.
-    pub(super) fn step(&mut self, reads: &mut Reads) -> Result<u64, LogError> {
-        if let Some(transactions) = self.transactions.as_mut().filter(|it| it.at.piece < reads.pieces.len()) {
-            let bytes = transactions.look_ahead(reads, &mut self.aborted)?;
-            if transactions.at.piece == reads.pieces.len() {
-                let first_open = transactions.open.values().copied().min();
+    /// Advances the key scan by one step and returns the number of bytes read.
+    pub(super) fn step(&mut self, reader: &mut SourceReader) -> Result<u64, LogError> {
+        if let Some(lookahead) = self.lookahead.as_mut().filter(|txns| txns.cursor.source < reader.sources.len()) {
+            let bytes = lookahead.look_ahead(reader, &mut self.aborted)?;
+            if lookahead.cursor.source == reader.sources.len() {
+                let first_open = lookahead.open.values().copied().min();
                 self.until = first_open.unwrap_or(self.until).clamp(self.from, self.until);
             }
             return Ok(bytes);
         }
-        if self.at.piece == reads.pieces.len() {
+        if self.cursor.source == reader.sources.len() {
             self.end = Some(self.until);
             return Ok(0);
         }
-        self.gather(reads)
+        self.collect_keys(reader)
     }
 
-    fn gather(&mut self, reads: &mut Reads) -> Result<u64, LogError> {
-        let mut at = self.at;
-        let bytes = reads.walk(&mut at, |reads, scan, at, header| {
+    fn collect_keys(&mut self, reader: &mut SourceReader) -> Result<u64, LogError> {
+        let mut at = self.cursor;
+        let bytes = reader.for_each_batch(&mut at, |reader, scan, at, header| {
             if header.base_offset >= self.until {
                 self.end = Some(self.until);
-            } else if header.attributes.is_transactional() && self.transactions.is_none() {
-                self.transactions = Some(Transactions { at, open: BTreeMap::new() });
+            } else if header.attributes.is_transactional() && self.lookahead.is_none() {
+                self.lookahead = Some(TxnLookahead { cursor: at, open: BTreeMap::new() });
                 return Ok(false);
-            } else if self.counts(header) {
-                let batch = reads.batch(scan, at, header)?;
-                self.end = self.put(&batch).map_err(|error| reads.corrupt(at, at.position, &error))?;
+            } else if self.should_scan(header) {
+                let batch = reader.read_batch(scan, at, header)?;
+                self.end = self.add_keys(&batch).map_err(|error| reader.corrupt_error(at, at.position, &error))?;
             }
             Ok(self.end.is_none())
         })?;
-        self.at = at;
+        self.cursor = at;
         Ok(bytes)
     }
 
-    /// Whether there may be keys in a batch that this pass has to know.
-    fn counts(&self, header: &BatchHeader) -> bool {
-        let is_aborted = self.aborted.has(header) && !Mutant::AbortedRecordsCompacted.lives();
+    /// Returns whether the batch may contain keys that belong in the offset map.
+    fn should_scan(&self, header: &BatchHeader) -> bool {
+        let is_aborted = self.aborted.contains(header) && !Mutant::AbortedRecordsCompacted.is_enabled();
         header.next_offset() > self.from && !header.attributes.is_control() && !is_aborted
     }
 
-    /// Notes the keys of a batch; if there is no room for all of them, says which record is the first without.
-    fn put(&mut self, batch: &Batch) -> Result<Option<Offset>, RecordError> {
+    /// Adds a batch's keys to the offset map. If the map fills up, returns the offset of the first record left out.
+    fn add_keys(&mut self, batch: &Batch) -> Result<Option<Offset>, RecordError> {
         let mut left_out = None;
-        Unpacked::of(batch, STORED_EXPANDED_BYTES_MAX)?.look(|record| {
+        DecodedBatch::new(batch, MAX_STORED_EXPANDED_BYTES)?.for_each(|record| {
             let Some(key) = record.key.filter(|_| left_out.is_none() && record.offset >= self.from) else { return };
-            if !self.map.put(key, record.offset) && !Mutant::KeysNotRemembered.lives() {
+            if !self.map.put(key, record.offset) && !Mutant::KeysNotRemembered.is_enabled() {
                 left_out = Some(record.offset);
             }
         })?;
@@ -129,18 +128,18 @@ impl Keys {
     }
 }
 
-impl Transactions {
-    /// Goes on to the end of the dirty part; says how many bytes that were.
-    fn look_ahead(&mut self, reads: &mut Reads, aborted: &mut Aborted) -> Result<u64, LogError> {
+impl TxnLookahead {
+    /// Scans one step toward the end of the dirty range and returns the number of bytes read.
+    fn look_ahead(&mut self, reader: &mut SourceReader, aborted: &mut AbortedRanges) -> Result<u64, LogError> {
         let open = &mut self.open;
-        reads.walk(&mut self.at, |reads, scan, at, header| {
+        reader.for_each_batch(&mut self.cursor, |reader, scan, cursor, header| {
             let producer = header.producer_id;
             if !header.attributes.is_control() {
                 if header.attributes.is_transactional() {
                     open.entry(producer).or_insert(header.base_offset);
                 }
             } else if let Some(first) = open.remove(&producer) {
-                let marker = EndTxnMarker::of(&reads.batch(scan, at, header)?);
+                let marker = EndTxnMarker::from_batch(&reader.read_batch(scan, cursor, header)?);
                 if marker.is_some_and(|marker| marker.outcome == TxnOutcome::Abort) {
                     aborted.0.entry(producer).or_default().push((first, header.base_offset));
                 }

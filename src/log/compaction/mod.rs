@@ -1,32 +1,34 @@
-//! Compaction: of every key, the last record stays; what it replaced goes.
+//! Log compaction, which keeps the latest record of each key and removes the records that it superseded.
 //!
 //! ```text
 //!    log start            cleaned to              until          bound   log end
-//!        │ clean              │ dirty               │ too young    │         │
+//!        │ clean              │ dirty               │ too recent   │         │
 //!   ├────┴──────┬─────────────┼──────────┬──────────┼──────────────┼─────────┤
 //!   │  segment  │   segment   │ segment  │ segment  │   segment    │ active  │
 //!   └───────────┴─────────────┴──────────┴──────────┴──────────────┴─────────┘
-//!        rewritten with what is dirty: keys are gathered from the dirty part, and all before is judged by them
+//!        keys are collected from the dirty range; both the clean and the dirty range are rewritten
 //! ```
 //!
-//! A pass has three parts, each in small steps so that a worker can be throttled and is never busy for long:
+//! A pass has three stages. Each runs in small steps, so that a worker can be throttled and is never busy for long.
 //!
-//! 1. `keys`: the last offset of every key of the dirty part, in bounded memory. When that is full the pass covers less
-//!    than it might, and another one follows.
-//! 2. `rewrite`: small segments are put together as one `.cleaned` file with its indexes, which holds what stays.
-//! 3. `swap`: that file takes the place of its segments, through a `.swap` that a crash finds and completes. If it has
-//!    no place any more, because the log has changed, the pass ends without having counted.
+//! 1. `keys.rs` finds the latest offset of every key in the dirty range, in bounded memory. If the map fills up, the
+//!    pass covers a shorter range and another pass follows.
+//! 2. `rewrite.rs` merges the retained records of small segments into one `.cleaned` file, with its indexes.
+//! 3. `swap.rs` replaces the source segments with that file, through a `.swap` file that recovery can complete after a
+//!    crash. If the source segments have changed, the pass ends and records no progress.
 //!
-//! What stays is what Kafka keeps: the last record of each key; the mark that a key was deleted, until its delete
-//! horizon has passed, which is written into the batch when the mark is first seen; the last batch of every producer,
-//! if need be without records; the end of a transaction as long as anything of it is there, and a horizon longer. What
-//! was aborted goes. Offsets never change. Besides, the last batch of a cleaned segment stays, so that the file itself
-//! tells how far it reaches. Unlike in Kafka, transaction markers also stay while any replica is out of sync.
+//! Aborted records are removed, and offsets never change. Like Kafka, compaction retains:
+//! - the latest record of each key;
+//! - a tombstone until its delete horizon, which is written into the batch when the tombstone is first compacted;
+//! - the last batch of every producer, as an empty batch if necessary;
+//! - a transaction marker while any record of the transaction remains, and then until its delete horizon.
 //!
-//! Invariants: nothing is touched that is not committed, not durable, or in the active segment; the log's mutex is held
-//! only for renames; a log looks the same to its readers before and after, but for what was replaced.
+//! The last batch of a cleaned segment is also retained, so that the file itself shows its end offset. Unlike in Kafka,
+//! transaction markers are also retained while any replica is out of sync.
 //!
-//! Absent on purpose: when to compact (the broker's), memory maps, a second thread for one log.
+//! Compaction never touches uncommitted or unflushed records, or the active segment. It holds the log's mutex only for
+//! renames, and readers notice nothing except the removed records. It uses no memory maps and at most one thread per
+//! log. The broker decides when to compact.
 
 mod keys;
 mod offset_map;
@@ -36,132 +38,139 @@ mod swap;
 
 use std::collections::BTreeMap;
 
-pub use pass::{Compaction, Step};
-pub use swap::Cleaned;
+pub use pass::{Compaction, CompactionStep};
+pub use swap::CleanedSegment;
 
 use super::segment::Segment;
 use super::{Log, LogError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 
-/// When and how a topic is compacted; Kafka's settings of a topic.
+/// The compaction settings of a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CompactionRules {
-    /// `min.cleanable.dirty.ratio`, in millionths.
-    pub dirty_millionths_min: u32,
+pub struct CleanerConfig {
+    /// `min.cleanable.dirty.ratio`, in parts per million.
+    pub min_dirty_ppm: u32,
     /// `min.compaction.lag.ms`
-    pub lag_ms_min: i64,
+    pub min_lag_ms: i64,
     /// `max.compaction.lag.ms`
-    pub lag_ms_max: i64,
+    pub max_lag_ms: i64,
     /// `delete.retention.ms`
     pub delete_retention_ms: i64,
 }
 
-/// What of a log could be compacted.
+/// The offset range of a log that is eligible for compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Dirt {
+pub struct DirtyRange {
     pub from: Offset,
     pub until: Offset,
     pub clean_bytes: u64,
     pub dirty_bytes: u64,
-    /// Records have waited for longer than they may.
+    /// Whether dirty records have waited longer than `max.compaction.lag.ms`.
     pub is_overdue: bool,
 }
 
-impl Dirt {
-    /// Which share of what would be read is dirty.
-    pub fn millionths(&self) -> u32 {
-        let all = u128::from(self.clean_bytes + self.dirty_bytes).max(1);
-        (u128::from(self.dirty_bytes) * 1_000_000 / all) as u32
+impl DirtyRange {
+    /// Returns the dirty share of the bytes that a pass would read, in parts per million.
+    pub fn dirty_ppm(&self) -> u32 {
+        let total = u128::from(self.clean_bytes + self.dirty_bytes).max(1);
+        (u128::from(self.dirty_bytes) * 1_000_000 / total) as u32
     }
 
-    /// Whether it is worth a pass.
-    pub fn is_worth_it(&self, rules: &CompactionRules) -> bool {
-        self.dirty_bytes > 0 && (self.is_overdue || self.millionths() > rules.dirty_millionths_min)
+    /// Returns whether the log is dirty enough to compact, or is overdue for compaction.
+    pub fn should_compact(&self, config: &CleanerConfig) -> bool {
+        self.dirty_bytes > 0 && (self.is_overdue || self.dirty_ppm() > config.min_dirty_ppm)
     }
 }
 
-/// The last batch that a producer wrote: what its sequence goes on from.
+/// A producer's last batch, which compaction retains to preserve the producer's sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LastBatch {
     pub epoch: ProducerEpoch,
-    /// None if only the end of a transaction is known.
+    /// The batch's last offset, or `None` if only a transaction marker is known for the producer.
     pub last_offset: Option<Offset>,
 }
 
-/// What a pass is told by its log's owner.
+/// The settings and producer state that the log's owner supplies to a compaction pass.
 #[derive(Clone, Debug)]
-pub struct Brief {
+pub struct CleanerInput {
     pub now: WallMillis,
-    /// Memory for keys; Kafka's `log.cleaner.dedupe.buffer.size`.
-    pub key_bytes_max: usize,
-    pub rules: CompactionRules,
+    /// The memory limit of the offset map (Kafka's `log.cleaner.dedupe.buffer.size`).
+    pub max_map_bytes: usize,
+    pub config: CleanerConfig,
     pub producers: BTreeMap<ProducerId, LastBatch>,
-    /// Every replica has copied the part of the log that is compacted. Until then transaction markers are kept: a
-    /// replica that has a transaction's records and never gets its marker would apply the producer's next outcome.
+    /// Whether every replica has copied the range being compacted. Until then, transaction markers are kept: a replica
+    /// that has a transaction's records but misses its marker would apply the producer's next outcome.
     pub is_fully_replicated: bool,
 }
 
 impl Log {
-    /// What could be compacted below `bound`, up to where every transaction has ended and everything is committed.
-    pub fn dirt(&mut self, rules: &CompactionRules, bound: Offset, now: WallMillis) -> Result<Dirt, LogError> {
-        self.check()?;
+    /// Returns the range to compact below `bound`. Below `bound`, all records must be committed and all transactions
+    /// complete.
+    pub fn dirty_range(
+        &mut self,
+        config: &CleanerConfig,
+        bound: Offset,
+        now: WallMillis,
+    ) -> Result<DirtyRange, LogError> {
+        self.check_usable()?;
         let bound = bound.min(self.recovery_point);
         let first = self.segments.first().map_or(self.log_start, Segment::base);
         let from = self.cleaned_to.clamp(first, self.log_end);
-        let mut dirt = Dirt { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
+        let mut dirty = DirtyRange { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
         let closed = self.segments.len() - 1;
         let ends: Vec<Offset> = self.segments.iter().skip(1).map(Segment::base).collect();
         for (segment, end) in self.segments[..closed].iter_mut().zip(ends) {
-            let is_young = rules.lag_ms_min > 0 && now.0.saturating_sub(segment.newest().0) < rules.lag_ms_min;
+            let is_recent =
+                config.min_lag_ms > 0 && now.0.saturating_sub(segment.newest_timestamp().0) < config.min_lag_ms;
             if end <= from {
-                dirt.clean_bytes += segment.size();
+                dirty.clean_bytes += segment.size();
                 continue;
             }
-            if end > bound || is_young {
+            if end > bound || is_recent {
                 break;
             }
-            if dirt.dirty_bytes == 0 && segment.size() > 0 {
-                let waited = now.0.saturating_sub(segment.first_timestamp(&self.folder)?.0);
-                dirt.is_overdue = waited > rules.lag_ms_max;
+            if dirty.dirty_bytes == 0 && segment.size() > 0 {
+                let waited = now.0.saturating_sub(segment.first_timestamp(&self.dir)?.0);
+                dirty.is_overdue = waited > config.max_lag_ms;
             }
-            dirt.dirty_bytes += segment.size();
-            dirt.until = end;
+            dirty.dirty_bytes += segment.size();
+            dirty.until = end;
         }
-        Ok(dirt)
+        Ok(dirty)
     }
 
-    /// Up to where the log has been compacted.
+    /// Returns the offset up to which the log has been compacted.
     pub fn cleaned_to(&self) -> Offset {
         self.cleaned_to
     }
 
-    /// Up to where records may be missing because there are later ones of their keys: a pass that was given up may have
-    /// removed some. Whoever cuts the log before this must not keep the rest.
+    /// Returns the offset below which compaction, including an unfinished pass, may have removed records. A caller that
+    /// truncates below this offset must discard the rest of the log too.
     pub fn compacted_to(&self) -> Offset {
         self.cleaned_to.max(self.cleaning_to)
     }
 
-    /// The log dir's checkpoint says so.
+    /// Restores the compacted offset from the log directory's cleaner checkpoint.
     pub fn set_cleaned_to(&mut self, offset: Offset) {
         self.cleaned_to = offset.min(self.log_end);
         self.cleaning_to = self.cleaned_to;
     }
 
-    /// The log was opened, and its topic is compacted. Its checkpoint tells only of passes that ended. Others may have
-    /// come as far as any can: to the active segment.
+    /// Assumes, after opening a compacted topic's log, that an unfinished pass reached the active segment. The cleaner
+    /// checkpoint only records completed passes.
     pub fn assume_compacted(&mut self) {
         self.cleaning_to = self.cleaning_to.max(self.active_base());
     }
 
-    /// A pass of which every swap was made has ended here. It does not count if the log was cut meanwhile: what was
-    /// appended since has offsets that the pass has seen other records at. Says whether there was any progress.
+    /// Records a pass whose swaps all completed, and returns whether the compacted offset advanced. Ignores the pass if
+    /// the log was truncated during it, because the scanned offsets may now hold different records.
     pub fn finish_compaction(&mut self, pass: &Compaction, cleaned_to: Offset) -> bool {
-        let is_further = self.generation == pass.generation && cleaned_to > self.cleaned_to;
-        if is_further {
+        let has_advanced = self.generation == pass.generation && cleaned_to > self.cleaned_to;
+        if has_advanced {
             self.cleaned_to = cleaned_to;
         }
-        is_further
+        has_advanced
     }
 }
 

@@ -1,42 +1,39 @@
-//! The last offset of every key, in a fixed amount of memory.
+//! A fixed-size hash table that maps each record key to its latest offset.
 //!
-//! ```text
-//!   a slot: 128 bits of hash, offset + 1; all zeros: free.   24 bytes; nine slots of ten may be taken.
-//! ```
+//! A slot takes 24 bytes: a 128-bit hash of the key, and the offset plus one. An empty slot is all zeros, so untouched
+//! pages use no memory. The maximum load factor is 90%.
 //!
-//! A key is known by its hash alone, as in Kafka: two keys of one hash would pass for one, and at 128 bits that does
-//! not happen by chance. Memory that is not written to costs nothing: the table begins as zeros.
+//! As in Kafka, only the hash identifies a key. At 128 bits, keys do not collide by chance.
 
 use std::hash::{DefaultHasher, Hasher};
 
 use crate::base::ids::Offset;
 
-/// What a slot takes.
 pub(super) const SLOT_BYTES: usize = 24;
 
-const WORDS: usize = SLOT_BYTES / size_of::<u64>();
+const SLOT_WORDS: usize = SLOT_BYTES / size_of::<u64>();
 
 pub(super) struct OffsetMap {
     words: Vec<u64>,
     len: usize,
-    len_max: usize,
+    max_len: usize,
 }
 
 impl OffsetMap {
-    /// A map that takes at most so much memory, and no more than so many keys need.
-    pub(super) fn new(bytes_max: usize, keys: usize) -> Self {
+    /// Creates a map that uses at most `max_bytes` bytes, or less if that is enough for `keys` keys.
+    pub(super) fn new(max_bytes: usize, keys: usize) -> Self {
         let needed = keys.saturating_add(keys / 2).saturating_add(1);
-        let slots = (bytes_max / SLOT_BYTES).min(needed).max(2);
-        Self { words: vec![0; slots * WORDS], len: 0, len_max: slots - slots.div_ceil(10) }
+        let slots = (max_bytes / SLOT_BYTES).min(needed).max(2);
+        Self { words: vec![0; slots * SLOT_WORDS], len: 0, max_len: slots - slots.div_ceil(10) }
     }
 
-    /// Notes a key at an offset, unless a later one is known. Says whether there was room for it.
+    /// Records the key's offset, unless a later one is already stored. Returns `false` if the map is full.
     pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> bool {
         let hash = hash(key);
-        let at = self.find(hash);
-        let slot = &mut self.words[at..at + WORDS];
+        let index = self.find(hash);
+        let slot = &mut self.words[index..index + SLOT_WORDS];
         if slot[2] == 0 {
-            if self.len == self.len_max {
+            if self.len == self.max_len {
                 return false;
             }
             self.len += 1;
@@ -47,21 +44,21 @@ impl OffsetMap {
         true
     }
 
-    /// The last offset of a key.
-    pub(super) fn last(&self, key: &[u8]) -> Option<Offset> {
-        let at = self.find(hash(key));
-        self.words[at + 2].checked_sub(1).map(|offset| Offset(offset as i64))
+    /// Returns the latest offset recorded for the key.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Offset> {
+        let index = self.find(hash(key));
+        self.words[index + 2].checked_sub(1).map(|offset| Offset(offset as i64))
     }
 
-    /// Where the slot of a hash begins: its own, or the free one that it would get.
+    /// Returns the word index of the slot that holds `hash`, or of the empty slot where it would be inserted.
     fn find(&self, hash: [u64; 2]) -> usize {
-        let slots = self.words.len() / WORDS;
+        let slots = self.words.len() / SLOT_WORDS;
         let mut slot = (hash[0] % slots as u64) as usize;
         loop {
-            let at = slot * WORDS;
-            let words = &self.words[at..at + WORDS];
+            let index = slot * SLOT_WORDS;
+            let words = &self.words[index..index + SLOT_WORDS];
             if words[2] == 0 || words[..2] == hash {
-                return at;
+                return index;
             }
             slot = (slot + 1) % slots;
         }
@@ -82,12 +79,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_offset_of_a_key_counts_whatever_the_order() {
+    fn highest_offset_wins_in_any_insertion_order() {
         let mut map = OffsetMap::new(1 << 20, 1_000);
         for (key, offset) in [("a", 5), ("b", 0), ("a", 9), ("a", 7)] {
             assert!(map.put(key.as_bytes(), Offset(offset)));
         }
-        let last = |key: &str| map.last(key.as_bytes()).map(|offset| offset.0);
+        let last = |key: &str| map.get(key.as_bytes()).map(|offset| offset.0);
         assert_eq!([last("a"), last("b"), last("c")], [Some(9), Some(0), None]);
         assert_eq!(map.len, 2);
     }
@@ -99,9 +96,9 @@ mod tests {
         while map.put(&keys.to_be_bytes(), Offset(keys * 3)) {
             keys += 1;
         }
-        assert!(map.put(&7i64.to_be_bytes(), Offset(21)), "a key that is known needs no room");
+        assert!(map.put(&7i64.to_be_bytes(), Offset(21)), "updating an existing key needs no free slot");
         assert_eq!(keys, 900);
-        assert!((0..keys).all(|key| map.last(&key.to_be_bytes()) == Some(Offset(key * 3))));
-        assert!((keys..2 * keys).all(|key| map.last(&key.to_be_bytes()).is_none()));
+        assert!((0..keys).all(|key| map.get(&key.to_be_bytes()) == Some(Offset(key * 3))));
+        assert!((keys..2 * keys).all(|key| map.get(&key.to_be_bytes()).is_none()));
     }
 }

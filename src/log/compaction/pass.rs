@@ -1,193 +1,202 @@
-//! A pass over a log: which files it reads, and how it goes on step by step.
+//! Drives a compaction pass through its stages, one step at a time, and reads its source segments.
 //!
-//! Invariants: a pass holds nothing of its log but its folder; what it has made is part of the log only once the log
-//! has taken it (`swap.rs`).
+//! A pass holds no reference to its log except the partition directory. Its output becomes part of the log only when
+//! the log swaps it in (`swap.rs`).
 
 use std::sync::Arc;
 
-use super::keys::Keys;
+use super::keys::KeyScan;
 use super::rewrite::Rewrite;
-use super::{Brief, Cleaned, Dirt};
-use crate::base::disk::{File, Open};
+use super::{CleanedSegment, CleanerInput, DirtyRange};
+use crate::base::disk::{File, OpenMode};
 use crate::base::ids::Offset;
-use crate::log::folder::{Folder, Kind};
+use crate::log::folder::{FileKind, SegmentDir};
 use crate::log::index::Index;
-use crate::log::scan::Scan;
+use crate::log::scan::BatchScanner;
 use crate::log::{Log, LogError, LogOptions};
 use crate::record::{AbortedTransaction, Batch, BatchHeader};
 
-/// What a worker reads before it asks whether to go on.
+/// The number of bytes that one compaction step reads before it returns to the caller.
 pub(super) const STEP_BYTES: u64 = 4 << 20;
 
-/// A pass that is under way.
+/// A compaction pass in progress.
 pub struct Compaction {
-    pub(super) reads: Reads,
-    pub(super) brief: Brief,
+    pub(super) reader: SourceReader,
+    pub(super) input: CleanerInput,
     pub(super) options: LogOptions,
     pub(super) generation: u64,
-    stage: Stage,
+    stage: CompactionStage,
 }
 
-enum Stage {
-    Keys(Box<Keys>),
+enum CompactionStage {
+    KeyScan(Box<KeyScan>),
     Rewrite(Box<Rewrite>),
     Done { cleaned_to: Offset },
 }
 
-/// How far a step has come.
-pub enum Step {
-    /// So many bytes were read and written; there is more to do.
+/// The result of one step of a compaction pass.
+pub enum CompactionStep {
+    /// The step read and wrote `bytes` bytes, and more work remains.
     More { bytes: u64 },
-    /// These segments can take the place of others: give them to the log, and go on only if it has taken them.
-    Swap(Box<Cleaned>),
-    /// All is done, and the log is compacted up to here; no further than before if there was no way to go on.
+    /// A cleaned segment is ready. The caller must swap it into the log, and continue only if that succeeds.
+    Swap(Box<CleanedSegment>),
+    /// The pass is complete up to `cleaned_to`, which is unchanged if the pass could not make progress.
     Done { cleaned_to: Offset },
 }
 
 impl Log {
-    /// Begins a pass. Before it, the log dir's checkpoint must say, durably, where the recovery point is: a compacted
-    /// log has gaps, which above the recovery point would pass for damage.
-    pub fn begin_compaction(&mut self, dirt: &Dirt, brief: Brief) -> Result<Compaction, LogError> {
-        self.check()?;
-        let dirt = Dirt { until: dirt.until.min(self.active_base()), ..*dirt }; // it may have been cut since
-        let pieces = self.with_ends().filter(|(_, next)| *next <= dirt.until); // of others, the end may yet be cut
-        let pieces = pieces.map(|(segment, next)| Piece {
+    /// Starts a compaction pass. The recovery point must be durably checkpointed first, because compaction leaves
+    /// offset gaps, and recovery treats a gap above the recovery point as corruption.
+    pub fn begin_compaction(&mut self, dirty: &DirtyRange, input: CleanerInput) -> Result<Compaction, LogError> {
+        self.check_usable()?;
+        let dirty = DirtyRange { until: dirty.until.min(self.active_base()), ..*dirty }; // in case of a truncation
+        let sources = self.segments_with_ends().filter(|(_, next)| *next <= dirty.until); // later ones may be truncated
+        let sources = sources.map(|(segment, next)| SourceSegment {
             base: segment.base(),
             next,
             size: segment.size(),
             has_aborted: segment.has_aborted(),
         });
-        let reads = Reads { folder: self.folder.clone(), pieces: pieces.collect(), open: None };
-        let keys = Keys::new(&reads, &dirt, &brief);
-        let stage = Stage::Keys(Box::new(keys));
-        self.cleaning_to = self.cleaning_to.max(dirt.until);
-        Ok(Compaction { reads, brief, options: self.options, generation: self.generation, stage })
+        let reader = SourceReader { dir: self.dir.clone(), sources: sources.collect(), open_file: None };
+        let keys = KeyScan::new(&reader, &dirty, &input);
+        let stage = CompactionStage::KeyScan(Box::new(keys));
+        self.cleaning_to = self.cleaning_to.max(dirty.until);
+        Ok(Compaction { reader, input, options: self.options, generation: self.generation, stage })
     }
 }
 
 impl Compaction {
-    /// Does a part of the work. Waits for the disk.
-    pub fn step(&mut self) -> Result<Step, LogError> {
-        self.reads.folder.check()?;
+    /// Runs one step of the pass. Blocks on disk I/O.
+    pub fn step(&mut self) -> Result<CompactionStep, LogError> {
+        self.reader.dir.check()?;
         match &mut self.stage {
-            Stage::Keys(keys) => {
-                let bytes = keys.step(&mut self.reads)?;
+            CompactionStage::KeyScan(keys) => {
+                let bytes = keys.step(&mut self.reader)?;
                 if let Some(end) = keys.end() {
-                    let stage = std::mem::replace(&mut self.stage, Stage::Done { cleaned_to: end });
-                    let Stage::Keys(keys) = stage else { unreachable!("it was matched above") };
-                    if end > keys.from() {
-                        self.stage = Stage::Rewrite(Box::new(Rewrite::new(*keys, end)));
+                    let stage = std::mem::replace(&mut self.stage, CompactionStage::Done { cleaned_to: end });
+                    let CompactionStage::KeyScan(keys) = stage else { unreachable!("the stage was matched above") };
+                    if end > keys.start() {
+                        self.stage = CompactionStage::Rewrite(Box::new(Rewrite::new(*keys, end)));
                     }
                 }
-                Ok(Step::More { bytes })
+                Ok(CompactionStep::More { bytes })
             }
-            Stage::Rewrite(rewrite) => {
-                let step = rewrite.step(&mut self.reads, &self.brief, &self.options, self.generation)?;
-                if let Step::Done { cleaned_to } = step {
-                    self.stage = Stage::Done { cleaned_to };
+            CompactionStage::Rewrite(rewrite) => {
+                let step = rewrite.step(&mut self.reader, &self.input, &self.options, self.generation)?;
+                if let CompactionStep::Done { cleaned_to } = step {
+                    self.stage = CompactionStage::Done { cleaned_to };
                 }
                 Ok(step)
             }
-            Stage::Done { cleaned_to } => Ok(Step::Done { cleaned_to: *cleaned_to }),
+            CompactionStage::Done { cleaned_to } => Ok(CompactionStep::Done { cleaned_to: *cleaned_to }),
         }
     }
 
-    /// Ends a pass that met an error, and frees the room that it took.
-    pub fn give_up(self) -> Result<(), LogError> {
+    /// Aborts a failed pass and deletes its temporary files.
+    pub fn abort(self) -> Result<(), LogError> {
         match self.stage {
-            Stage::Rewrite(rewrite) => rewrite.give_up(&self.reads),
-            Stage::Keys(_) | Stage::Done { .. } => Ok(()),
+            CompactionStage::Rewrite(rewrite) => rewrite.abort(&self.reader),
+            CompactionStage::KeyScan(_) | CompactionStage::Done { .. } => Ok(()),
         }
     }
 }
 
-/// A segment as it was when the pass began.
+/// A segment to compact, as it was when the pass started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Piece {
+pub(super) struct SourceSegment {
     pub base: Offset,
     pub next: Offset,
     pub size: u64,
     pub has_aborted: bool,
 }
 
-/// The files that a pass reads.
-pub(super) struct Reads {
-    pub folder: Folder,
-    pub pieces: Vec<Piece>,
-    open: Option<(Offset, Arc<dyn File>)>,
+/// A reader for the source segments of a compaction pass.
+pub(super) struct SourceReader {
+    pub dir: SegmentDir,
+    pub sources: Vec<SourceSegment>,
+    open_file: Option<(Offset, Arc<dyn File>)>,
 }
 
-/// Where a walk over the pieces is.
+/// A byte position within one of the source segments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Place {
-    pub piece: usize,
+pub(super) struct ScanCursor {
+    pub source: usize,
     pub position: u64,
 }
 
-impl Reads {
-    /// A walk over one piece, from a batch on. The segment may have been deleted meanwhile: then this fails.
-    pub(super) fn scan(&mut self, place: Place) -> Result<Scan, LogError> {
-        let piece = self.pieces[place.piece];
-        let file = match &self.open {
-            Some((base, file)) if *base == piece.base => Arc::clone(file),
+impl SourceReader {
+    /// Starts scanning a source segment at `cursor`. Fails if the segment has been deleted since the pass started.
+    pub(super) fn scan(&mut self, cursor: ScanCursor) -> Result<BatchScanner, LogError> {
+        let source = self.sources[cursor.source];
+        let file = match &self.open_file {
+            Some((base, file)) if *base == source.base => Arc::clone(file),
             _ => {
-                let file = self.folder.open(piece.base, Kind::Log, Open::Read)?;
-                self.open = Some((piece.base, Arc::clone(&file)));
+                let file = self.dir.open(source.base, FileKind::Log, OpenMode::Read)?;
+                self.open_file = Some((source.base, Arc::clone(&file)));
                 file
             }
         };
-        Ok(Scan::new(file, place.position, piece.size))
+        Ok(BatchScanner::new(file, cursor.position, source.size))
     }
 
-    /// Shows one batch after another from a place on, for as long as a step may be and `see` says to go on. The place
-    /// moves on behind every batch but the one at which `see` stopped. Says how many bytes it has moved by.
-    pub(super) fn walk(
+    /// Calls `visit` for each batch until it returns `false`, the segment ends, or `STEP_BYTES` have been read.
+    /// Advances `cursor` past each batch for which `visit` returned `true`, and returns the number of bytes advanced.
+    pub(super) fn for_each_batch(
         &mut self,
-        at: &mut Place,
-        mut see: impl FnMut(&Self, &mut Scan, Place, &BatchHeader) -> Result<bool, LogError>,
+        cursor: &mut ScanCursor,
+        mut visit: impl FnMut(&Self, &mut BatchScanner, ScanCursor, &BatchHeader) -> Result<bool, LogError>,
     ) -> Result<u64, LogError> {
-        let begin = at.position;
-        let mut scan = self.scan(*at)?;
-        while at.position - begin < STEP_BYTES {
-            let Some(header) = self.header(&mut scan, *at)? else {
-                let bytes = at.position - begin;
-                *at = Place { piece: at.piece + 1, position: 0 };
+        let start = cursor.position;
+        let mut scan = self.scan(*cursor)?;
+        while cursor.position - start < STEP_BYTES {
+            let Some(header) = self.read_header(&mut scan, *cursor)? else {
+                let bytes = cursor.position - start;
+                *cursor = ScanCursor { source: cursor.source + 1, position: 0 };
                 return Ok(bytes);
             };
-            if !see(self, &mut scan, *at, &header)? {
+            if !visit(self, &mut scan, *cursor, &header)? {
                 break;
             }
             scan.skip(&header);
-            at.position = scan.position();
+            cursor.position = scan.position();
         }
-        Ok(at.position - begin)
+        Ok(cursor.position - start)
     }
 
-    /// The header of the batch that a walk has come to.
-    pub(super) fn header(&self, scan: &mut Scan, place: Place) -> Result<Option<BatchHeader>, LogError> {
-        let path = self.folder.file(self.pieces[place.piece].base, Kind::Log);
+    /// Reads the header of the next batch, or returns `None` at the end of the segment.
+    pub(super) fn read_header(
+        &self,
+        scan: &mut BatchScanner,
+        cursor: ScanCursor,
+    ) -> Result<Option<BatchHeader>, LogError> {
+        let path = self.dir.file_path(self.sources[cursor.source].base, FileKind::Log);
         match scan.header().map_err(LogError::io(&path))? {
             None => Ok(None),
             Some(Ok(header)) => Ok(Some(header)),
-            Some(Err(defect)) => Err(LogError::Corrupt { path, position: scan.position(), what: defect.to_string() }),
+            Some(Err(defect)) => Err(LogError::Corrupt { path, position: scan.position(), reason: defect.to_string() }),
         }
     }
 
-    /// That batch, whole and sound: what is damaged must not get a new checksum.
-    pub(super) fn batch(&self, scan: &mut Scan, place: Place, header: &BatchHeader) -> Result<Batch, LogError> {
-        let path = self.folder.file(self.pieces[place.piece].base, Kind::Log);
+    /// Reads the next batch and verifies its checksum, so that corrupt data is never rewritten with a valid one.
+    pub(super) fn read_batch(
+        &self,
+        scan: &mut BatchScanner,
+        cursor: ScanCursor,
+        header: &BatchHeader,
+    ) -> Result<Batch, LogError> {
+        let path = self.dir.file_path(self.sources[cursor.source].base, FileKind::Log);
         let mut bytes = scan.bytes(header).map_err(LogError::io(&path))?;
         let batch = Batch::split_from(&mut bytes).and_then(|batch| batch.verify().map(|()| batch));
-        batch.map_err(|error| LogError::Corrupt { path, position: scan.position(), what: error.to_string() })
+        batch.map_err(|error| LogError::Corrupt { path, position: scan.position(), reason: error.to_string() })
     }
 
-    /// The transaction index of a piece, if it has one.
-    pub(super) fn aborted(&self, piece: &Piece) -> Result<Option<Index<AbortedTransaction>>, LogError> {
-        piece.has_aborted.then(|| Index::load(&self.folder, piece.base)).transpose()
+    /// Loads the transaction index of a source segment, if it has one.
+    pub(super) fn load_txn_index(&self, source: &SourceSegment) -> Result<Option<Index<AbortedTransaction>>, LogError> {
+        source.has_aborted.then(|| Index::load(&self.dir, source.base)).transpose()
     }
 
-    pub(super) fn corrupt(&self, place: Place, position: u64, error: &dyn std::error::Error) -> LogError {
-        let path = self.folder.file(self.pieces[place.piece].base, Kind::Log);
-        LogError::Corrupt { path, position, what: error.to_string() }
+    pub(super) fn corrupt_error(&self, cursor: ScanCursor, position: u64, error: &dyn std::error::Error) -> LogError {
+        let path = self.dir.file_path(self.sources[cursor.source].base, FileKind::Log);
+        LogError::Corrupt { path, position, reason: error.to_string() }
     }
 }

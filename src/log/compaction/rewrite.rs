@@ -1,252 +1,264 @@
-//! The second part of a pass: segments are written anew, with what stays of them.
+//! The second stage of a compaction pass, which copies the retained records into new segments.
 //!
-//! Invariants: a `.cleaned` file that is handed on is durable, with its indexes, and ends exactly where the segments
-//! end whose place it takes.
+//! A finished `.cleaned` file and its indexes are durable, and the file ends at exactly the same offset as the segments
+//! that it replaces.
 
 use std::collections::BTreeSet;
 
-use super::keys::Keys;
-use super::pass::{Piece, Place, Reads, STEP_BYTES, Step};
-use super::{Brief, Cleaned};
+use super::keys::KeyScan;
+use super::pass::{CompactionStep, STEP_BYTES, ScanCursor, SourceReader, SourceSegment};
+use super::{CleanedSegment, CleanerInput};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::mutants::Mutant;
-use crate::log::folder::{CLEANED, Kind};
+use crate::log::folder::{CLEANED, FileKind};
 use crate::log::segment::Segment;
 use crate::log::{LogError, LogOptions};
-use crate::record::check::STORED_EXPANDED_BYTES_MAX;
-use crate::record::{Batch, BatchHeader, RecordError, Unpacked};
+use crate::record::check::MAX_STORED_EXPANDED_BYTES;
+use crate::record::{Batch, BatchHeader, DecodedBatch, RecordError};
 
-/// What is gathered before it is written.
-const WRITE_BYTES: usize = 1 << 20;
+/// The number of bytes to buffer before writing to the cleaned segment.
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) struct Rewrite {
-    keys: Keys,
-    /// From here on everything stays as it is.
+    keys: KeyScan,
+    /// The offset from which all records are copied unchanged.
     end: Offset,
-    at: Place,
-    group: Option<Group>,
-    /// What the group is called that was worked on last.
+    cursor: ScanCursor,
+    group: Option<SegmentGroup>,
+    /// The base offset of the most recent group, whose `.cleaned` files are deleted if the pass is aborted.
     unfinished: Option<Offset>,
-    /// Producers of which something in a transaction was met since its last end.
-    in_transactions: BTreeSet<ProducerId>,
+    /// The producers for which a transactional batch has been read since their last marker.
+    open_txns: BTreeSet<ProducerId>,
 }
 
-/// Segments that become one.
-struct Group {
-    pieces: Vec<Piece>,
+/// Consecutive source segments that are merged into one cleaned segment.
+struct SegmentGroup {
+    sources: Vec<SourceSegment>,
     segment: Segment,
-    waiting: Vec<Batch>,
-    waiting_bytes: usize,
+    buffer: Vec<Batch>,
+    buffered_bytes: usize,
     written: u64,
 }
 
 impl Rewrite {
-    pub(super) fn new(keys: Keys, end: Offset) -> Self {
-        let at = Place { piece: 0, position: 0 };
-        Self { keys, end, at, group: None, unfinished: None, in_transactions: BTreeSet::new() }
+    pub(super) fn new(keys: KeyScan, end: Offset) -> Self {
+        let cursor = ScanCursor { source: 0, position: 0 };
+        Self { keys, end, cursor, group: None, unfinished: None, open_txns: BTreeSet::new() }
     }
 
     pub(super) fn step(
         &mut self,
-        reads: &mut Reads,
-        brief: &Brief,
+        reader: &mut SourceReader,
+        input: &CleanerInput,
         options: &LogOptions,
         generation: u64,
-    ) -> Result<Step, LogError> {
+    ) -> Result<CompactionStep, LogError> {
         let mut group = match self.group.take() {
             Some(group) => group,
-            None => match self.next_group(reads, brief, options)? {
+            None => match self.next_group(reader, input, options)? {
                 Some(group) => group,
-                None => return Ok(Step::Done { cleaned_to: self.end }),
+                None => return Ok(CompactionStep::Done { cleaned_to: self.end }),
             },
         };
-        self.unfinished = Some(group.pieces[0].base);
-        let bytes = self.go_on(reads, brief, options, &mut group)?;
-        let last = group.pieces.last().expect("a group has a piece").base;
-        let is_whole = reads.pieces.get(self.at.piece).is_none_or(|piece| piece.base > last);
-        if is_whole {
-            return Ok(Step::Swap(Box::new(group.finish(reads, options, generation)?)));
+        self.unfinished = Some(group.sources[0].base);
+        let bytes = self.copy_batches(reader, input, options, &mut group)?;
+        let last = group.sources.last().expect("a group is never empty").base;
+        let is_complete = reader.sources.get(self.cursor.source).is_none_or(|source| source.base > last);
+        if is_complete {
+            return Ok(CompactionStep::Swap(Box::new(group.finish(reader, options, generation)?)));
         }
         self.group = Some(group);
-        Ok(Step::More { bytes })
+        Ok(CompactionStep::More { bytes })
     }
 
-    /// Removes what was written and is of no use.
-    pub(super) fn give_up(&self, reads: &Reads) -> Result<(), LogError> {
-        self.unfinished.map_or(Ok(()), |base| remove_cleaned(reads, base))
+    /// Deletes the `.cleaned` files of the unfinished group.
+    pub(super) fn abort(&self, reader: &SourceReader) -> Result<(), LogError> {
+        self.unfinished.map_or(Ok(()), |base| remove_cleaned(reader, base))
     }
 
-    /// As many of the segments that follow as fit into one.
-    fn next_group(&self, reads: &Reads, brief: &Brief, options: &LogOptions) -> Result<Option<Group>, LogError> {
-        let rest = reads.pieces.get(self.at.piece..).unwrap_or_default();
+    /// Groups as many of the next source segments as fit into one segment.
+    fn next_group(
+        &self,
+        reader: &SourceReader,
+        input: &CleanerInput,
+        options: &LogOptions,
+    ) -> Result<Option<SegmentGroup>, LogError> {
+        let rest = reader.sources.get(self.cursor.source..).unwrap_or_default();
         let Some(first) = rest.first().filter(|first| first.base < self.end) else { return Ok(None) };
         let mut size = 0;
-        let fits = |piece: &&Piece| {
-            size += piece.size;
-            let is_near = piece.next.0 - 1 - first.base.0 <= i64::from(i32::MAX);
+        let fits = |source: &&SourceSegment| {
+            size += source.size;
+            let offsets_fit = source.next.0 - 1 - first.base.0 <= i64::from(i32::MAX);
             let index_bytes = size / u64::from(options.index_interval_bytes.max(1)) * 12;
-            let is_small =
-                size <= u64::from(options.segment_bytes) && index_bytes <= u64::from(options.index_bytes_max);
-            piece.base == first.base || (is_near && is_small && piece.base < self.end)
+            let size_fits =
+                size <= u64::from(options.segment_bytes) && index_bytes <= u64::from(options.max_index_bytes);
+            source.base == first.base || (offsets_fit && size_fits && source.base < self.end)
         };
-        let pieces: Vec<Piece> = rest.iter().take_while(fits).copied().collect();
-        remove_cleaned(reads, first.base)?; // of a pass that did not come to its end
-        let mut segment = Segment::empty(first.base, brief.now);
-        if pieces.iter().any(|piece| piece.has_aborted) {
-            segment.aborted_index(); // perhaps it stays empty, but it must replace what was there
+        let sources: Vec<SourceSegment> = rest.iter().take_while(fits).copied().collect();
+        remove_cleaned(reader, first.base)?; // left over from an interrupted pass
+        let mut segment = Segment::empty(first.base, input.now);
+        if sources.iter().any(|source| source.has_aborted) {
+            segment.aborted_index(); // even an empty index must replace the old one
         }
-        Ok(Some(Group { pieces, segment, waiting: Vec::new(), waiting_bytes: 0, written: 0 }))
+        Ok(Some(SegmentGroup { sources, segment, buffer: Vec::new(), buffered_bytes: 0, written: 0 }))
     }
 
-    fn go_on(
+    fn copy_batches(
         &mut self,
-        reads: &mut Reads,
-        brief: &Brief,
+        reader: &mut SourceReader,
+        input: &CleanerInput,
         options: &LogOptions,
-        group: &mut Group,
+        group: &mut SegmentGroup,
     ) -> Result<u64, LogError> {
-        let begin = self.at.position;
+        let start = self.cursor.position;
         let written = group.written;
-        let piece = reads.pieces[self.at.piece];
-        let is_last = group.pieces.last() == Some(&piece);
-        let mut scan = reads.scan(self.at)?;
-        let mut aborted = reads.aborted(&piece)?;
-        while self.at.position - begin < STEP_BYTES {
-            let Some(header) = reads.header(&mut scan, self.at)? else { break };
-            let batch = reads.batch(&mut scan, self.at, &header)?;
-            let is_end = is_last && self.at.position + header.size() as u64 == piece.size;
-            let left = self.judge(&batch, brief, is_end);
-            let left = left.map_err(|error| reads.corrupt(self.at, self.at.position, &error))?;
-            if let Some(left) = left {
-                if let Some(index) = aborted.as_mut().filter(|_| is_marker(left.header()))
-                    && let Some(transaction) = index.find(&reads.folder, left.header().base_offset)?
+        let source = reader.sources[self.cursor.source];
+        let is_last = group.sources.last() == Some(&source);
+        let mut scan = reader.scan(self.cursor)?;
+        let mut aborted = reader.load_txn_index(&source)?;
+        while self.cursor.position - start < STEP_BYTES {
+            let Some(header) = reader.read_header(&mut scan, self.cursor)? else { break };
+            let batch = reader.read_batch(&mut scan, self.cursor, &header)?;
+            let is_end = is_last && self.cursor.position + header.size() as u64 == source.size;
+            let retained = self.filter(&batch, input, is_end);
+            let retained = retained.map_err(|error| reader.corrupt_error(self.cursor, self.cursor.position, &error))?;
+            if let Some(retained) = retained {
+                if let Some(index) = aborted.as_mut().filter(|_| is_marker(retained.header()))
+                    && let Some(transaction) = index.find(&reader.dir, retained.header().base_offset)?
                 {
                     group.segment.add_aborted(transaction);
                 }
-                group.push(left, reads, options)?;
+                group.push(retained, reader, options)?;
             }
             scan.skip(&header);
-            self.at.position = scan.position();
+            self.cursor.position = scan.position();
         }
-        let read = self.at.position - begin;
-        if self.at.position >= piece.size {
-            self.at = Place { piece: self.at.piece + 1, position: 0 };
+        let read = self.cursor.position - start;
+        if self.cursor.position >= source.size {
+            self.cursor = ScanCursor { source: self.cursor.source + 1, position: 0 };
         }
         Ok(read + group.written - written)
     }
 
-    /// What stays of a batch. One that is the `end` of a cleaned segment stays at least as a shell.
-    fn judge(&mut self, batch: &Batch, brief: &Brief, is_end: bool) -> Result<Option<Batch>, RecordError> {
+    /// Returns the retained part of a batch. The last batch of a cleaned segment (`is_end`) is kept even if empty.
+    fn filter(&mut self, batch: &Batch, input: &CleanerInput, is_end: bool) -> Result<Option<Batch>, RecordError> {
         let header = batch.header();
         if header.base_offset >= self.end {
             return Ok(Some(batch.clone()));
         }
-        let left = match header.attributes.is_control() {
-            true => self.judge_marker(batch, brief)?,
-            false => self.judge_records(batch, brief)?,
+        let retained = match header.attributes.is_control() {
+            true => self.filter_marker(batch, input)?,
+            false => self.filter_records(batch, input)?,
         };
-        let must_stay = is_end || is_last_of_producer(header, brief);
-        Ok(left.or_else(|| must_stay.then(|| batch.emptied())))
+        let must_keep = is_end || is_last_of_producer(header, input);
+        Ok(retained.or_else(|| must_keep.then(|| batch.without_records())))
     }
 
-    /// The end of a transaction stays while anything of it is there, and a horizon longer.
-    fn judge_marker(&mut self, marker: &Batch, brief: &Brief) -> Result<Option<Batch>, RecordError> {
-        let has_records = self.in_transactions.remove(&marker.header().producer_id);
+    /// Retains a transaction marker while records of its transaction remain, and then until its delete horizon.
+    fn filter_marker(&mut self, marker: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
+        let has_records = self.open_txns.remove(&marker.header().producer_id);
         if has_records || marker.header().count == 0 {
             return Ok((marker.header().count > 0).then(|| marker.clone()));
         }
         match marker.header().delete_horizon() {
-            Some(horizon) if horizon <= brief.now && brief.is_fully_replicated => Ok(None),
+            Some(horizon) if horizon <= input.now && input.is_fully_replicated => Ok(None),
             Some(_) => Ok(Some(marker.clone())),
-            None => Unpacked::of(marker, STORED_EXPANDED_BYTES_MAX)?.keep(Some(horizon(brief)), |_| true).map(Some),
+            None => DecodedBatch::new(marker, MAX_STORED_EXPANDED_BYTES)?
+                .retain(Some(new_horizon(input)), |_| true)
+                .map(Some),
         }
     }
 
-    fn judge_records(&mut self, batch: &Batch, brief: &Brief) -> Result<Option<Batch>, RecordError> {
+    fn filter_records(&mut self, batch: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
         let header = batch.header();
         if header.attributes.is_transactional() {
-            self.in_transactions.insert(header.producer_id);
-            if self.keys.aborted.has(header) {
+            self.open_txns.insert(header.producer_id);
+            if self.keys.aborted.contains(header) {
                 return Ok(None);
             }
         }
         if header.count == 0 {
             return Ok(None);
         }
-        let unpacked = Unpacked::of(batch, STORED_EXPANDED_BYTES_MAX)?;
-        let is_past_horizon = header.delete_horizon().is_some_and(|horizon| horizon <= brief.now);
+        let unpacked = DecodedBatch::new(batch, MAX_STORED_EXPANDED_BYTES)?;
+        let is_past_horizon = header.delete_horizon().is_some_and(|horizon| horizon <= input.now);
         let map = &self.keys.map;
-        let stays = |offset: Offset, key: Option<&[u8]>, has_value: bool| {
-            let is_latest = key.is_some_and(|key| map.last(key).is_none_or(|last| offset >= last));
+        let should_keep = |offset: Offset, key: Option<&[u8]>, has_value: bool| {
+            let is_latest = key.is_some_and(|key| map.get(key).is_none_or(|last| offset >= last));
             offset >= self.end || is_latest && (has_value || !is_past_horizon)
         };
-        let (mut kept, mut marks) = (0, 0);
-        unpacked.look(|record| {
-            let stays = stays(record.offset, record.key, record.has_value);
-            kept += i32::from(stays);
-            marks += i32::from(stays && !record.has_value);
+        let (mut kept, mut tombstones) = (0, 0);
+        unpacked.for_each(|record| {
+            let is_kept = should_keep(record.offset, record.key, record.has_value);
+            kept += i32::from(is_kept);
+            tombstones += i32::from(is_kept && !record.has_value);
         })?;
-        // Of a batch that the pass does not cover to its end, another one will judge the rest.
-        let needs_horizon = marks > 0 && header.delete_horizon().is_none() && header.next_offset() <= self.end;
+        // If the pass ends inside this batch, a later pass filters the rest and sets the delete horizon.
+        let needs_horizon = tombstones > 0 && header.delete_horizon().is_none() && header.next_offset() <= self.end;
         if kept == 0 {
             return Ok(None);
         }
         if kept == header.count && !needs_horizon {
             return Ok(Some(batch.clone()));
         }
-        let horizon = needs_horizon.then(|| horizon(brief));
-        unpacked.keep(horizon, |record| stays(record.offset, record.key, record.has_value)).map(Some)
+        let horizon = needs_horizon.then(|| new_horizon(input));
+        unpacked.retain(horizon, |record| should_keep(record.offset, record.key, record.has_value)).map(Some)
     }
 }
 
-/// Whether a batch ends a transaction, and compaction has not emptied it.
+/// Returns whether the batch is a transaction marker that compaction has not emptied.
 fn is_marker(header: &BatchHeader) -> bool {
     header.attributes.is_control() && header.count > 0
 }
 
-fn remove_cleaned(reads: &Reads, base: Offset) -> Result<(), LogError> {
-    let cleaned = reads.folder.with_suffix(CLEANED);
-    Kind::SEGMENT.into_iter().try_for_each(|kind| cleaned.remove(base, kind))
+fn remove_cleaned(reader: &SourceReader, base: Offset) -> Result<(), LogError> {
+    let cleaned = reader.dir.with_suffix(CLEANED);
+    FileKind::SEGMENT.into_iter().try_for_each(|kind| cleaned.remove(base, kind))
 }
 
-fn horizon(brief: &Brief) -> WallMillis {
-    WallMillis(brief.now.0.saturating_add(brief.rules.delete_retention_ms))
+fn new_horizon(input: &CleanerInput) -> WallMillis {
+    WallMillis(input.now.0.saturating_add(input.config.delete_retention_ms))
 }
 
-/// Whether a producer's sequence would be forgotten with this batch.
-fn is_last_of_producer(header: &BatchHeader, brief: &Brief) -> bool {
-    let known = brief.producers.get(&header.producer_id).filter(|_| header.has_producer());
+/// Returns whether this is its producer's last batch, which preserves the producer's sequence number.
+fn is_last_of_producer(header: &BatchHeader, input: &CleanerInput) -> bool {
+    let known = input.producers.get(&header.producer_id).filter(|_| header.has_producer());
     known.is_some_and(|last| match last.last_offset {
         Some(offset) => offset == header.last_offset(),
         None => header.attributes.is_control() && header.producer_epoch == last.epoch,
     })
 }
 
-impl Group {
-    fn push(&mut self, batch: Batch, reads: &Reads, options: &LogOptions) -> Result<(), LogError> {
-        self.waiting_bytes += batch.size();
-        self.waiting.push(batch);
-        if self.waiting_bytes >= WRITE_BYTES { self.write(reads, options) } else { Ok(()) }
+impl SegmentGroup {
+    fn push(&mut self, batch: Batch, reader: &SourceReader, options: &LogOptions) -> Result<(), LogError> {
+        self.buffered_bytes += batch.size();
+        self.buffer.push(batch);
+        if self.buffered_bytes >= WRITE_BUFFER_BYTES { self.write(reader, options) } else { Ok(()) }
     }
 
-    fn write(&mut self, reads: &Reads, options: &LogOptions) -> Result<(), LogError> {
-        let cleaned = reads.folder.with_suffix(CLEANED);
-        self.segment.write(&cleaned, &self.waiting, options)?;
+    fn write(&mut self, reader: &SourceReader, options: &LogOptions) -> Result<(), LogError> {
+        let cleaned = reader.dir.with_suffix(CLEANED);
+        self.segment.write(&cleaned, &self.buffer, options)?;
         self.segment.store_aborted(&cleaned)?;
-        self.written += self.waiting_bytes as u64;
-        self.waiting.clear();
-        self.waiting_bytes = 0;
+        self.written += self.buffered_bytes as u64;
+        self.buffer.clear();
+        self.buffered_bytes = 0;
         Ok(())
     }
 
-    fn finish(mut self, reads: &Reads, options: &LogOptions, generation: u64) -> Result<Cleaned, LogError> {
-        self.write(reads, options)?;
-        let seal = if Mutant::SwapWithoutSync.lives() { Segment::seal } else { Segment::seal_durably };
-        seal(&mut self.segment, &reads.folder.with_suffix(CLEANED))?;
+    fn finish(
+        mut self,
+        reader: &SourceReader,
+        options: &LogOptions,
+        generation: u64,
+    ) -> Result<CleanedSegment, LogError> {
+        self.write(reader, options)?;
+        let seal = if Mutant::SwapWithoutSync.is_enabled() { Segment::seal } else { Segment::seal_durably };
+        seal(&mut self.segment, &reader.dir.with_suffix(CLEANED))?;
         self.segment.release(true);
-        let bases = self.pieces.iter().map(|piece| piece.base).collect();
-        let next = self.pieces.last().expect("a group has a piece").next;
-        Ok(Cleaned::new(self.segment, bases, next, generation))
+        let bases = self.sources.iter().map(|source| source.base).collect();
+        let next = self.sources.last().expect("a group is never empty").next;
+        Ok(CleanedSegment::new(self.segment, bases, next, generation))
     }
 }

@@ -1,10 +1,10 @@
-//! Batches that are built, and what is read from them.
+//! Tests that built batches can be read back and pass validation.
 
 use super::*;
-use crate::record::check::{Checked, Rules, Timestamps, from_client};
+use crate::record::check::{BatchRules, TimestampType, Validation, from_client};
 
 #[test]
-fn what_is_built_is_what_is_read() {
+fn built_records_round_trip() {
     let long = vec![b'v'; 300];
     let batch = BatchBuilder::transactional(ProducerId(9), ProducerEpoch(2), 77)
         .record(WallMillis(1000), None, None, &[])
@@ -17,11 +17,11 @@ fn what_is_built_is_what_is_read() {
     assert_eq!((header.base_timestamp, header.max_timestamp), (WallMillis(1000), WallMillis(1 << 40)));
     assert!(header.attributes.is_transactional() && header.has_producer());
 
-    let records: Vec<_> = batch.records().expect("not compressed").map(|record| record.expect("whole")).collect();
-    let seen: Vec<_> =
+    let records: Vec<_> = batch.records().expect("not compressed").map(|record| record.expect("valid")).collect();
+    let actual: Vec<_> =
         records.iter().map(|r| (r.offset.0, r.timestamp.0, r.key.as_deref(), r.value.as_deref())).collect();
     assert_eq!(
-        seen,
+        actual,
         [
             (0, 1000, None, None),
             (1, 400, Some(&b""[..]), Some(&long[..])),
@@ -33,7 +33,7 @@ fn what_is_built_is_what_is_read() {
 }
 
 #[test]
-fn what_is_built_is_accepted() {
+fn built_batch_passes_validation() {
     let mut builder = BatchBuilder::new();
     for n in 0..1000 {
         builder.push(WallMillis(n), Some(&n.to_be_bytes()), Some(b"value"), &[]);
@@ -41,14 +41,14 @@ fn what_is_built_is_accepted() {
     let size = builder.size();
     let sent = builder.build().parts().map(|part| &part[..]).concat();
     assert_eq!(sent.len(), size);
-    let rules = Rules {
-        bytes_max: size,
+    let rules = BatchRules {
+        max_bytes: size,
         keys_required: true,
-        timestamps: Timestamps::Create { before_max_ms: i64::MAX, after_max_ms: 0 },
+        timestamps: TimestampType::Create { before_max_ms: i64::MAX, after_max_ms: 0 },
         compression: None,
-        validates_compressed: true,
+        check_compressed: true,
         now: WallMillis(999),
     };
-    let checked = from_client(Bytes::from(sent), &rules).expect("sound");
-    assert!(matches!(checked, Checked::Batch(batch) if batch.header().count == 1000), "it is checked at once");
+    let checked = from_client(Bytes::from(sent), &rules).expect("valid batch");
+    assert!(matches!(checked, Validation::Done(batch) if batch.header().count == 1000), "validated inline");
 }

@@ -1,4 +1,4 @@
-//! Every check refuses its planted defect.
+//! Tests that batch validation rejects each kind of invalid batch.
 
 use super::*;
 use crate::base::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
@@ -8,27 +8,27 @@ use crate::record::{Attributes, BatchBuilder, EndTxnMarker, HEADER_LEN, RecordEr
 
 const NOW: WallMillis = WallMillis(1_700_000_000_000);
 
-const RULES: Rules = Rules {
-    bytes_max: 1 << 20,
+const RULES: BatchRules = BatchRules {
+    max_bytes: 1 << 20,
     keys_required: false,
-    timestamps: Timestamps::Create { before_max_ms: i64::MAX, after_max_ms: 3_600_000 },
+    timestamps: TimestampType::Create { before_max_ms: i64::MAX, after_max_ms: 3_600_000 },
     compression: None,
-    validates_compressed: true,
+    check_compressed: true,
     now: NOW,
 };
 
 const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
-/// A batch checked to the end, by a worker if that takes long.
-fn from_client(records: Bytes, rules: &Rules) -> Result<Batch, RecordError> {
+/// Validates a batch completely, including the part that the broker would defer to a worker thread.
+fn from_client(records: Bytes, rules: &BatchRules) -> Result<Batch, RecordError> {
     match super::from_client(records, rules)? {
-        Checked::Batch(batch) => Ok(batch),
-        Checked::Unopened(unopened) => unopened.open(),
+        Validation::Done(batch) => Ok(batch),
+        Validation::Deferred(deferred) => deferred.validate(),
     }
 }
 
-/// Three records: with key and header, with a null value, with a null key.
-fn sound() -> BatchBuilder {
+/// Returns three valid records: one with a key and headers, one with a null value, and one with a null key.
+fn valid() -> BatchBuilder {
     BatchBuilder::idempotent(ProducerId(4), ProducerEpoch(0), 0)
         .record(NOW, Some(b"k"), Some(b"one"), &[("h", Some(b"x")), ("null", None)])
         .record(WallMillis(NOW.0 + 5), Some(b"k"), None, &[])
@@ -39,36 +39,36 @@ fn bytes(batch: &Batch) -> Vec<u8> {
     batch.parts().map(|part| &part[..]).concat()
 }
 
-/// Plants a defect in the sound batch, makes the checksum right again, and asks for a judgement.
-fn planted(plant: impl FnOnce(&mut Vec<u8>)) -> RecordError {
-    let mut bytes = bytes(&sound().build());
-    plant(&mut bytes);
-    from_client(sealed(bytes), &RULES).expect_err("the defect was not seen")
+/// Corrupts a valid batch, fixes its length and CRC, and returns the validation error.
+fn corrupt(mutate: impl FnOnce(&mut Vec<u8>)) -> RecordError {
+    let mut bytes = bytes(&valid().build());
+    mutate(&mut bytes);
+    from_client(fix_crc(bytes), &RULES).expect_err("the corruption must be detected")
 }
 
-/// The same for a defect in the records, which is found as well after they have been compressed.
-fn planted_in_records(plant: impl FnOnce(&mut Vec<u8>)) -> RecordError {
-    let mut bytes = bytes(&sound().build());
-    plant(&mut bytes);
-    let refused = from_client(sealed(bytes.clone()), &RULES).expect_err("the defect was not seen");
+/// Corrupts the records of a valid batch and returns the validation error, which must be the same for every codec.
+fn corrupt_records(mutate: impl FnOnce(&mut Vec<u8>)) -> RecordError {
+    let mut bytes = bytes(&valid().build());
+    mutate(&mut bytes);
+    let error = from_client(fix_crc(bytes.clone()), &RULES).expect_err("the corruption must be detected");
     for codec in CODECS {
         let (header, records) = bytes.split_at(HEADER_LEN);
-        let packed = with_body(header, codec, &compress(Compression::of(codec), records));
-        assert_eq!(from_client(packed, &RULES).as_ref(), Err(&refused), "{codec:?}");
+        let compressed = with_body(header, codec, &compress(Compression::new(codec), records));
+        assert_eq!(from_client(compressed, &RULES).as_ref(), Err(&error), "{codec:?}");
     }
-    refused
+    error
 }
 
-/// A batch of this header and these bytes, which are said to be compressed so.
+/// Builds a batch from `header` and `body`, and marks it as compressed with `codec`.
 fn with_body(header: &[u8], codec: Codec, body: &[u8]) -> Bytes {
     let mut bytes = [header, body].concat();
     let attributes = Attributes::default().with_codec(codec);
     bytes[21..23].copy_from_slice(&attributes.0.to_be_bytes());
-    sealed(bytes)
+    fix_crc(bytes)
 }
 
-/// The batch with its length and its checksum made right.
-fn sealed(mut bytes: Vec<u8>) -> Bytes {
+/// Recomputes the length and CRC of an encoded batch.
+fn fix_crc(mut bytes: Vec<u8>) -> Bytes {
     let length = bytes.len() as i32 - 12;
     bytes[8..12].copy_from_slice(&length.to_be_bytes());
     let crc = crc32c::crc32c(&bytes[21..]);
@@ -81,61 +81,61 @@ fn put_i32(bytes: &mut [u8], at: usize, value: i32) {
 }
 
 #[test]
-fn a_sound_batch_is_taken_as_it_is() {
-    let sent = sound().build();
-    let taken = from_client(Bytes::from(bytes(&sent)), &RULES).expect("sound");
-    assert_eq!(taken, sent);
-    assert_eq!(taken.header().max_timestamp, WallMillis(NOW.0 + 5));
+fn valid_batch_is_accepted_unchanged() {
+    let sent = valid().build();
+    let accepted = from_client(Bytes::from(bytes(&sent)), &RULES).expect("valid batch");
+    assert_eq!(accepted, sent);
+    assert_eq!(accepted.header().max_timestamp, WallMillis(NOW.0 + 5));
 }
 
 #[test]
-fn each_defect_of_a_header_is_refused() {
-    assert_eq!(planted(|b| b[7] = 1), RecordError::BaseOffset(1));
-    assert_eq!(planted(|b| put_i32(b, 57, 0)), RecordError::Count(0));
-    assert_eq!(planted(|b| put_i32(b, 57, -1)), RecordError::Count(-1));
-    assert_eq!(planted(|b| put_i32(b, 23, 3)), RecordError::OffsetRange { last_offset_delta: 3, count: 3 });
-    assert_eq!(planted(|b| b[22] |= 0x20), RecordError::ControlBatch);
-    assert_eq!(planted(|b| b[22] |= 0x05), RecordError::UnknownCodec(5));
-    assert_eq!(planted(|b| b[22] |= 0x08), RecordError::AppendTime);
-    assert_eq!(planted(|b| put_i32(b, 53, -1)), RecordError::Sequence(-1));
-    assert_eq!(planted(|b| b[16] = 1), RecordError::OldFormat(1));
+fn invalid_headers_are_rejected() {
+    assert_eq!(corrupt(|b| b[7] = 1), RecordError::BaseOffset(1));
+    assert_eq!(corrupt(|b| put_i32(b, 57, 0)), RecordError::Count(0));
+    assert_eq!(corrupt(|b| put_i32(b, 57, -1)), RecordError::Count(-1));
+    assert_eq!(corrupt(|b| put_i32(b, 23, 3)), RecordError::OffsetRange { last_offset_delta: 3, count: 3 });
+    assert_eq!(corrupt(|b| b[22] |= 0x20), RecordError::ControlBatch);
+    assert_eq!(corrupt(|b| b[22] |= 0x05), RecordError::UnknownCodec(5));
+    assert_eq!(corrupt(|b| b[22] |= 0x08), RecordError::AppendTime);
+    assert_eq!(corrupt(|b| put_i32(b, 53, -1)), RecordError::Sequence(-1));
+    assert_eq!(corrupt(|b| b[16] = 1), RecordError::OldFormat(1));
 }
 
 #[test]
-fn each_defect_of_a_record_is_refused() {
-    let malformed = |record, what| RecordError::Malformed { record, what };
+fn malformed_records_are_rejected() {
+    let malformed = |record, reason| RecordError::Malformed { record, reason };
     let first = HEADER_LEN; // length, attributes, timestamp, offset, key length…
-    assert_eq!(planted_in_records(|b| b[first + 3] = 2), RecordError::OffsetDelta { record: 0, offset_delta: 1 });
-    assert_eq!(planted_in_records(|b| b[first] += 2), malformed(0, "bytes follow its last field"));
-    assert_eq!(planted_in_records(|b| b[first] = 0), malformed(0, "it is empty"));
-    assert_eq!(planted_in_records(|b| b[first] = 0x7e), malformed(0, "it is longer than the batch"));
-    assert_eq!(planted_in_records(|b| b[first + 4] = 0x7e), malformed(0, "its key is longer than the record"));
+    assert_eq!(corrupt_records(|b| b[first + 3] = 2), RecordError::OffsetDelta { record: 0, offset_delta: 1 });
+    assert_eq!(corrupt_records(|b| b[first] += 2), malformed(0, "trailing bytes after the last field"));
+    assert_eq!(corrupt_records(|b| b[first] = 0), malformed(0, "the record is empty"));
+    assert_eq!(corrupt_records(|b| b[first] = 0x7e), malformed(0, "the record length is out of bounds"));
+    assert_eq!(corrupt_records(|b| b[first + 4] = 0x7e), malformed(0, "the key length is out of bounds"));
     assert_eq!(
-        planted_in_records(|b| b[first + 4] = 3),
-        malformed(0, "its key is longer than the record"),
+        corrupt_records(|b| b[first + 4] = 3),
+        malformed(0, "the key length is out of bounds"),
         "a length of -2"
     );
-    assert_eq!(planted_in_records(|b| b[first + 10] = 0x7e), malformed(0, "it cannot have that many headers"));
-    assert_eq!(planted_in_records(|b| b[first + 10] = 1), malformed(0, "it cannot have that many headers"));
-    assert_eq!(planted_in_records(|b| b[first + 11] = 0x7e), malformed(0, "a header is longer than the record"));
-    assert_eq!(planted_in_records(|b| b.push(0)), malformed(3, "bytes follow the last record"));
-    assert_eq!(planted_in_records(|b| b.truncate(b.len() - 1)), malformed(2, "it is longer than the batch"));
+    assert_eq!(corrupt_records(|b| b[first + 10] = 0x7e), malformed(0, "invalid header count"));
+    assert_eq!(corrupt_records(|b| b[first + 10] = 1), malformed(0, "invalid header count"));
+    assert_eq!(corrupt_records(|b| b[first + 11] = 0x7e), malformed(0, "a header length is out of bounds"));
+    assert_eq!(corrupt_records(|b| b.push(0)), malformed(3, "trailing bytes after the last record"));
+    assert_eq!(corrupt_records(|b| b.truncate(b.len() - 1)), malformed(2, "the record length is out of bounds"));
     let more = |b: &mut Vec<u8>| {
         put_i32(b, 57, i32::MAX);
         put_i32(b, 23, i32::MAX - 1);
     };
     assert_eq!(
-        planted_in_records(more),
-        malformed(3, "its length is cut off"),
-        "a count of two thousand million is no work"
+        corrupt_records(more),
+        malformed(3, "the length is truncated"),
+        "a count of two billion must fail quickly"
     );
 }
 
 #[test]
-fn a_flipped_bit_is_seen_by_the_checksum() {
-    let sound = bytes(&sound().build());
-    for at in 17..sound.len() {
-        let mut flipped = sound.clone();
+fn crc_detects_a_flipped_bit() {
+    let valid = bytes(&valid().build());
+    for at in 17..valid.len() {
+        let mut flipped = valid.clone();
         flipped[at] ^= 0x10;
         let error = from_client(Bytes::from(flipped), &RULES).expect_err("flipped");
         assert!(matches!(error, RecordError::Crc { .. }), "byte {at}: {error}");
@@ -144,25 +144,25 @@ fn a_flipped_bit_is_seen_by_the_checksum() {
 }
 
 #[test]
-fn size_number_and_keys_are_as_the_topic_says() {
-    let one = Bytes::from(bytes(&sound().build()));
-    let small = Rules { bytes_max: one.len() - 1, ..RULES };
+fn enforces_size_batch_count_and_required_keys() {
+    let one = Bytes::from(bytes(&valid().build()));
+    let small = BatchRules { max_bytes: one.len() - 1, ..RULES };
     assert_eq!(from_client(one.clone(), &small).expect_err("large").kind(), RecordErrorKind::TooLarge);
     assert_eq!(
-        from_client(one.clone(), &Rules { bytes_max: one.len(), ..RULES }).map(|batch| batch.size()),
+        from_client(one.clone(), &BatchRules { max_bytes: one.len(), ..RULES }).map(|batch| batch.size()),
         Ok(one.len())
     );
 
     let two = Bytes::from([&one[..], &one[..]].concat());
     assert_eq!(from_client(two, &RULES), Err(RecordError::MoreThanOneBatch(one.len())));
 
-    let compacted = Rules { keys_required: true, ..RULES };
-    let refused = from_client(one, &compacted).expect_err("the third record has no key");
-    assert_eq!((refused.kind(), to_blame(&refused)), (RecordErrorKind::Invalid, vec![2]));
+    let compacted = BatchRules { keys_required: true, ..RULES };
+    let error = from_client(one, &compacted).expect_err("the third record has no key");
+    assert_eq!((error.kind(), rejected_indexes(&error)), (RecordErrorKind::Invalid, vec![2]));
 }
 
 #[test]
-fn every_record_that_its_topic_does_not_take_is_named() {
+fn every_rejected_record_is_reported() {
     let (key, far) = (Some(&b"k"[..]), WallMillis(NOW.0 + 11));
     let batch = BatchBuilder::new()
         .record(NOW, None, None, &[])
@@ -171,77 +171,77 @@ fn every_record_that_its_topic_does_not_take_is_named() {
         .record(far, None, None, &[])
         .build();
     let sent = Bytes::from(bytes(&batch));
-    let timestamps = Timestamps::Create { before_max_ms: i64::MAX, after_max_ms: 10 };
-    let told = |rules| {
-        let refused = from_client(sent.clone(), &rules).expect_err("not all of them are taken");
-        (refused.kind(), to_blame(&refused), refused.to_string())
+    let timestamps = TimestampType::Create { before_max_ms: i64::MAX, after_max_ms: 10 };
+    let validate = |rules| {
+        let error = from_client(sent.clone(), &rules).expect_err("some records are invalid");
+        (error.kind(), rejected_indexes(&error), error.to_string())
     };
-    let (kind, records, says) = told(Rules { keys_required: true, ..RULES });
+    let (kind, records, message) = validate(BatchRules { keys_required: true, ..RULES });
     assert_eq!((kind, records), (RecordErrorKind::Invalid, vec![0, 3]));
-    assert_eq!(says, "Compacted topic cannot accept message without key, and 1 more are refused");
-    let (kind, records, _) = told(Rules { keys_required: true, timestamps, ..RULES });
+    assert_eq!(message, "Compacted topic cannot accept message without key, and 1 more were rejected");
+    let (kind, records, _) = validate(BatchRules { keys_required: true, timestamps, ..RULES });
     assert_eq!((kind, records), (RecordErrorKind::InvalidTimestamp, vec![0, 2, 3]));
 
-    let packed = packed(&batch, Codec::Lz4);
-    let unopened = Rules { timestamps, validates_compressed: false, ..RULES };
-    let unopened = from_client(packed, &unopened).expect_err("its header tells");
-    assert_eq!((unopened.kind(), to_blame(&unopened)), (RecordErrorKind::InvalidTimestamp, vec![]));
+    let compressed = compressed(&batch, Codec::Lz4);
+    let header_only = BatchRules { timestamps, check_compressed: false, ..RULES };
+    let error = from_client(compressed, &header_only).expect_err("the header timestamp is out of range");
+    assert_eq!((error.kind(), rejected_indexes(&error)), (RecordErrorKind::InvalidTimestamp, vec![]));
 }
 
-fn to_blame(refused: &RecordError) -> Vec<i32> {
-    refused.blamed("orders-0").into_iter().map(|(record, _)| record).collect()
+fn rejected_indexes(error: &RecordError) -> Vec<i32> {
+    error.record_errors("orders-0").into_iter().map(|(record, _)| record).collect()
 }
 
 #[test]
-fn timestamps_stay_near_now_as_far_as_the_topic_wants_it() {
+fn enforces_timestamp_limits() {
     let at = |timestamp| {
         let batch = BatchBuilder::new().record(NOW, None, None, &[]).record(timestamp, None, None, &[]).build();
         Bytes::from(bytes(&batch))
     };
-    let rules = Rules { timestamps: Timestamps::Create { before_max_ms: 1000, after_max_ms: 10 }, ..RULES };
-    for fine in [NOW.0 - 1000, NOW.0 + 10, NO_TIMESTAMP.0] {
-        assert!(from_client(at(WallMillis(fine)), &rules).is_ok(), "{fine}");
+    let rules = BatchRules { timestamps: TimestampType::Create { before_max_ms: 1000, after_max_ms: 10 }, ..RULES };
+    for time in [NOW.0 - 1000, NOW.0 + 10, NO_TIMESTAMP.0] {
+        assert!(from_client(at(WallMillis(time)), &rules).is_ok(), "{time}");
     }
-    for off in [NOW.0 - 1001, NOW.0 + 11, i64::MIN, i64::MAX, 0] {
-        let refused = from_client(at(WallMillis(off)), &rules).expect_err("too far");
-        assert_eq!((refused.kind(), to_blame(&refused)), (RecordErrorKind::InvalidTimestamp, vec![1]), "{off}");
+    for time in [NOW.0 - 1001, NOW.0 + 11, i64::MIN, i64::MAX, 0] {
+        let error = from_client(at(WallMillis(time)), &rules).expect_err("out of range");
+        assert_eq!((error.kind(), rejected_indexes(&error)), (RecordErrorKind::InvalidTimestamp, vec![1]), "{time}");
     }
 
-    let append = Rules { timestamps: Timestamps::Append, ..RULES };
-    let stamped = from_client(at(WallMillis(0)), &append).expect("any timestamp will do");
+    let append = BatchRules { timestamps: TimestampType::Append, ..RULES };
+    let stamped = from_client(at(WallMillis(0)), &append).expect("any timestamp is accepted");
     assert_eq!(stamped.verify(), Ok(()));
     assert!(stamped.header().attributes.has_append_time());
     assert_eq!(stamped.header().max_timestamp, NOW);
 }
 
 #[test]
-fn a_largest_timestamp_that_no_record_has_is_corrected() {
-    let mut sent = sound().build();
-    sent.correct_max_timestamp(WallMillis(NOW.0 + 1_000_000));
-    let taken = from_client(Bytes::from(bytes(&sent)), &RULES).expect("sound otherwise");
-    assert_eq!(taken, sound().build());
+fn wrong_max_timestamp_is_corrected() {
+    let mut sent = valid().build();
+    sent.set_max_timestamp(WallMillis(NOW.0 + 1_000_000));
+    let accepted = from_client(Bytes::from(bytes(&sent)), &RULES).expect("otherwise valid");
+    assert_eq!(accepted, valid().build());
 }
 
 #[test]
-fn a_follower_takes_many_batches_and_markers_too() {
-    let mut data = sound().build();
+fn follower_accepts_multiple_batches_and_markers() {
+    let mut data = valid().build();
     data.assign(Offset(10), LeaderEpoch(2));
     let marker = EndTxnMarker { outcome: TxnOutcome::Commit, coordinator_epoch: 3 };
     let mut end = marker.batch(ProducerId(4), ProducerEpoch(0), NOW);
     end.assign(Offset(13), LeaderEpoch(2));
 
     let sent = Bytes::from([bytes(&data), bytes(&end)].concat());
-    let taken = from_leader(sent.clone()).expect("both are whole");
-    assert_eq!(taken, [data, end]);
-    assert_eq!(EndTxnMarker::of(&taken[0]), None);
-    assert_eq!(EndTxnMarker::of(&taken[1]), Some(marker));
+    let accepted = from_leader(sent.clone()).expect("both batches are valid");
+    assert_eq!(accepted, [data, end]);
+    assert_eq!(EndTxnMarker::from_batch(&accepted[0]), None);
+    assert_eq!(EndTxnMarker::from_batch(&accepted[1]), Some(marker));
 
     let mut damaged = sent.to_vec();
     *damaged.last_mut().expect("not empty") ^= 1;
     assert_eq!(from_leader(Bytes::from(damaged)).expect_err("damaged").kind(), RecordErrorKind::Corrupt);
 }
 
-/// xorshift: enough to vary inputs, and the same everywhere.
+/// Returns the next number from a xorshift generator, which is deterministic on all platforms.
 fn random(state: &mut u64) -> usize {
     *state ^= *state << 13;
     *state ^= *state >> 7;
@@ -249,13 +249,13 @@ fn random(state: &mut u64) -> usize {
     *state as usize
 }
 
-/// `DOHLE_FUZZ_SECONDS=600 cargo test --lib no_mutation_of_a_batch` searches on.
+/// To fuzz for longer, run `DOHLE_FUZZ_SECONDS=600 cargo test --lib mutated_batches_never_panic`.
 #[test]
-fn no_mutation_of_a_batch_brings_a_judge_down() {
-    let sound = bytes(&sound().build());
+fn mutated_batches_never_panic() {
+    let valid = bytes(&valid().build());
     for seed in seeds(20_000) {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut mutant = sound.clone();
+        let mut mutant = valid.clone();
         for _ in 0..=random(&mut state) % 4 {
             let at = random(&mut state) % mutant.len();
             match random(&mut state) % 4 {
@@ -281,58 +281,58 @@ fn no_mutation_of_a_batch_brings_a_judge_down() {
     }
 }
 
-fn packed(batch: &Batch, codec: Codec) -> Bytes {
-    Bytes::from(bytes(&batch.repacked(Compression::of(codec), 16 << 20).expect("sound")))
+fn compressed(batch: &Batch, codec: Codec) -> Bytes {
+    Bytes::from(bytes(&batch.recompress(Compression::new(codec), 16 << 20).expect("valid batch")))
 }
 
 #[test]
-fn a_topic_packs_batches_as_it_wants_them() {
-    let sent = sound().build();
+fn batches_are_recompressed_with_the_topic_codec() {
+    let sent = valid().build();
     for wanted in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-        let rules = Rules { compression: Some(Compression::of(wanted)), ..RULES };
+        let rules = BatchRules { compression: Some(Compression::new(wanted)), ..RULES };
         for codec in [Codec::None, Codec::Gzip, Codec::Zstd] {
-            let taken = from_client(packed(&sent, codec), &rules).expect("sound");
-            taken.verify().expect("its checksum is its own");
-            assert_eq!(taken.header().attributes.codec(), Ok(wanted), "{codec:?}");
-            let records = |batch: &Batch| batch.opened(1 << 20).expect("sound").collect::<Result<Vec<_>, _>>();
-            assert_eq!(records(&taken), records(&sent), "{codec:?} to {wanted:?}");
+            let accepted = from_client(compressed(&sent, codec), &rules).expect("valid batch");
+            accepted.verify().expect("valid CRC");
+            assert_eq!(accepted.header().attributes.codec(), Ok(wanted), "{codec:?}");
+            let records = |batch: &Batch| batch.decode_records(1 << 20).expect("valid").collect::<Result<Vec<_>, _>>();
+            assert_eq!(records(&accepted), records(&sent), "{codec:?} to {wanted:?}");
         }
     }
-    let small = Rules { compression: Some(Compression::of(Codec::None)), bytes_max: 150, ..RULES };
+    let small = BatchRules { compression: Some(Compression::new(Codec::None)), max_bytes: 150, ..RULES };
     let text = BatchBuilder::new().record(NOW, None, Some(&[b'a'; 1_000]), &[]).build();
-    let zstd = packed(&text, Codec::Zstd);
+    let zstd = compressed(&text, Codec::Zstd);
     assert!(zstd.len() <= 150, "{} bytes", zstd.len());
-    assert!(matches!(from_client(zstd, &small), Err(RecordError::TooLarge { most: 150, .. })));
+    assert!(matches!(from_client(zstd, &small), Err(RecordError::TooLarge { limit: 150, .. })));
 }
 
 #[test]
-fn compressed_records_are_looked_at_where_a_rule_asks_for_it() {
-    const UNASKED: Rules = Rules { validates_compressed: false, ..RULES };
-    let sent = packed(&sound().build(), Codec::Lz4);
-    from_client(sent.clone(), &UNASKED).expect("nobody asks");
-    let keys = Rules { keys_required: true, ..UNASKED };
-    let refused = Rejected { record: 2, why: Rejection::NoKey };
-    assert_eq!(from_client(sent.clone(), &keys), Err(RecordError::Rejected(vec![refused])));
-    let old = Rules { timestamps: Timestamps::Create { before_max_ms: 4, after_max_ms: 5 }, ..UNASKED };
-    let refused = Rejected { record: 2, why: Rejection::Timestamp(NOW.0 - 5) };
-    assert_eq!(from_client(sent.clone(), &old), Err(RecordError::Rejected(vec![refused])));
+fn compressed_records_are_decoded_only_if_a_rule_requires_it() {
+    const NO_VALIDATION: BatchRules = BatchRules { check_compressed: false, ..RULES };
+    let sent = compressed(&valid().build(), Codec::Lz4);
+    from_client(sent.clone(), &NO_VALIDATION).expect("no rule requires decompression");
+    let keys = BatchRules { keys_required: true, ..NO_VALIDATION };
+    let rejected = RejectedRecord { record: 2, reason: RejectReason::NoKey };
+    assert_eq!(from_client(sent.clone(), &keys), Err(RecordError::Rejected(vec![rejected])));
+    let old = BatchRules { timestamps: TimestampType::Create { before_max_ms: 4, after_max_ms: 5 }, ..NO_VALIDATION };
+    let rejected = RejectedRecord { record: 2, reason: RejectReason::Timestamp(NOW.0 - 5) };
+    assert_eq!(from_client(sent.clone(), &old), Err(RecordError::Rejected(vec![rejected])));
 }
 
 #[test]
-fn what_is_no_compressed_batch_is_refused_unless_the_topic_wants_no_validation() {
-    let header = &bytes(&sound().build())[..HEADER_LEN];
+fn invalid_compressed_data_is_rejected_unless_validation_is_disabled() {
+    let header = &bytes(&valid().build())[..HEADER_LEN];
     for codec in CODECS {
         let garbage = with_body(header, codec, b"no codec made this");
-        let refused = from_client(garbage.clone(), &RULES).expect_err("no consumer gets past it");
-        assert!(matches!(refused, RecordError::NotDecompressed(_)), "{codec:?}: {refused}");
-        assert_eq!(refused.kind(), RecordErrorKind::Invalid);
-        from_client(garbage, &Rules { validates_compressed: false, ..RULES }).expect("it is not opened");
+        let error = from_client(garbage.clone(), &RULES).expect_err("consumers could not decode this batch");
+        assert!(matches!(error, RecordError::Decompression(_)), "{codec:?}: {error}");
+        assert_eq!(error.kind(), RecordErrorKind::Invalid);
+        from_client(garbage, &BatchRules { check_compressed: false, ..RULES }).expect("not decompressed");
     }
 }
 
-/// Records of all sizes, up to more than is decompressed at once.
+/// Uses records of many sizes, including some that are larger than a decompression chunk.
 #[test]
-fn a_large_compressed_batch_is_left_to_a_worker_and_walked_in_pieces() {
+fn large_compressed_batch_is_deferred_and_validated_in_chunks() {
     let mut large = BatchBuilder::new();
     for record in 0..2_000 {
         let value = vec![record as u8; if record % 500 == 7 { 100_000 } else { record }];
@@ -340,15 +340,15 @@ fn a_large_compressed_batch_is_left_to_a_worker_and_walked_in_pieces() {
     }
     let large = large.build();
     for codec in CODECS {
-        let sent = packed(&large, codec);
-        assert!(matches!(super::from_client(sent.clone(), &RULES), Ok(Checked::Unopened(_))), "{codec:?}");
-        assert_eq!(from_client(sent.clone(), &RULES).map(|taken| bytes(&taken)), Ok(sent.to_vec()), "{codec:?}");
-        let small = packed(&sound().build(), codec);
-        assert!(matches!(super::from_client(small, &RULES), Ok(Checked::Batch(_))), "{codec:?}");
+        let sent = compressed(&large, codec);
+        assert!(matches!(super::from_client(sent.clone(), &RULES), Ok(Validation::Deferred(_))), "{codec:?}");
+        assert_eq!(from_client(sent.clone(), &RULES).map(|accepted| bytes(&accepted)), Ok(sent.to_vec()), "{codec:?}");
+        let small = compressed(&valid().build(), codec);
+        assert!(matches!(super::from_client(small, &RULES), Ok(Validation::Done(_))), "{codec:?}");
     }
     let plain = Bytes::from(bytes(&large));
-    let rules = Rules { bytes_max: plain.len(), ..RULES };
-    assert!(matches!(super::from_client(plain.clone(), &rules), Ok(Checked::Batch(_))), "nothing is to be expanded");
-    let repacked = Rules { compression: Some(Compression::of(Codec::Zstd)), ..rules };
-    assert!(matches!(super::from_client(plain, &repacked), Ok(Checked::Unopened(_))), "compressing takes long, too");
+    let rules = BatchRules { max_bytes: plain.len(), ..RULES };
+    assert!(matches!(super::from_client(plain.clone(), &rules), Ok(Validation::Done(_))), "no decompression needed");
+    let recompress = BatchRules { compression: Some(Compression::new(Codec::Zstd)), ..rules };
+    assert!(matches!(super::from_client(plain, &recompress), Ok(Validation::Deferred(_))), "compression is slow too");
 }

@@ -1,4 +1,4 @@
-//! All codecs, there and back, with what clients sent and with damaged or malicious bytes.
+//! Tests every codec with round trips, batches from real clients, and corrupt or malicious input.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::base::clock::WallMillis;
 use crate::record::{Batch, BatchBuilder};
 
 const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
-const MOST: usize = 1 << 20;
+const LIMIT: usize = 1 << 20;
 
 macro_rules! recorded {
     ($name:literal) => {
@@ -15,7 +15,7 @@ macro_rules! recorded {
     };
 }
 
-/// Some text, some noise, and more than one block of any codec.
+/// Returns a mix of repetitive text and random bytes that spans several blocks of every codec.
 fn records() -> Vec<u8> {
     let mut bytes = b"the jackdaw is the bird on the sign ".repeat(5_000);
     let mut state = 7u32;
@@ -27,20 +27,20 @@ fn records() -> Vec<u8> {
 }
 
 #[test]
-fn what_was_compressed_comes_back() {
+fn all_codecs_round_trip() {
     for codec in CODECS {
         for bytes in [records(), b"x".to_vec(), Vec::new()] {
-            let packed = compress(Compression::of(codec), &bytes);
-            assert_eq!(decompress(codec, &packed, MOST).as_ref(), Ok(&bytes), "{codec:?}");
+            let data = compress(Compression::new(codec), &bytes);
+            assert_eq!(decompress(codec, &data, LIMIT).as_ref(), Ok(&bytes), "{codec:?}");
             if codec != Codec::None && bytes.len() > 1_000 {
-                assert!(packed.len() < bytes.len() / 2, "{codec:?} made {} of {}", packed.len(), bytes.len());
+                assert!(data.len() < bytes.len() / 2, "{codec:?}: {} bytes from {}", data.len(), bytes.len());
             }
         }
     }
 }
 
 #[test]
-fn what_clients_compressed_can_be_read() {
+fn decompresses_batches_from_real_clients() {
     for (name, recorded, codec) in [
         ("librdkafka", recorded!("librdkafka-gzip"), Codec::Gzip),
         ("Java", recorded!("java-snappy"), Codec::Snappy),
@@ -49,66 +49,67 @@ fn what_clients_compressed_can_be_read() {
     ] {
         let batch = Batch::split_from(&mut Bytes::from_static(recorded)).expect("recorded");
         assert_eq!(batch.header().attributes.codec(), Ok(codec), "{name}");
-        let records: Vec<_> = batch.opened(MOST).expect("compressed by its client").collect();
+        let records: Vec<_> = batch.decode_records(LIMIT).expect("valid compressed data").collect();
         assert_eq!(records.len(), batch.header().count as usize, "{name}");
         for (at, record) in records.into_iter().enumerate() {
-            let record = record.expect("whole");
+            let record = record.expect("valid record");
             assert_eq!(record.offset, batch.header().base_offset.plus(at as i64), "{name}");
         }
     }
 }
 
-/// librdkafka's framing, which is none.
+/// librdkafka sends a single raw snappy block without framing.
 #[test]
-fn a_bare_snappy_block_is_read_as_one() {
-    let block = snap::raw::Encoder::new().compress_vec(&records()).expect("room");
-    assert_eq!(decompress(Codec::Snappy, &block, MOST), Ok(records()));
+fn decompresses_a_raw_snappy_block() {
+    let block = snap::raw::Encoder::new().compress_vec(&records()).expect("small input");
+    assert_eq!(decompress(Codec::Snappy, &block, LIMIT), Ok(records()));
 }
 
 #[test]
-fn a_small_batch_cannot_fill_the_memory() {
-    let bomb = vec![0; MOST + 1];
+fn decompression_bombs_are_rejected() {
+    let bomb = vec![0; LIMIT + 1];
     for codec in CODECS {
-        let packed = compress(Compression::of(codec), &bomb);
-        assert_eq!(decompress(codec, &packed, MOST), Err(RecordError::Expands { most: MOST }), "{codec:?}");
-        assert_eq!(decompress(codec, &packed, MOST + 1).map(|bytes| bytes.len()), Ok(MOST + 1), "{codec:?}");
+        let data = compress(Compression::new(codec), &bomb);
+        assert_eq!(decompress(codec, &data, LIMIT), Err(RecordError::Expansion { limit: LIMIT }), "{codec:?}");
+        assert_eq!(decompress(codec, &data, LIMIT + 1).map(|bytes| bytes.len()), Ok(LIMIT + 1), "{codec:?}");
     }
-    // A block that claims a megabyte and has nothing to make it of.
-    let claim = [0x80, 0x80, 0x40, 0];
-    assert!(matches!(decompress(Codec::Snappy, &claim, MOST), Err(RecordError::NotDecompressed(_))));
+    // A snappy block that declares 1 MiB of output but has no data.
+    let block = [0x80, 0x80, 0x40, 0];
+    assert!(matches!(decompress(Codec::Snappy, &block, LIMIT), Err(RecordError::Decompression(_))));
 }
 
 #[test]
-fn damage_is_told_and_not_passed_on() {
+fn corrupt_input_stays_within_the_size_limit() {
     for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-        let packed = compress(Compression::of(codec), &records());
-        let cut = decompress(codec, &packed[..packed.len() / 2], MOST);
-        assert!(!matches!(&cut, Ok(whole) if *whole == records()), "{codec:?}");
-        for at in (0..packed.len()).step_by(97) {
-            let mut damaged = packed.clone();
+        let data = compress(Compression::new(codec), &records());
+        let truncated = decompress(codec, &data[..data.len() / 2], LIMIT);
+        assert!(!matches!(&truncated, Ok(output) if *output == records()), "{codec:?}");
+        for at in (0..data.len()).step_by(97) {
+            let mut damaged = data.clone();
             damaged[at] ^= 0x10;
-            // Whether a codec notices is its own affair, the batch's checksum does; but it must end, and in bounds.
-            if let Ok(whole) = decompress(codec, &damaged, MOST) {
-                assert!(whole.len() <= MOST, "{codec:?}");
+            // The codec may miss corruption (the batch CRC detects it), but must terminate within the size limit.
+            if let Ok(output) = decompress(codec, &damaged, LIMIT) {
+                assert!(output.len() <= LIMIT, "{codec:?}");
             }
         }
     }
 }
 
 #[test]
-fn a_batch_is_packed_otherwise_and_stays_the_same() {
+fn recompression_preserves_records() {
     let mut plain = BatchBuilder::new();
     for number in 0..100 {
         let value = format!("value {number}").repeat(10);
         plain.push(WallMillis(1_000 + number), Some(b"key"), Some(value.as_bytes()), &[("h", Some(b"x"))]);
     }
     let plain = plain.build();
-    let of = |batch: &Batch| batch.opened(MOST).expect("sound").collect::<Result<Vec<_>, _>>().expect("sound");
+    let decode =
+        |batch: &Batch| batch.decode_records(LIMIT).expect("valid").collect::<Result<Vec<_>, _>>().expect("valid");
     for codec in CODECS {
-        let packed = plain.repacked(Compression::of(codec), MOST).expect("sound");
-        packed.verify().expect("its checksum is its own");
-        assert_eq!(packed.header().attributes.codec(), Ok(codec));
-        assert_eq!(of(&packed), of(&plain), "{codec:?}");
-        assert_eq!(packed.repacked(Compression::of(Codec::None), MOST), Ok(plain.clone()), "{codec:?}");
+        let data = plain.recompress(Compression::new(codec), LIMIT).expect("valid batch");
+        data.verify().expect("valid CRC");
+        assert_eq!(data.header().attributes.codec(), Ok(codec));
+        assert_eq!(decode(&data), decode(&plain), "{codec:?}");
+        assert_eq!(data.recompress(Compression::new(Codec::None), LIMIT), Ok(plain.clone()), "{codec:?}");
     }
 }

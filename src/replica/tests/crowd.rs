@@ -1,20 +1,20 @@
-//! More producers than a partition may remember: whoever copies a leader's log or reads it again after a crash forgets
-//! as many as the leader does, and none that has an uncommitted batch.
+//! Tests of the producer limit. Followers and recovery must evict as many producers as the leader does, and never one
+//! with an uncommitted batch.
 
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::time::Millis;
 use crate::record::{EndTxnMarker, TxnOutcome};
-use crate::replica::producers::{BatchInfo, Producers, Sequence, Stamp, Verdict};
+use crate::replica::producers::{BatchCheck, BatchInfo, ProducerStamp, Producers, Sequence};
 
-const PRODUCERS_MAX: usize = 64;
+const MAX_PRODUCERS: usize = 64;
 
-/// The only batch of a producer that lives no longer than that.
-fn batch(at: i64) -> BatchInfo {
-    let (id, epoch, first_sequence) = (ProducerId(at), ProducerEpoch(0), Some(Sequence(0)));
+/// Returns the only batch of a short-lived producer, whose id equals the batch's offset.
+fn batch(offset: i64) -> BatchInfo {
+    let (id, epoch, first_sequence) = (ProducerId(offset), ProducerEpoch(0), Some(Sequence(0)));
     BatchInfo {
-        base_offset: Offset(at),
+        base_offset: Offset(offset),
         last_offset_delta: 0,
-        stamp: Some(Stamp { id, epoch, first_sequence }),
+        stamp: Some(ProducerStamp { id, epoch, first_sequence }),
         max_timestamp: 0,
         is_control: false,
         is_transactional: false,
@@ -23,45 +23,45 @@ fn batch(at: i64) -> BatchInfo {
 }
 
 #[test]
-fn every_replica_forgets_producers_as_their_leader_does() {
-    let [mut leader, mut follower, mut recovered] = [0; 3].map(|_| Producers::new(PRODUCERS_MAX));
+fn all_replicas_evict_producers_like_the_leader() {
+    let [mut leader, mut follower, mut recovered] = [0; 3].map(|_| Producers::new(MAX_PRODUCERS));
     let (mut end, mut committed, now) = (0, 0, Millis(0));
     for step in 0..2_000 {
-        // Commits come late, and now and then not at all for a while.
+        // The high watermark lags the log end, and sometimes stalls.
         if step % 500 < 400 {
             committed = end.max(3) - 3;
         }
         let new = batch(end);
-        if leader.check(&[new], Offset(committed)) == Verdict::Append {
+        if leader.check(&[new], Offset(committed)) == BatchCheck::Append {
             leader.record(&new, Offset(committed), now);
-            follower.record(&new, Offset(0), now); // it has copied all of this before it heard of any commit
-            recovered.record(&new, Offset(0), now); // nor does a log say how much of it is committed
+            follower.record(&new, Offset(0), now); // the follower has not received any high watermark yet
+            recovered.record(&new, Offset(0), now); // the log does not record the high watermark
             end += 1;
         }
-        for (who, producers) in [("the leader", &leader), ("a follower", &follower), ("a recovery", &recovered)] {
-            assert!(producers.len() <= PRODUCERS_MAX + PRODUCERS_MAX / 16, "{who} remembers {}", producers.len());
+        for (name, producers) in [("the leader", &leader), ("a follower", &follower), ("recovery", &recovered)] {
+            assert!(producers.len() <= MAX_PRODUCERS + MAX_PRODUCERS / 16, "{name} has {} producers", producers.len());
             // The most recent producers are kept, and they include all with an uncommitted batch.
-            for at in committed.min(end - PRODUCERS_MAX as i64).max(0)..end {
-                let verdict = producers.check(&[batch(at)], Offset(committed));
-                assert!(matches!(verdict, Verdict::Duplicate { .. }), "{who} takes batch {at} twice: {verdict:?}");
+            for offset in committed.min(end - MAX_PRODUCERS as i64).max(0)..end {
+                let result = producers.check(&[batch(offset)], Offset(committed));
+                assert!(matches!(result, BatchCheck::Duplicate { .. }), "{name}, retry of batch {offset}: {result:?}");
             }
         }
     }
-    assert!(end > 1_800, "only {end} producers came");
+    assert!(end > 1_800, "only {end} producers were accepted");
 }
 
 #[test]
-fn markers_of_unknown_producers_push_out_nobody_who_may_repeat_a_batch() {
-    let (mut producers, now) = (Producers::new(PRODUCERS_MAX), Millis(0));
+fn markers_of_unknown_producers_do_not_evict_retryable_batches() {
+    let (mut producers, now) = (Producers::new(MAX_PRODUCERS), Millis(0));
     producers.record(&batch(0), Offset(0), now);
     let marker = Some(EndTxnMarker { outcome: TxnOutcome::Abort, coordinator_epoch: 0 });
-    for at in 1..1_000 {
-        let stamp = batch(at).stamp.map(|stamp| Stamp { first_sequence: None, ..stamp });
+    for offset in 1..1_000 {
+        let stamp = batch(offset).stamp.map(|stamp| ProducerStamp { first_sequence: None, ..stamp });
         producers.record(
-            &BatchInfo { stamp, marker, is_control: true, is_transactional: true, ..batch(at) },
-            Offset(at),
+            &BatchInfo { stamp, marker, is_control: true, is_transactional: true, ..batch(offset) },
+            Offset(offset),
             now,
         );
     }
-    assert!(matches!(producers.check(&[batch(0)], Offset(1_000)), Verdict::Duplicate { .. }));
+    assert!(matches!(producers.check(&[batch(0)], Offset(1_000)), BatchCheck::Duplicate { .. }));
 }

@@ -1,6 +1,5 @@
-//! The whole protocol at random: three replicas, a pretend controller, streams that delay, break and outlive their use,
-//! processes and machines that crash, clients that retry, transactions that end. Checked after every step against what
-//! was once committed.
+//! A randomized test of the replication protocol, with three replicas, a mock controller, unreliable streams, process
+//! and machine crashes, client retries and transactions. Every step is checked against the committed history.
 //!
 //! `REPLICA_SEED=17 cargo test protocol` replays one seed; `REPLICA_SEEDS=5000` runs more of them.
 
@@ -15,42 +14,42 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use world::{Tally, World};
+use world::{RunStats, World};
 
 const SEEDS: u64 = 2500;
 const STEPS: usize = 6000;
 
 #[test]
-fn protocol_keeps_what_it_acknowledged() {
-    let number = |key: &str| std::env::var(key).ok().map(|text| text.parse::<u64>().unwrap());
-    let seeds = match number("REPLICA_SEED") {
+fn protocol_never_loses_acknowledged_records() {
+    let env_number = |key: &str| std::env::var(key).ok().map(|text| text.parse::<u64>().unwrap());
+    let seeds = match env_number("REPLICA_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("REPLICA_SEEDS").unwrap_or(SEEDS),
+        None => 0..env_number("REPLICA_SEEDS").unwrap_or(SEEDS),
     };
-    let all = seeds.clone().count() as u64;
-    let mut tally = Tally::default();
+    let runs = seeds.clone().count() as u64;
+    let mut stats = RunStats::default();
     for seed in seeds {
         match catch_unwind(AssertUnwindSafe(|| World::new(seed).run(STEPS))) {
-            Ok(of_seed) => tally += of_seed,
+            Ok(seed_stats) => stats += seed_stats,
             Err(panic) => {
-                eprintln!("seed {seed} failed: REPLICA_SEED={seed} replays it");
+                eprintln!("seed {seed} failed; replay it with REPLICA_SEED={seed}");
                 resume_unwind(panic);
             }
         }
     }
-    eprintln!("{all} seeds: {tally:?}");
-    // A run in which nothing happened proves nothing.
-    if all >= SEEDS {
-        assert!(tally.acked > 50 * all, "too few records were acknowledged: {tally:?}");
-        assert!(tally.elections > 5 * all && tally.truncations > all, "too few failovers: {tally:?}");
-        assert!(tally.joins > 3 * all && tally.machine_crashes > all / 2, "too few rejoins: {tally:?}");
-        assert!(tally.duplicates > all && tally.doubts > all / 4, "too few retries: {tally:?}");
-        assert!(tally.transactions > 5 * all, "too few transactions: {tally:?}");
+    eprintln!("{runs} seeds: {stats:?}");
+    // Check that the runs exercised the protocol, so that the test cannot pass vacuously.
+    if runs >= SEEDS {
+        assert!(stats.acked > 50 * runs, "too few records were acknowledged: {stats:?}");
+        assert!(stats.elections > 5 * runs && stats.truncations > runs, "too few failovers: {stats:?}");
+        assert!(stats.joins > 3 * runs && stats.machine_crashes > runs / 2, "too few rejoins: {stats:?}");
+        assert!(stats.duplicates > runs && stats.unknown_outcomes > runs / 4, "too few retries: {stats:?}");
+        assert!(stats.transactions > 5 * runs, "too few transactions: {stats:?}");
     }
 }
 
 #[test]
-fn one_seed_is_one_history() {
+fn same_seed_gives_same_history() {
     let history = |seed| World::new(seed).run(STEPS);
     assert_eq!(history(7), history(7));
     assert_ne!(history(7), history(8));

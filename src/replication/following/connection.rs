@@ -1,4 +1,4 @@
-//! A connection to a leader: opens what waits, and gives every frame to its partition.
+//! A follower's connection to a leader. Opens pending streams and dispatches incoming frames to their partitions.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -10,53 +10,53 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Streaming;
 use tracing::{debug, warn};
 
-use super::lane::{Lane, Way};
+use super::lane::{ConnectTarget, FollowerLane};
 use super::outbox::Outbox;
-use super::pending_opens::{Key, key_of};
+use super::pending_opens::{PartitionKey, partition_key};
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{REPLICATION_LINGER_MS, REPLICATION_OPENS_MAX};
+use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_LINGER_MS};
 use crate::net::{self, Peer};
 use crate::partition::{Partition, PartitionError};
 use crate::record::{Batch, RecordError, check};
 use crate::replica::StreamId;
-use crate::replica::effect::Opened;
-use crate::replica::follower::{Data, Marks};
-use crate::replication::frames::{self, Garbled, Handle};
+use crate::replica::effect::OpenResponse;
+use crate::replica::follower::{DataHeader, Watermarks};
+use crate::replication::frames::{self, MalformedFrame, StreamHandle};
 use crate::rpc::replication as proto;
-use crate::rpc::replication::leader_frame::Frame as Down;
+use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
 
-pub(super) struct Connection {
-    /// Kept for the connection that it has made.
+pub(super) struct LeaderConnection {
+    /// The peer client, held only to keep its connection open.
     _peer: Peer,
     frames: Streaming<proto::LeaderFrame>,
     outbox: Arc<Outbox>,
-    streams: BTreeMap<Handle, (StreamId, Arc<Partition>)>,
-    by_partition: BTreeMap<Key, Handle>,
-    last_handle: Handle,
-    opens_unanswered: usize,
+    streams: BTreeMap<StreamHandle, (StreamId, Arc<Partition>)>,
+    by_partition: BTreeMap<PartitionKey, StreamHandle>,
+    last_handle: StreamHandle,
+    opens_in_flight: usize,
 }
 
-/// Why records that a leader sent were not written.
+/// The reason a follower failed to append records from the leader.
 #[derive(Debug, thiserror::Error)]
-enum Unusable {
+enum DataFrameError {
     #[error(transparent)]
     Record(#[from] RecordError),
     #[error(transparent)]
     Partition(#[from] PartitionError),
-    #[error("a batch is of the leader epoch {batch}, later than that of its leader, {leader}")]
-    LaterEpoch { batch: LeaderEpoch, leader: LeaderEpoch },
-    #[error("there are no records in it")]
+    #[error("batch has leader epoch {batch}, which is newer than the leader's epoch {leader}")]
+    FutureEpoch { batch: LeaderEpoch, leader: LeaderEpoch },
+    #[error("the data frame contains no records")]
     Empty,
 }
 
-enum Event {
+enum ConnectionEvent {
     Metadata,
     PendingOpens,
     Idle,
     Frame(Option<proto::LeaderFrame>),
 }
 
-impl Connection {
+impl LeaderConnection {
     pub(super) fn new(peer: Peer, frames: Streaming<proto::LeaderFrame>, outbox: Arc<Outbox>) -> Self {
         Self {
             _peer: peer,
@@ -65,47 +65,49 @@ impl Connection {
             streams: BTreeMap::new(),
             by_partition: BTreeMap::new(),
             last_handle: 0,
-            opens_unanswered: 0,
+            opens_in_flight: 0,
         }
     }
 
-    /// Runs until the connection ends, is of no use any more, or leads to where the leader no longer is. True if it
-    /// broke off.
-    pub(super) async fn serve(mut self, lane: &mut Lane, way: &Way) -> bool {
+    /// Runs until the connection ends, becomes idle, or its metadata becomes stale. Returns whether the connection
+    /// dropped.
+    pub(super) async fn serve(mut self, lane: &mut FollowerLane, target: &ConnectTarget) -> bool {
         loop {
             let next_due = self.open_due(lane);
-            match self.event(lane, next_due).await {
-                Event::Metadata if lane.way().as_ref() == Some(way) => self.hand_over_those_in_sync(lane),
-                Event::PendingOpens => {}
-                Event::Frame(Some(frame)) => {
+            match self.next_event(lane, next_due).await {
+                ConnectionEvent::Metadata if lane.connect_target().as_ref() == Some(target) => {
+                    self.move_synced_replicas(lane)
+                }
+                ConnectionEvent::PendingOpens => {}
+                ConnectionEvent::Frame(Some(frame)) => {
                     if let Err(error) = self.on_frame(frame) {
-                        warn!(event = "replication.garbled", leader = %lane.route.leader, %error,
-                            "the connection to a leader is closed");
+                        warn!(event = "replication.protocol_error", leader = %lane.route.leader, %error,
+                            "closed the connection to a leader after a malformed frame");
                         return false;
                     }
                 }
-                Event::Metadata | Event::Idle => return false,
-                Event::Frame(None) => return true,
+                ConnectionEvent::Metadata | ConnectionEvent::Idle => return false,
+                ConnectionEvent::Frame(None) => return true,
             }
         }
     }
 
-    async fn event(&mut self, lane: &mut Lane, next_due: Option<Instant>) -> Event {
+    async fn next_event(&mut self, lane: &mut FollowerLane, next_due: Option<Instant>) -> ConnectionEvent {
         let idle = self.streams.is_empty() && next_due.is_none();
         let linger = idle.then(|| Instant::now() + Duration::from_millis(REPLICATION_LINGER_MS));
         tokio::select! {
             biased;
-            // Rare, and it may make all the rest pointless.
-            _ = lane.metadata.changed() => Event::Metadata,
-            () = lane.wished.notified() => Event::PendingOpens,
-            () = until(next_due) => Event::PendingOpens,
-            frame = self.frames.message() => Event::Frame(frame.ok().flatten()),
-            () = until(linger) => Event::Idle,
+            // Check metadata changes first: they are rare, and may make the other events obsolete.
+            _ = lane.metadata.changed() => ConnectionEvent::Metadata,
+            () = lane.wakeup.notified() => ConnectionEvent::PendingOpens,
+            () = sleep_until_some(next_due) => ConnectionEvent::PendingOpens,
+            frame = self.frames.message() => ConnectionEvent::Frame(frame.ok().flatten()),
+            () = sleep_until_some(linger) => ConnectionEvent::Idle,
         }
     }
 
-    /// Has replicas that have caught up open again, on the live lane.
-    fn hand_over_those_in_sync(&mut self, lane: &Lane) {
+    /// Moves replicas that have caught up from the catch-up lane to the live lane.
+    fn move_synced_replicas(&mut self, lane: &FollowerLane) {
         if lane.route.kind != net::Lane::CatchUp {
             return;
         }
@@ -117,13 +119,13 @@ impl Connection {
         }
     }
 
-    /// Opens what is due; returns when to look again.
-    fn open_due(&mut self, lane: &Lane) -> Option<Instant> {
-        let opens_left = REPLICATION_OPENS_MAX.saturating_sub(self.opens_unanswered);
+    /// Opens the streams that are due, and returns when the next one is due.
+    fn open_due(&mut self, lane: &FollowerLane) -> Option<Instant> {
+        let opens_left = MAX_PENDING_STREAM_OPENS.saturating_sub(self.opens_in_flight);
         if opens_left == 0 {
-            return None; // no more until an Open is answered
+            return None; // wait for a response before sending more Opens
         }
-        let due = lane.shared.with(lane.route, |entry| {
+        let due = lane.shared.with_lane(lane.route, |entry| {
             (entry.pending_opens.take_due(Instant::now(), opens_left), entry.pending_opens.next_due())
         });
         let (due, next_due) = due.unwrap_or_default();
@@ -136,20 +138,20 @@ impl Connection {
         next_due
     }
 
-    fn open(&mut self, lane: &Lane, partition: &Arc<Partition>) {
-        if let Some(handle) = self.by_partition.get(&key_of(partition)).copied() {
+    fn open(&mut self, lane: &FollowerLane, partition: &Arc<Partition>) {
+        if let Some(handle) = self.by_partition.get(&partition_key(partition)).copied() {
             self.close(handle, true);
         }
-        let stream = lane.shared.context.fresh_stream();
+        let stream = lane.shared.context.next_stream_id();
         let Some(open) = partition.open(stream) else { return };
-        let handle = self.fresh_handle();
-        self.outbox.open(stream, handle, frames::open_out(handle, partition.topic, partition.index, &open));
+        let handle = self.next_handle();
+        self.outbox.open(stream, handle, frames::encode_open(handle, partition.topic, partition.index, &open));
         self.streams.insert(handle, (stream, Arc::clone(partition)));
-        self.by_partition.insert(key_of(partition), handle);
-        self.opens_unanswered += 1;
+        self.by_partition.insert(partition_key(partition), handle);
+        self.opens_in_flight += 1;
     }
 
-    fn fresh_handle(&mut self) -> Handle {
+    fn next_handle(&mut self) -> StreamHandle {
         loop {
             self.last_handle = self.last_handle.wrapping_add(1);
             if !self.streams.contains_key(&self.last_handle) {
@@ -158,34 +160,34 @@ impl Connection {
         }
     }
 
-    fn close(&mut self, handle: Handle, tell: bool) -> Option<(StreamId, Arc<Partition>)> {
+    fn close(&mut self, handle: StreamHandle, notify_leader: bool) -> Option<(StreamId, Arc<Partition>)> {
         let (stream, partition) = self.streams.remove(&handle)?;
-        self.by_partition.remove(&key_of(&partition));
-        self.outbox.close(stream, handle, tell);
+        self.by_partition.remove(&partition_key(&partition));
+        self.outbox.close(stream, handle, notify_leader);
         Some((stream, partition))
     }
 
-    fn on_frame(&mut self, frame: proto::LeaderFrame) -> Result<(), Garbled> {
+    fn on_frame(&mut self, frame: proto::LeaderFrame) -> Result<(), MalformedFrame> {
         match frame.frame {
-            Some(Down::Data(data)) => self.on_data(data),
-            Some(Down::Marks(marks)) => return self.on_marks(&marks),
-            Some(Down::Open(result)) => return self.on_opened(&result),
-            Some(Down::Refused(refused)) => {
+            Some(LeaderMessage::Data(data)) => self.on_data(data),
+            Some(LeaderMessage::Watermarks(marks)) => return self.on_marks(&marks),
+            Some(LeaderMessage::Open(result)) => return self.on_opened(&result),
+            Some(LeaderMessage::Rejected(refused)) => {
                 if let Some((stream, partition)) = self.close(refused.handle, false) {
-                    partition.on_leader_gone(stream);
+                    partition.on_leader_stream_closed(stream);
                 }
             }
-            Some(Down::Hello(_)) => return Err(Garbled("a second HelloAck")),
-            None => {} // of a later version, which knows that we may not understand it
+            Some(LeaderMessage::Hello(_)) => return Err(MalformedFrame("duplicate HelloAck")),
+            None => {} // ignore unknown frame types from newer versions
         }
         Ok(())
     }
 
-    fn on_opened(&mut self, result: &proto::OpenResult) -> Result<(), Garbled> {
-        let (opened, epochs) = (frames::opened_in(result)?, frames::epochs_in(result)?);
-        self.opens_unanswered = self.opens_unanswered.saturating_sub(1);
+    fn on_opened(&mut self, result: &proto::OpenResult) -> Result<(), MalformedFrame> {
+        let (opened, epochs) = (frames::decode_open_result(result)?, frames::decode_epochs(result)?);
+        self.opens_in_flight = self.opens_in_flight.saturating_sub(1);
         let found = match opened {
-            Opened::Ok { .. } => self.streams.get(&result.handle).cloned(),
+            OpenResponse::Ok { .. } => self.streams.get(&result.handle).cloned(),
             _ => self.close(result.handle, false),
         };
         if let Some((stream, partition)) = found {
@@ -194,10 +196,10 @@ impl Connection {
         Ok(())
     }
 
-    fn on_marks(&mut self, marks: &proto::Marks) -> Result<(), Garbled> {
-        for (handle, marks) in frames::marks_in(marks)? {
+    fn on_marks(&mut self, marks: &proto::Watermarks) -> Result<(), MalformedFrame> {
+        for (handle, marks) in frames::decode_watermarks(marks)? {
             if let Some((stream, partition)) = self.streams.get(&handle) {
-                partition.on_marks(*stream, marks);
+                partition.on_watermarks(*stream, marks);
             }
         }
         Ok(())
@@ -206,49 +208,49 @@ impl Connection {
     fn on_data(&mut self, data: proto::Data) {
         let (handle, bytes) = (data.handle, data.records.len());
         if let Some((stream, partition)) = self.streams.get(&handle).cloned()
-            && let Err(error) = write(stream, &partition, data)
+            && let Err(error) = append_records(stream, &partition, data)
         {
-            // A full log dir is logged once, by `FullLogDirs`; the partition opens again when there is room.
-            if !matches!(error, Unusable::Partition(PartitionError::NoSpace)) {
-                warn!(event = "replication.unusable", topic = %partition.name, partition = %partition.index, %error,
-                    "what a leader sent could not be written; it is asked again");
+            // `FullLogDirs` already logs a full directory. The partition reopens its stream once space is freed.
+            if !matches!(error, DataFrameError::Partition(PartitionError::NoSpace)) {
+                warn!(event = "replication.append_failed", topic = %partition.name, partition = %partition.index,
+                    %error, "failed to append records from the leader; reopening the stream");
             }
             self.close(handle, true);
-            partition.on_leader_gone(stream);
+            partition.on_leader_stream_closed(stream);
         }
-        self.outbox.grant(bytes);
+        self.outbox.grant_credit(bytes);
     }
 }
 
-impl Drop for Connection {
+impl Drop for LeaderConnection {
     fn drop(&mut self) {
         self.outbox.end();
         let streams = std::mem::take(&mut self.streams);
-        debug!(event = "replication.disconnected", streams = streams.len(), "a connection to a leader has ended");
+        debug!(event = "replication.disconnected", streams = streams.len(), "disconnected from a leader");
         for (stream, partition) in streams.into_values() {
-            partition.on_leader_gone(stream);
+            partition.on_leader_stream_closed(stream);
         }
     }
 }
 
-fn write(stream: StreamId, partition: &Arc<Partition>, data: proto::Data) -> Result<(), Unusable> {
+fn append_records(stream: StreamId, partition: &Arc<Partition>, data: proto::Data) -> Result<(), DataFrameError> {
     let leader_epoch = LeaderEpoch(data.leader_epoch);
-    let marks = Marks { high_watermark: Offset(data.high_watermark), log_start: Offset(data.log_start) };
-    let batches = batches(data.records, leader_epoch)?;
-    let data = Data { stream, leader_epoch, base_offset: Offset(data.base_offset) };
+    let marks = Watermarks { high_watermark: Offset(data.high_watermark), log_start: Offset(data.log_start) };
+    let batches = parse_batches(data.records, leader_epoch)?;
+    let data = DataHeader { stream, leader_epoch, base_offset: Offset(data.base_offset) };
     Ok(partition.on_data(&data, marks, &batches)?)
 }
 
-fn batches(records: Bytes, leader_epoch: LeaderEpoch) -> Result<Vec<Batch>, Unusable> {
+fn parse_batches(records: Bytes, leader_epoch: LeaderEpoch) -> Result<Vec<Batch>, DataFrameError> {
     let batches = check::from_leader(records)?;
     if batches.is_empty() {
-        return Err(Unusable::Empty);
+        return Err(DataFrameError::Empty);
     }
     let later = batches.iter().map(|batch| batch.header().leader_epoch).find(|epoch| *epoch > leader_epoch);
-    later.map_or(Ok(batches), |batch| Err(Unusable::LaterEpoch { batch, leader: leader_epoch }))
+    later.map_or(Ok(batches), |batch| Err(DataFrameError::FutureEpoch { batch, leader: leader_epoch }))
 }
 
-async fn until(due: Option<Instant>) {
+async fn sleep_until_some(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due).await,
         None => pending().await,

@@ -1,90 +1,91 @@
-//! What waits to be sent to a leader: opens and closes in order, acknowledgements by stream, credit as a sum.
+//! Queues a follower's outgoing frames: stream opens and closes, acknowledgements and flow control credit.
 //!
-//! While the connection cannot send, acknowledgements of one stream become one, and credit is added up. So what waits
-//! is bounded by the streams that are open.
+//! Opens and closes keep their order. While the connection is blocked, acknowledgements are merged per stream and
+//! credit is summed, so the queue size is bounded by the number of open streams.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::base::limits::{REPLICATION_CREDIT_BYTES, REPLICATION_ROWS_MAX};
+use crate::base::limits::{MAX_PARTITIONS_PER_FRAME, REPLICATION_CREDIT_BYTES};
 use crate::replica::effect::Ack;
-use crate::replica::{LogEnds, StreamId};
-use crate::replication::frames::{self, Handle};
+use crate::replica::{LogOffsets, StreamId};
+use crate::replication::frames::{self, StreamHandle};
 use crate::rpc::replication as proto;
-use crate::rpc::replication::follower_frame::Frame as Up;
+use crate::rpc::replication::follower_frame::Frame as FollowerMessage;
 
-/// Credit is granted in pieces of this size; the leader always has more than the rest.
-const CREDIT_PIECE_BYTES: u32 = REPLICATION_CREDIT_BYTES / 8;
+/// The minimum credit per frame. The leader's window is larger, so withholding less than this cannot stall it.
+const MIN_CREDIT_GRANT_BYTES: u32 = REPLICATION_CREDIT_BYTES / 8;
 
 pub(super) struct Outbox {
-    waiting: Mutex<Waiting>,
+    pending: Mutex<PendingFrames>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
-    control: VecDeque<Up>,
-    handles: BTreeMap<StreamId, Handle>,
-    acks: BTreeMap<Handle, LogEnds>,
+struct PendingFrames {
+    control: VecDeque<FollowerMessage>,
+    handles: BTreeMap<StreamId, StreamHandle>,
+    acks: BTreeMap<StreamHandle, LogOffsets>,
     credit: u32,
     ended: bool,
 }
 
 impl Outbox {
     pub(super) fn new(hello: proto::Hello) -> Self {
-        let waiting = Waiting { control: VecDeque::from([Up::Hello(hello)]), ..Waiting::default() };
-        Self { waiting: Mutex::new(waiting), changed: Notify::new() }
+        let pending =
+            PendingFrames { control: VecDeque::from([FollowerMessage::Hello(hello)]), ..PendingFrames::default() };
+        Self { pending: Mutex::new(pending), changed: Notify::new() }
     }
 
-    /// The next frame; none once this has ended.
+    /// Waits for the next frame to send. Returns `None` once the connection has ended.
     pub(super) async fn next(&self) -> Option<proto::FollowerFrame> {
         loop {
             {
-                let mut waiting = self.lock();
-                if waiting.ended {
+                let mut pending = self.lock();
+                if pending.ended {
                     return None;
                 }
-                if let Some(frame) = waiting.take() {
-                    return Some(frames::up(frame));
+                if let Some(frame) = pending.take() {
+                    return Some(frames::follower_frame(frame));
                 }
             }
             self.changed.notified().await;
         }
     }
 
-    pub(super) fn open(&self, stream: StreamId, handle: Handle, open: Up) {
-        let mut waiting = self.lock();
-        waiting.handles.insert(stream, handle);
-        waiting.control.push_back(open);
+    pub(super) fn open(&self, stream: StreamId, handle: StreamHandle, open: FollowerMessage) {
+        let mut pending = self.lock();
+        pending.handles.insert(stream, handle);
+        pending.control.push_back(open);
         self.changed.notify_one();
     }
 
-    /// The stream has ended here. With `tell`, the leader is told: it does not know yet.
-    pub(super) fn close(&self, stream: StreamId, handle: Handle, tell: bool) {
-        let mut waiting = self.lock();
-        waiting.handles.remove(&stream);
-        waiting.acks.remove(&handle);
-        if tell {
-            waiting.control.push_back(Up::Close(proto::Close { handle }));
+    /// Removes a stream. If `notify_leader` is set, also sends a Close frame to the leader.
+    pub(super) fn close(&self, stream: StreamId, handle: StreamHandle, notify_leader: bool) {
+        let mut pending = self.lock();
+        pending.handles.remove(&stream);
+        pending.acks.remove(&handle);
+        if notify_leader {
+            pending.control.push_back(FollowerMessage::Close(proto::Close { handle }));
             self.changed.notify_one();
         }
     }
 
     pub(super) fn acknowledge(&self, ack: &Ack) {
-        let mut waiting = self.lock();
-        if let Some(handle) = waiting.handles.get(&ack.stream).copied() {
-            waiting.acks.entry(handle).and_modify(|ends| *ends = ends.later(ack.ends)).or_insert(ack.ends);
+        let mut pending = self.lock();
+        if let Some(handle) = pending.handles.get(&ack.stream).copied() {
+            pending.acks.entry(handle).and_modify(|ends| *ends = ends.merge(ack.offsets)).or_insert(ack.offsets);
             self.changed.notify_one();
         }
     }
 
-    /// So many bytes of records have been dealt with.
-    pub(super) fn grant(&self, bytes: usize) {
-        let mut waiting = self.lock();
-        waiting.credit = waiting.credit.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
-        if waiting.credit >= CREDIT_PIECE_BYTES {
+    /// Returns flow control credit to the leader for `bytes` of processed records.
+    pub(super) fn grant_credit(&self, bytes: usize) {
+        let mut pending = self.lock();
+        pending.credit = pending.credit.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
+        if pending.credit >= MIN_CREDIT_GRANT_BYTES {
             self.changed.notify_one();
         }
     }
@@ -94,24 +95,24 @@ impl Outbox {
         self.changed.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, PendingFrames> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Waiting {
-    fn take(&mut self) -> Option<Up> {
+impl PendingFrames {
+    fn take(&mut self) -> Option<FollowerMessage> {
         if let Some(frame) = self.control.pop_front() {
             return Some(frame);
         }
         if !self.acks.is_empty() {
             let mut rows = std::mem::take(&mut self.acks);
-            let next = rows.keys().nth(REPLICATION_ROWS_MAX).copied();
+            let next = rows.keys().nth(MAX_PARTITIONS_PER_FRAME).copied();
             self.acks = next.map(|next| rows.split_off(&next)).unwrap_or_default();
-            return Some(frames::acks_out(rows.into_iter()));
+            return Some(frames::encode_acks(rows.into_iter()));
         }
-        if self.credit >= CREDIT_PIECE_BYTES {
-            return Some(Up::Credit(proto::Credit { bytes: std::mem::take(&mut self.credit) }));
+        if self.credit >= MIN_CREDIT_GRANT_BYTES {
+            return Some(FollowerMessage::Credit(proto::Credit { bytes: std::mem::take(&mut self.credit) }));
         }
         None
     }
@@ -122,19 +123,20 @@ mod tests {
     use super::*;
     use crate::base::ids::Offset;
 
-    /// Acknowledgements are handed over after the partition's lock was released, by whichever thread is first.
+    /// Acknowledgements are queued after the partition lock is released, so threads can deliver them out of order.
     #[tokio::test]
     async fn an_older_acknowledgement_does_not_replace_a_newer_one() {
         let (outbox, stream) = (Outbox::new(proto::Hello::default()), StreamId(1));
-        outbox.open(stream, 7, Up::Open(proto::Open::default()));
+        outbox.open(stream, 7, FollowerMessage::Open(proto::Open::default()));
         for (end, flushed_end) in [(20, 20), (20, 10)].map(|(end, flushed)| (Offset(end), Offset(flushed))) {
-            outbox.acknowledge(&Ack { stream, ends: LogEnds { log_start: Offset(0), end, flushed_end } });
+            outbox.acknowledge(&Ack { stream, offsets: LogOffsets { log_start: Offset(0), end, flushed_end } });
         }
         let mut last = None;
         for _ in 0..3 {
             last = outbox.next().await.and_then(|frame| frame.frame);
         }
-        let expected = proto::Acks { handle: vec![7], end: vec![20], flushed_end: vec![20], log_start: vec![0] };
-        assert_eq!(last, Some(Up::Acks(expected)));
+        let expected =
+            proto::Acks { handle: vec![7], end_offset: vec![20], flushed_offset: vec![20], log_start: vec![0] };
+        assert_eq!(last, Some(FollowerMessage::Acks(expected)));
     }
 }

@@ -1,4 +1,4 @@
-//! Partitions that wait to be opened, each once, by the time it is due.
+//! A queue of partitions that need a replication stream, ordered by due time. Each partition appears at most once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,28 +8,28 @@ use tokio::time::Instant;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::partition::Partition;
 
-pub(super) type Key = (TopicId, PartitionIndex);
+pub(super) type PartitionKey = (TopicId, PartitionIndex);
 
 #[derive(Default)]
 pub(super) struct PendingOpens {
-    by_key: BTreeMap<Key, (Instant, Arc<Partition>)>,
-    by_due: BTreeSet<(Instant, Key)>,
+    by_key: BTreeMap<PartitionKey, (Instant, Arc<Partition>)>,
+    by_due: BTreeSet<(Instant, PartitionKey)>,
 }
 
 impl PendingOpens {
-    /// Adds a partition; one that waits already gets the new due time.
+    /// Queues a partition, or updates its due time if it is already queued.
     pub(super) fn add(&mut self, due: Instant, partition: &Arc<Partition>) {
-        let key = key_of(partition);
-        if let Some((before, _)) = self.by_key.insert(key, (due, Arc::clone(partition))) {
-            self.by_due.remove(&(before, key));
+        let key = partition_key(partition);
+        if let Some((previous, _)) = self.by_key.insert(key, (due, Arc::clone(partition))) {
+            self.by_due.remove(&(previous, key));
         }
         self.by_due.insert((due, key));
     }
 
-    /// Takes what is due, at most so many.
-    pub(super) fn take_due(&mut self, now: Instant, most: usize) -> Vec<Arc<Partition>> {
+    /// Removes and returns up to `limit` partitions that are due at `now`.
+    pub(super) fn take_due(&mut self, now: Instant, limit: usize) -> Vec<Arc<Partition>> {
         let mut due = Vec::new();
-        while due.len() < most
+        while due.len() < limit
             && let Some((at, key)) = self.by_due.first().copied()
             && at <= now
         {
@@ -54,6 +54,6 @@ impl PendingOpens {
     }
 }
 
-pub(super) fn key_of(partition: &Partition) -> Key {
+pub(super) fn partition_key(partition: &Partition) -> PartitionKey {
     (partition.topic, partition.index)
 }

@@ -1,7 +1,8 @@
-//! What goes out to a follower: answers first, then records as long as there is credit, then marks.
+//! Produces the frames that a leader sends to one follower: responses first, then records while there is credit, then
+//! watermark updates.
 //!
-//! Invariants: one task makes all frames of a connection, so a stream's data follow the answer to its Open, and nothing
-//! follows its refusal; of a stream one read at most waits for the disk.
+//! One task produces all frames of a connection, so a stream's data always comes after its Open response and never
+//! after its rejection. Each stream has at most one disk read in flight.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -16,110 +17,110 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
-use super::{Connection, Leading, Request, lock};
+use super::{FollowerConnection, ReplicationLeader, StreamRequest, lock};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{
-    REPLICATION_COLD_READS_MAX, REPLICATION_FRAME_BYTES, REPLICATION_MARKS_DELAY_MS, REPLICATION_POSTPONED_MS,
-    REPLICATION_ROWS_MAX, REPLICATION_THROTTLED_FRAME_BYTES,
+    MAX_PARTITIONS_PER_FRAME, MAX_REPLICATION_COLD_READS, MAX_THROTTLE_DELAY_MS, REPLICATION_FRAME_BYTES,
+    REPLICATION_THROTTLED_FRAME_BYTES, WATERMARK_UPDATE_DELAY_MS,
 };
-use crate::log::{ColdRead, LogError, Read, Slice};
-use crate::partition::{LaneQueue, Partition, Pulled};
+use crate::log::{ColdRead, LogError, LogSlice, ReadOutcome};
+use crate::partition::{OutgoingData, Partition, SendQueue};
 use crate::replica::StreamId;
-use crate::replica::effect::Opened;
-use crate::replica::follower::Marks;
-use crate::replication::frames::{self, Handle};
+use crate::replica::effect::OpenResponse;
+use crate::replica::follower::Watermarks;
+use crate::replication::frames::{self, StreamHandle};
 use crate::rpc::replication as proto;
-use crate::rpc::replication::leader_frame::Frame as Down;
+use crate::rpc::replication::leader_frame::Frame as LeaderMessage;
 
-/// The outgoing direction of one connection. Dropping it ends the connection's streams.
-pub(super) struct Outgoing {
-    leading: Arc<Leading>,
-    connection: Arc<Connection>,
-    greeting: Option<proto::HelloAck>,
-    asked: mpsc::Receiver<Request>,
-    /// The partitions that have something to send.
-    lane: Arc<LaneQueue>,
-    reading: FuturesUnordered<BoxFuture<'static, ColdRecords>>,
-    /// The streams with a read under way, and whether they have offered themselves again since.
-    waiting: BTreeMap<StreamId, bool>,
-    marks: BTreeMap<Handle, Marks>,
+/// The sending half of a follower's connection. Dropping it closes all of the connection's streams.
+pub(super) struct FrameSender {
+    leader: Arc<ReplicationLeader>,
+    connection: Arc<FollowerConnection>,
+    hello_ack: Option<proto::HelloAck>,
+    requests: mpsc::Receiver<StreamRequest>,
+    /// The queue of partitions that have data to send.
+    queue: Arc<SendQueue>,
+    cold_reads: FuturesUnordered<BoxFuture<'static, ColdReadResult>>,
+    /// The streams with a disk read in flight, and whether each was queued again during the read.
+    reading: BTreeMap<StreamId, bool>,
+    marks: BTreeMap<StreamHandle, Watermarks>,
     marks_due: Option<Instant>,
-    /// Streams that copy for a reassignment, faster than they may; and when they are looked at again.
-    postponed: Vec<(StreamId, Arc<Partition>)>,
-    postponed_until: Option<Instant>,
-    _receiving: Task,
+    /// The throttled reassignment streams, which are queued again at `throttled_until`.
+    throttled: Vec<(StreamId, Arc<Partition>)>,
+    throttled_until: Option<Instant>,
+    _receive_task: Task,
 }
 
-/// What a read from the disk found.
-struct ColdRecords {
+/// The result of a disk read for one stream.
+struct ColdReadResult {
     stream: StreamId,
     partition: Arc<Partition>,
-    head: Head,
-    found: Result<Slice, LogError>,
+    header: DataHeader,
+    result: Result<LogSlice, LogError>,
 }
 
-/// What is said of records besides the records.
+/// The metadata that accompanies the records in a Data frame.
 #[derive(Clone, Copy)]
-struct Head {
-    /// They are for a replica that a reassignment brings.
-    is_copy: bool,
+struct DataHeader {
+    /// Whether the records count against the reassignment throttle.
+    is_throttled: bool,
     leader_epoch: LeaderEpoch,
     base_offset: Offset,
-    marks: Marks,
+    marks: Watermarks,
 }
 
-enum Event {
-    Asked(Option<Request>),
+enum SenderEvent {
+    Request(Option<StreamRequest>),
     Changed,
-    Read(Option<ColdRecords>),
-    Offered(StreamId, Arc<Partition>),
+    Read(Option<ColdReadResult>),
+    Ready(StreamId, Arc<Partition>),
     MarksDue,
-    MayCopy,
+    ThrottleExpired,
 }
 
-impl Outgoing {
+impl FrameSender {
     pub(super) fn new(
-        leading: Arc<Leading>,
-        connection: Arc<Connection>,
-        greeting: proto::HelloAck,
-        asked: mpsc::Receiver<Request>,
+        leader: Arc<ReplicationLeader>,
+        connection: Arc<FollowerConnection>,
+        hello_ack: proto::HelloAck,
+        requests: mpsc::Receiver<StreamRequest>,
         receiving: Task,
     ) -> Self {
         Self {
-            leading,
+            leader,
             connection,
-            greeting: Some(greeting),
-            asked,
-            lane: Arc::default(),
-            reading: FuturesUnordered::new(),
-            waiting: BTreeMap::new(),
+            hello_ack: Some(hello_ack),
+            requests,
+            queue: Arc::default(),
+            cold_reads: FuturesUnordered::new(),
+            reading: BTreeMap::new(),
             marks: BTreeMap::new(),
             marks_due: None,
-            postponed: Vec::new(),
-            postponed_until: None,
-            _receiving: receiving,
+            throttled: Vec::new(),
+            throttled_until: None,
+            _receive_task: receiving,
         }
     }
 
-    /// The next frame, when there is one; none once the follower has gone.
+    /// Waits for the next frame to send. Returns `None` once the follower has disconnected.
     pub(super) async fn next(&mut self) -> Option<proto::LeaderFrame> {
         loop {
-            if let Some(frame) = self.at_once() {
+            if let Some(frame) = self.ready_frame() {
                 return Some(frame);
             }
-            let frame = match self.event().await {
-                Event::Asked(None) => return None,
-                Event::Asked(Some(Request::Open(open))) => Some(self.open(&open)?),
-                Event::Asked(Some(Request::Close(handle))) => self.close(handle),
-                Event::Read(Some(records)) => self.cold(records),
-                Event::Offered(stream, partition) => self.pull(stream, &partition),
-                Event::MayCopy => {
-                    self.postponed_until = None;
-                    self.postponed.drain(..).for_each(|(stream, partition)| self.lane.push(stream, partition));
+            let frame = match self.next_event().await {
+                SenderEvent::Request(None) => return None,
+                SenderEvent::Request(Some(StreamRequest::Open(open))) => Some(self.open(&open)?),
+                SenderEvent::Request(Some(StreamRequest::Close(handle))) => self.close(handle),
+                SenderEvent::Read(Some(records)) => self.on_cold_read(records),
+                SenderEvent::Ready(stream, partition) => self.pull(stream, &partition),
+                SenderEvent::ThrottleExpired => {
+                    self.throttled_until = None;
+                    self.throttled.drain(..).for_each(|(stream, partition)| self.queue.push(stream, partition));
                     None
                 }
-                Event::Changed | Event::Read(None) | Event::MarksDue => None,
+                SenderEvent::Changed | SenderEvent::Read(None) | SenderEvent::MarksDue => None,
             };
             if frame.is_some() {
                 return frame;
@@ -127,203 +128,208 @@ impl Outgoing {
         }
     }
 
-    async fn event(&mut self) -> Event {
+    async fn next_event(&mut self) -> SenderEvent {
         let may_send =
-            self.connection.credit.load(Ordering::Relaxed) > 0 && self.reading.len() < REPLICATION_COLD_READS_MAX;
+            self.connection.credit.load(Ordering::Relaxed) > 0 && self.cold_reads.len() < MAX_REPLICATION_COLD_READS;
         tokio::select! {
             biased;
-            // What ends or begins streams, before what is sent on them.
-            asked = self.asked.recv() => Event::Asked(asked),
-            () = self.connection.changed.notified() => Event::Changed,
-            // Reads that were waited for, before others are begun.
-            read = self.reading.next(), if !self.reading.is_empty() => Event::Read(read),
-            (stream, partition) = self.lane.next(), if may_send => Event::Offered(stream, partition),
-            () = until(self.marks_due) => Event::MarksDue,
-            () = until(self.postponed_until) => Event::MayCopy,
+            // Handle stream opens and closes before sending any data.
+            request = self.requests.recv() => SenderEvent::Request(request),
+            () = self.connection.changed.notified() => SenderEvent::Changed,
+            // Finish completed disk reads before starting new ones.
+            read = self.cold_reads.next(), if !self.cold_reads.is_empty() => SenderEvent::Read(read),
+            (stream, partition) = self.queue.next(), if may_send => SenderEvent::Ready(stream, partition),
+            () = sleep_until_some(self.marks_due) => SenderEvent::MarksDue,
+            () = sleep_until_some(self.throttled_until) => SenderEvent::ThrottleExpired,
         }
     }
 
-    /// A frame that can be sent without waiting for anything, if there is one.
-    fn at_once(&mut self) -> Option<proto::LeaderFrame> {
-        if let Some(greeting) = self.greeting.take() {
-            return Some(frames::down(Down::Hello(greeting)));
+    /// Returns a frame that is ready to send without waiting, if any.
+    fn ready_frame(&mut self) -> Option<proto::LeaderFrame> {
+        if let Some(hello_ack) = self.hello_ack.take() {
+            return Some(frames::leader_frame(LeaderMessage::Hello(hello_ack)));
         }
-        let refused = lock(&self.connection.streams).next_refused();
-        if let Some(handle) = refused {
-            return Some(self.refused(handle));
+        let rejected = lock(&self.connection.streams).pop_rejected();
+        if let Some(handle) = rejected {
+            return Some(self.reject(handle));
         }
         if self.marks_due.is_some_and(|due| due <= Instant::now()) {
-            return self.gathered_marks();
+            return self.watermarks_frame();
         }
         None
     }
 
-    /// None if the request is malformed: that ends the connection.
+    /// Opens a stream and returns the response. Returns `None` for a malformed request, which closes the connection.
     fn open(&mut self, open: &proto::Open) -> Option<proto::LeaderFrame> {
         let handle = open.handle;
         drop(self.close(handle));
-        let stream = self.leading.context.fresh_stream();
-        let (topic, index, asked) = frames::open_in(open, stream).ok()?;
-        let Some(partition) = self.leading.broker_view.partition(topic, index) else {
-            return Some(frames::opened_out(handle, Opened::NotLeader, &[]));
+        let stream = self.leader.context.next_stream_id();
+        let (topic, index, request) = frames::decode_open(open, stream).ok()?;
+        let Some(partition) = self.leader.broker_view.partition(topic, index) else {
+            return Some(frames::encode_open_result(handle, OpenResponse::NotLeader, &[]));
         };
-        let (opened, epochs) = partition.on_open(self.connection.follower, &asked, &self.lane);
-        if matches!(opened, Opened::Ok { .. }) {
+        let (opened, epochs) = partition.on_open(self.connection.follower, &request, &self.queue);
+        if matches!(opened, OpenResponse::Ok { .. }) {
             lock(&self.connection.streams).insert(handle, stream, partition);
         }
-        Some(frames::opened_out(handle, opened, &epochs))
+        Some(frames::encode_open_result(handle, opened, &epochs))
     }
 
-    fn close(&mut self, handle: Handle) -> Option<proto::LeaderFrame> {
+    fn close(&mut self, handle: StreamHandle) -> Option<proto::LeaderFrame> {
         self.marks.remove(&handle);
         let closed = lock(&self.connection.streams).remove(handle);
         if let Some((stream, partition)) = closed {
-            partition.on_follower_gone(stream);
+            partition.on_follower_stream_closed(stream);
         }
         None
     }
 
-    fn refused(&mut self, handle: Handle) -> proto::LeaderFrame {
+    fn reject(&mut self, handle: StreamHandle) -> proto::LeaderFrame {
         self.marks.remove(&handle);
-        frames::down(Down::Refused(proto::StreamRefused { handle }))
+        frames::leader_frame(LeaderMessage::Rejected(proto::StreamRejected { handle }))
     }
 
     fn pull(&mut self, stream: StreamId, partition: &Arc<Partition>) -> Option<proto::LeaderFrame> {
         let handle = lock(&self.connection.streams).handles.get(&stream).copied()?;
-        if let Some(again) = self.waiting.get_mut(&stream) {
-            *again = true;
+        if let Some(requeue) = self.reading.get_mut(&stream) {
+            *requeue = true;
             return None;
         }
-        let throttle = &self.leading.context.copy_throttle;
-        let is_copy = throttle.is_on() && partition.is_being_added(stream);
-        if is_copy && let Some(at) = throttle.next_at(self.connection.follower.id) {
-            // The rate may be raised meanwhile, or the replica be waited for.
-            let soon = Instant::now() + Duration::from_millis(REPLICATION_POSTPONED_MS);
-            self.postponed_until.get_or_insert(at.min(soon));
-            self.postponed.push((stream, Arc::clone(partition)));
+        let throttle = &self.leader.context.copy_throttle;
+        let is_throttled = throttle.is_enabled() && partition.is_being_added(stream);
+        if is_throttled && let Some(at) = throttle.throttled_until(self.connection.follower.id) {
+            // Check again soon, because the rate may be raised or commits may start to depend on this replica.
+            let soon = Instant::now() + Duration::from_millis(MAX_THROTTLE_DELAY_MS);
+            self.throttled_until.get_or_insert(at.min(soon));
+            self.throttled.push((stream, Arc::clone(partition)));
             return None;
         }
         let credit = usize::try_from(self.connection.credit.load(Ordering::Relaxed)).unwrap_or(0);
-        let frame_bytes = if is_copy { REPLICATION_THROTTLED_FRAME_BYTES } else { REPLICATION_FRAME_BYTES };
+        let frame_bytes = if is_throttled { REPLICATION_THROTTLED_FRAME_BYTES } else { REPLICATION_FRAME_BYTES };
         match partition.pull(stream, frame_bytes.min(credit)) {
-            Ok(Some(pulled)) => self.pulled(handle, (stream, is_copy), partition, pulled),
+            Ok(Some(pulled)) => self.on_pulled(handle, (stream, is_throttled), partition, pulled),
             Ok(None) => None,
             Err(error) => {
                 debug!(event = "replication.read_failed", topic = %partition.name, partition = %partition.index, %error,
-                    "a follower cannot be sent what it needs, and must open again");
+                    "failed to read records for a follower; closed its stream");
                 self.close(handle);
-                Some(self.refused(handle))
+                Some(self.reject(handle))
             }
         }
     }
 
-    fn pulled(
+    fn on_pulled(
         &mut self,
-        handle: Handle,
-        (stream, is_copy): (StreamId, bool),
+        handle: StreamHandle,
+        (stream, is_throttled): (StreamId, bool),
         partition: &Arc<Partition>,
-        pulled: Pulled,
+        pulled: OutgoingData,
     ) -> Option<proto::LeaderFrame> {
-        let Pulled { leader_epoch, base_offset, marks, records } = pulled;
-        let head = Head { is_copy, leader_epoch, base_offset, marks };
+        let OutgoingData { leader_epoch, base_offset, marks, records } = pulled;
+        let header = DataHeader { is_throttled, leader_epoch, base_offset, marks };
         match records {
-            Read::Ready(slice) if slice.size == 0 => {
+            ReadOutcome::Ready(slice) if slice.size == 0 => {
                 self.marks.insert(handle, marks);
-                self.marks_due
-                    .get_or_insert_with(|| Instant::now() + Duration::from_millis(REPLICATION_MARKS_DELAY_MS));
+                self.marks_due.get_or_insert_with(|| Instant::now() + Duration::from_millis(WATERMARK_UPDATE_DELAY_MS));
                 None
             }
-            Read::Ready(slice) => Some(self.data(handle, head, slice)),
-            Read::Cold(read) => {
-                self.read(stream, Arc::clone(partition), head, read);
+            ReadOutcome::Ready(slice) => Some(self.data_frame(handle, header, slice)),
+            ReadOutcome::Cold(read) => {
+                self.start_cold_read(stream, Arc::clone(partition), header, read);
                 None
             }
         }
     }
 
-    fn data(&mut self, handle: Handle, head: Head, slice: Slice) -> proto::LeaderFrame {
-        if head.is_copy {
-            self.leading.context.copy_throttle.sent(self.connection.follower.id, slice.size);
+    fn data_frame(&mut self, handle: StreamHandle, header: DataHeader, slice: LogSlice) -> proto::LeaderFrame {
+        if header.is_throttled {
+            self.leader.context.copy_throttle.record_sent(self.connection.follower.id, slice.size);
         }
         self.marks.remove(&handle);
         self.connection.credit.fetch_sub(i64::try_from(slice.size).unwrap_or(i64::MAX), Ordering::Relaxed);
-        frames::down(Down::Data(proto::Data {
+        frames::leader_frame(LeaderMessage::Data(proto::Data {
             handle,
-            leader_epoch: head.leader_epoch.0,
-            base_offset: head.base_offset.0,
-            high_watermark: head.marks.high_watermark.0,
-            log_start: head.marks.log_start.0,
-            records: joined(slice),
+            leader_epoch: header.leader_epoch.0,
+            base_offset: header.base_offset.0,
+            high_watermark: header.marks.high_watermark.0,
+            log_start: header.marks.log_start.0,
+            records: concat_parts(slice),
         }))
     }
 
-    /// Has a worker read what is not in memory, while other partitions go on.
-    fn read(&mut self, stream: StreamId, partition: Arc<Partition>, head: Head, read: ColdRead) {
-        self.waiting.insert(stream, false);
-        let worker = Arc::clone(&self.leading.reads);
-        self.reading.push(Box::pin(async move {
-            let found = worker.call(move || read.run()).await;
-            ColdRecords { stream, partition, head, found }
+    /// Starts a disk read on a worker, so that it does not block other partitions.
+    fn start_cold_read(
+        &mut self,
+        stream: StreamId,
+        partition: Arc<Partition>,
+        header: DataHeader,
+        start_cold_read: ColdRead,
+    ) {
+        self.reading.insert(stream, false);
+        let worker = Arc::clone(&self.leader.read_worker);
+        self.cold_reads.push(Box::pin(async move {
+            let result = worker.call(move || start_cold_read.run()).await;
+            ColdReadResult { stream, partition, header, result }
         }));
     }
 
-    fn cold(&mut self, records: ColdRecords) -> Option<proto::LeaderFrame> {
-        let ColdRecords { stream, partition, head, found } = records;
-        let offered_again = self.waiting.remove(&stream).unwrap_or(false);
+    fn on_cold_read(&mut self, records: ColdReadResult) -> Option<proto::LeaderFrame> {
+        let ColdReadResult { stream, partition, header, result } = records;
+        let requeue = self.reading.remove(&stream).unwrap_or(false);
         let handle = lock(&self.connection.streams).handles.get(&stream).copied()?;
-        match found {
-            // A log that was led in one epoch all the while was not truncated under the read.
-            Ok(slice) if slice.size > 0 && partition.led_epoch() == Some(head.leader_epoch) => {
-                partition.sent_to(stream, slice.next);
-                if offered_again {
-                    self.lane.push(stream, partition);
+        match result {
+            // If the leader epoch is unchanged, the log cannot have been truncated during the read.
+            Ok(slice) if slice.size > 0 && partition.epoch_if_leader() == Some(header.leader_epoch) => {
+                partition.mark_sent(stream, slice.next);
+                if requeue {
+                    self.queue.push(stream, partition);
                 }
-                Some(self.data(handle, head, slice))
+                Some(self.data_frame(handle, header, slice))
             }
-            found => {
-                let error = found.err().map(|error| error.to_string());
+            result => {
+                let error = result.err().map(|error| error.to_string());
                 debug!(event = "replication.read_failed", topic = %partition.name, partition = %partition.index, error,
-                    "a follower cannot be sent what it needs, and must open again");
+                    "failed to read records for a follower; closed its stream");
                 self.close(handle);
-                Some(self.refused(handle))
+                Some(self.reject(handle))
             }
         }
     }
 
-    /// None if all of them have travelled with records meanwhile.
-    fn gathered_marks(&mut self) -> Option<proto::LeaderFrame> {
+    /// Returns a frame with the pending watermark updates, or `None` if Data frames have already carried all of them.
+    fn watermarks_frame(&mut self) -> Option<proto::LeaderFrame> {
         let mut rows = std::mem::take(&mut self.marks);
-        let next = rows.keys().nth(REPLICATION_ROWS_MAX).copied();
+        let next = rows.keys().nth(MAX_PARTITIONS_PER_FRAME).copied();
         self.marks = next.map(|next| rows.split_off(&next)).unwrap_or_default();
         if self.marks.is_empty() {
             self.marks_due = None;
         }
-        (!rows.is_empty()).then(|| frames::marks_out(rows.into_iter()))
+        (!rows.is_empty()).then(|| frames::encode_watermarks(rows.into_iter()))
     }
 }
 
-impl Drop for Outgoing {
+impl Drop for FrameSender {
     fn drop(&mut self) {
         let streams = std::mem::take(&mut *lock(&self.connection.streams));
         for (stream, partition) in streams.by_handle.into_values() {
-            partition.on_follower_gone(stream);
+            partition.on_follower_stream_closed(stream);
         }
     }
 }
 
-async fn until(due: Option<Instant>) {
+async fn sleep_until_some(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due).await,
         None => pending().await,
     }
 }
 
-/// The parts as one piece.
-fn joined(mut slice: Slice) -> Bytes {
+/// Concatenates the parts of a slice into one buffer.
+fn concat_parts(mut slice: LogSlice) -> Bytes {
     if let [_] = slice.parts[..] {
         return slice.parts.swap_remove(0);
     }
-    let mut whole = BytesMut::with_capacity(slice.size);
-    slice.parts.iter().for_each(|part| whole.extend_from_slice(part));
-    whole.freeze()
+    let mut buffer = BytesMut::with_capacity(slice.size);
+    slice.parts.iter().for_each(|part| buffer.extend_from_slice(part));
+    buffer.freeze()
 }

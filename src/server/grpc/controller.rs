@@ -1,4 +1,4 @@
-//! What nodes ask of controllers: hands each request to the controller, or to the bootstrap of the cluster.
+//! The gRPC service that nodes call on controllers. Passes each request to the controller or to cluster bootstrap.
 
 use std::pin::Pin;
 
@@ -7,10 +7,10 @@ use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::PEER_MESSAGE_BYTES_MAX;
+use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::controller::codec;
-use crate::metadata::record::Origin;
-use crate::quorum::{Answer, Bootstrap, Controller, Member, SetOnce, SubmitError};
+use crate::metadata::record::RecordOrigin;
+use crate::quorum::{Bootstrap, CommittedReply, Controller, Member, SetOnce, SubmitError};
 use crate::rpc::controller as proto;
 use proto::controller_server::ControllerServer;
 use proto::submit_reply::Result as Outcome;
@@ -20,14 +20,14 @@ struct ControllerService {
     controller: SetOnce<Controller>,
 }
 
-/// The service, for the peer port.
+/// Creates the controller service for the peer port.
 pub fn service(
     bootstrap: Bootstrap,
     controller: SetOnce<Controller>,
 ) -> ControllerServer<impl proto::controller_server::Controller> {
     ControllerServer::new(ControllerService { bootstrap, controller })
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
 type Frames<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -35,15 +35,16 @@ type Frames<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl proto::controller_server::Controller for ControllerService {
     type FeedStream = Frames<proto::FeedFrame>;
-    type SessionStream = Frames<proto::SessionDown>;
+    type SessionStream = Frames<proto::SessionReply>;
 
     async fn submit(&self, request: Request<proto::SubmitRequest>) -> Result<Response<proto::SubmitReply>, Status> {
         let proto::SubmitRequest { cluster_id, origin, command } = request.into_inner();
-        let controller = self.of_cluster(&cluster_id)?;
-        let command = codec::decode_command(command).map_err(|why| Status::invalid_argument(why.to_string()))?;
+        let controller = self.controller_for(&cluster_id)?;
+        let command = codec::decode_command(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let origin = origin.unwrap_or_default();
-        let origin = Origin { principal: origin.principal, api: origin.api, client_id: origin.client_id, facts: 0 };
-        Ok(Response::new(submitted(controller.submit(command, origin).await)))
+        let origin =
+            RecordOrigin { principal: origin.principal, api: origin.api, client_id: origin.client_id, record_count: 0 };
+        Ok(Response::new(to_submit_reply(controller.submit(command, origin).await)))
     }
 
     async fn describe(
@@ -51,39 +52,42 @@ impl proto::controller_server::Controller for ControllerService {
         request: Request<proto::DescribeRequest>,
     ) -> Result<Response<proto::DescribeReply>, Status> {
         use proto::describe_reply::Result as Described;
-        let result = match self.of_cluster(&request.into_inner().cluster_id)?.describe() {
+        let result = match self.controller_for(&request.into_inner().cluster_id)?.describe() {
             Ok(state) => Described::State(state),
             Err(leader) => Described::NotActive(not_active(leader)),
         };
         Ok(Response::new(proto::DescribeReply { result: Some(result) }))
     }
 
-    async fn apply(&self, request: Request<proto::ApplyRequest>) -> Result<Response<proto::ApplyReply>, Status> {
-        use proto::apply_reply::Result as Applied;
-        let proto::ApplyRequest { cluster_id, member, runs_raft } = request.into_inner();
-        let controller = self.of_cluster(&cluster_id)?;
-        let member = member.as_ref().and_then(Member::read);
-        let member = member.ok_or_else(|| Status::invalid_argument("it does not say which node applies"))?;
-        let result = match controller.apply(member, runs_raft) {
-            Ok(has_place) => Applied::HasPlace(has_place),
-            Err(leader) => Applied::NotActive(not_active(leader)),
+    async fn apply(
+        &self,
+        request: Request<proto::JoinQuorumRequest>,
+    ) -> Result<Response<proto::JoinQuorumReply>, Status> {
+        use proto::join_quorum_reply::Result as JoinResult;
+        let proto::JoinQuorumRequest { cluster_id, member, is_raft_running } = request.into_inner();
+        let controller = self.controller_for(&cluster_id)?;
+        let member = member.as_ref().and_then(Member::from_message);
+        let member = member.ok_or_else(|| Status::invalid_argument("the request has no valid member"))?;
+        let result = match controller.on_join(member, is_raft_running) {
+            Ok(has_slot) => JoinResult::HasVoterSlot(has_slot),
+            Err(leader) => JoinResult::NotActive(not_active(leader)),
         };
-        Ok(Response::new(proto::ApplyReply { result: Some(result) }))
+        Ok(Response::new(proto::JoinQuorumReply { result: Some(result) }))
     }
 
     async fn feed(&self, request: Request<proto::FeedRequest>) -> Result<Response<Self::FeedStream>, Status> {
         let proto::FeedRequest { cluster_id, next_index } = request.into_inner();
-        let frames = self.of_cluster(&cluster_id)?.feed(MetadataIndex(next_index));
+        let frames = self.controller_for(&cluster_id)?.feed(MetadataIndex(next_index));
         let frames = frames.map(|frame| frame.map_err(|error| Status::unavailable(error.to_string())));
         Ok(Response::new(Box::pin(frames)))
     }
 
     async fn session(
         &self,
-        request: Request<Streaming<proto::SessionUp>>,
+        request: Request<Streaming<proto::SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let answers = self.controller.get()?.session(request.into_inner());
-        Ok(Response::new(Box::pin(answers)))
+        let replies = self.controller.get()?.session(request.into_inner());
+        Ok(Response::new(Box::pin(replies)))
     }
 
     async fn probe(&self, _: Request<proto::ProbeRequest>) -> Result<Response<proto::ProbeReply>, Status> {
@@ -91,14 +95,14 @@ impl proto::controller_server::Controller for ControllerService {
     }
 
     async fn prepare(&self, request: Request<proto::PrepareRequest>) -> Result<Response<proto::PrepareReply>, Status> {
-        let refusal = self.bootstrap.on_prepare(request.into_inner()).await.err();
-        Ok(Response::new(proto::PrepareReply { refusal }))
+        let rejection_reason = self.bootstrap.on_prepare(request.into_inner()).await.err();
+        Ok(Response::new(proto::PrepareReply { rejection_reason }))
     }
 }
 
 impl ControllerService {
-    /// The controller, if it belongs to the cluster that the caller names.
-    fn of_cluster(&self, cluster: &Bytes) -> Result<&Controller, Status> {
+    /// Returns the controller after checking that the caller belongs to the same cluster.
+    fn controller_for(&self, cluster: &Bytes) -> Result<&Controller, Status> {
         self.bootstrap.record_call(cluster, "");
         let controller = self.controller.get()?;
         controller.cluster().check_peer(cluster).map_err(Status::failed_precondition)?;
@@ -106,12 +110,14 @@ impl ControllerService {
     }
 }
 
-fn submitted(answer: Result<Answer, SubmitError>) -> proto::SubmitReply {
-    let (index, result) = match answer {
-        Ok(Answer { reply, index }) => (index.0, codec::encode_reply(&reply)),
-        Err(SubmitError::Refused { refused, index }) => (index.0, Outcome::Refused(codec::encode_refused(&refused))),
+fn to_submit_reply(outcome: Result<CommittedReply, SubmitError>) -> proto::SubmitReply {
+    let (index, result) = match outcome {
+        Ok(CommittedReply { reply, index }) => (index.0, codec::encode_reply(&reply)),
+        Err(SubmitError::Rejected { rejection, index }) => {
+            (index.0, Outcome::Rejection(codec::encode_rejection(&rejection)))
+        }
         Err(SubmitError::NotActive { leader }) => (0, Outcome::NotActive(not_active(leader))),
-        Err(SubmitError::Unknown(message)) => (0, Outcome::Unknown(proto::Unknown { message })),
+        Err(SubmitError::Unknown(message)) => (0, Outcome::UnknownOutcome(proto::UnknownOutcome { message })),
     };
     proto::SubmitReply { index, result: Some(result) }
 }

@@ -1,4 +1,4 @@
-//! `grpc.health.v1`: the same health as `/readyz`, for tools that ask by gRPC.
+//! The standard `grpc.health.v1` service, which reports the same readiness as `/readyz`.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health as Service, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::base::limits::HEALTH_WATCH_MS;
+use crate::base::limits::HEALTH_POLL_MS;
 use crate::telemetry::Health;
 
 struct HealthService {
@@ -17,13 +17,13 @@ struct HealthService {
     services: &'static [&'static str],
 }
 
-/// The service; all of `services` are as ready as the node is, and so is the empty name.
+/// Creates the health service. It reports the node's readiness for each name in `services` and for the empty name.
 pub fn service(health: Health, services: &'static [&'static str]) -> HealthServer<impl Service> {
     HealthServer::new(HealthService { health, services })
 }
 
 impl HealthService {
-    fn knows(&self, service: &str) -> bool {
+    fn is_known(&self, service: &str) -> bool {
         service.is_empty() || self.services.contains(&service)
     }
 }
@@ -34,32 +34,32 @@ impl Service for HealthService {
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         let service = request.into_inner().service;
-        if !self.knows(&service) {
-            return Err(Status::not_found(format!("there is no service {service:?} here")));
+        if !self.is_known(&service) {
+            return Err(Status::not_found(format!("unknown service {service:?}")));
         }
-        Ok(Response::new(answer(serving(&self.health))))
+        Ok(Response::new(to_response(serving_status(&self.health))))
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let known = self.knows(&request.into_inner().service).then(|| self.health.clone());
-        let answers = stream::unfold((known, None), |(known, told)| async move {
+        let health = self.is_known(&request.into_inner().service).then(|| self.health.clone());
+        let responses = stream::unfold((health, None), |(health, last_sent)| async move {
             loop {
-                // The protocol wants a stream even for an unknown service, because it might be added later.
-                let now = known.as_ref().map_or(ServingStatus::ServiceUnknown, serving);
-                if told != Some(now) {
-                    return Some((Ok(answer(now)), (known, Some(now))));
+                // The protocol requires a stream even for an unknown service, because the service might be added later.
+                let status = health.as_ref().map_or(ServingStatus::ServiceUnknown, serving_status);
+                if last_sent != Some(status) {
+                    return Some((Ok(to_response(status)), (health, Some(status))));
                 }
-                sleep(Duration::from_millis(HEALTH_WATCH_MS)).await;
+                sleep(Duration::from_millis(HEALTH_POLL_MS)).await;
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 }
 
-fn serving(health: &Health) -> ServingStatus {
+fn serving_status(health: &Health) -> ServingStatus {
     if health.missing().is_empty() { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
-fn answer(status: ServingStatus) -> HealthCheckResponse {
+fn to_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }

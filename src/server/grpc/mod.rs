@@ -1,4 +1,4 @@
-//! gRPC services: one file each, thin.
+//! The gRPC services, one per module. Each is a thin layer over another component.
 
 use tonic::transport::Server;
 use tonic::transport::server::Router;
@@ -12,9 +12,9 @@ pub mod peer;
 pub mod raft;
 pub mod replication;
 
-/// The gRPC services of the control lane, which nodes call on each other. They answer from the start: a call to the
-/// quorum or the controller before it exists gets an error that says so.
-pub fn control(bootstrap: Bootstrap, quorum: SetOnce<Quorum>, controller: SetOnce<Controller>) -> Router {
+/// Returns the gRPC services of the control lane, which nodes call on each other. The services are available
+/// immediately, and return an error until the quorum or the controller has started.
+pub fn control_services(bootstrap: Bootstrap, quorum: SetOnce<Quorum>, controller: SetOnce<Controller>) -> Router {
     let observer = bootstrap.clone();
     let raft = raft::service(quorum, move |cluster, address| observer.record_call(cluster, address));
     Server::builder().add_service(raft).add_service(controller::service(bootstrap, controller))

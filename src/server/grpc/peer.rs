@@ -1,28 +1,28 @@
-//! Kafka's messages between brokers: hands each to the broker of this node.
+//! The gRPC service that carries Kafka requests between brokers. Passes each request to the local broker.
 
 use tonic::{Request, Response, Status};
 
-use crate::base::limits::PEER_MESSAGE_BYTES_MAX;
+use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::quorum::SetOnce;
 use crate::rpc::peer::peer_server::{Peer, PeerServer};
 use crate::rpc::peer::{KafkaRequest, KafkaResponse};
-use crate::server::kafka::PeerAnswerer;
+use crate::server::kafka::PeerRequestHandler;
 
 struct PeerService {
-    broker: SetOnce<PeerAnswerer>,
+    broker: SetOnce<PeerRequestHandler>,
 }
 
-/// The service, for the peer port.
-pub fn service(broker: SetOnce<PeerAnswerer>) -> PeerServer<impl Peer> {
+/// Creates the inter-broker service for the peer port.
+pub fn service(broker: SetOnce<PeerRequestHandler>) -> PeerServer<impl Peer> {
     PeerServer::new(PeerService { broker })
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
 #[tonic::async_trait]
 impl Peer for PeerService {
     async fn ask(&self, request: Request<KafkaRequest>) -> Result<Response<KafkaResponse>, Status> {
-        let frame = self.broker.get()?.answer(request.into_inner()).await?;
+        let frame = self.broker.get()?.handle(request.into_inner()).await?;
         Ok(Response::new(KafkaResponse { frame }))
     }
 }

@@ -1,8 +1,8 @@
-//! Raft between controllers: hands each request to the quorum.
+//! The gRPC service for Raft messages between controllers. Passes each request to the quorum.
 
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::base::limits::PEER_MESSAGE_BYTES_MAX;
+use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::quorum::{Quorum, SetOnce};
 use crate::rpc::raft::raft_server::{Raft, RaftServer};
 use crate::rpc::raft::{AppendReply, AppendRequest, InstallPart, InstallReply, VoteReply, VoteRequest};
@@ -20,14 +20,14 @@ pub fn service(
     on_call: impl Fn(&[u8], &str) + Send + Sync + 'static,
 ) -> RaftServer<impl Raft> {
     RaftServer::new(RaftService { quorum: quorum.into(), on_call })
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
 #[tonic::async_trait]
 impl<Observer: Fn(&[u8], &str) + Send + Sync + 'static> Raft for RaftService<Observer> {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendReply>, Status> {
-        (self.on_call)(&request.get_ref().cluster, &request.get_ref().sender_address);
+        (self.on_call)(&request.get_ref().cluster_id, &request.get_ref().sender_address);
         self.quorum.get()?.on_append(request.into_inner()).await.map(Response::new)
     }
 
@@ -36,7 +36,7 @@ impl<Observer: Fn(&[u8], &str) + Send + Sync + 'static> Raft for RaftService<Obs
     }
 
     async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
-        (self.on_call)(&request.get_ref().cluster, &request.get_ref().sender_address);
+        (self.on_call)(&request.get_ref().cluster_id, &request.get_ref().sender_address);
         self.quorum.get()?.on_pre_vote(request.into_inner()).map(Response::new)
     }
 

@@ -1,4 +1,4 @@
-//! Replication between brokers: hands each connection to the broker that leads.
+//! The gRPC service for partition replication. Passes each follower's stream to this broker's leader side.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -6,21 +6,21 @@ use std::sync::Arc;
 use futures_util::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::base::limits::{PEER_MESSAGE_BYTES_MAX, REPLICATION_MESSAGE_BYTES_MAX};
+use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_REPLICATION_MESSAGE_BYTES};
 use crate::quorum::SetOnce;
-use crate::replication::Leading;
+use crate::replication::ReplicationLeader;
 use crate::rpc::replication::replication_server::{Replication, ReplicationServer};
 use crate::rpc::replication::{FollowerFrame, LeaderFrame};
 
 struct ReplicationService {
-    leading: SetOnce<Arc<Leading>>,
+    leader: SetOnce<Arc<ReplicationLeader>>,
 }
 
-/// The service, for the peer port.
-pub fn service(leading: SetOnce<Arc<Leading>>) -> ReplicationServer<impl Replication> {
-    ReplicationServer::new(ReplicationService { leading })
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(REPLICATION_MESSAGE_BYTES_MAX)
+/// Creates the replication service for the peer port.
+pub fn service(leader: SetOnce<Arc<ReplicationLeader>>) -> ReplicationServer<impl Replication> {
+    ReplicationServer::new(ReplicationService { leader })
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_REPLICATION_MESSAGE_BYTES)
 }
 
 #[tonic::async_trait]
@@ -31,6 +31,6 @@ impl Replication for ReplicationService {
         &self,
         request: Request<Streaming<FollowerFrame>>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
-        Ok(Response::new(Box::pin(self.leading.get()?.serve(request.into_inner()).await?)))
+        Ok(Response::new(Box::pin(self.leader.get()?.serve(request.into_inner()).await?)))
     }
 }

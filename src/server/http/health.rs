@@ -1,8 +1,8 @@
-//! `/livez` and `/readyz`: the probes for supervisors, load balancers and tests.
+//! The `/livez` and `/readyz` health probes for supervisors, load balancers and tests.
 //!
-//! `/livez` answers 200 as long as the process can answer at all. `/readyz` answers 200 when the node can serve, and
-//! otherwise 503 with what is missing. A node that serves clients but is not all that it should be is ready, and says
-//! what is wrong: a supervisor that took it for down would restart it in vain, or stop in the middle of an update.
+//! `/livez` returns 200 whenever the process can respond. `/readyz` returns 200 if the node can serve clients, and
+//! otherwise 503 with the unmet conditions. A degraded node that still serves clients is ready, and lists its problems.
+//! Otherwise a supervisor would restart it needlessly, or stall a rolling update.
 
 use axum::Json;
 use axum::Router;
@@ -13,9 +13,9 @@ use serde::Serialize;
 
 use crate::telemetry::{Condition, Health};
 
-/// What both probes answer.
+/// The JSON body of both probes.
 #[derive(Serialize)]
-struct Answer {
+struct HealthResponse {
     status: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing: Vec<&'static str>,
@@ -24,19 +24,19 @@ struct Answer {
 }
 
 pub fn routes(health: Health) -> Router {
-    Router::new().route("/livez", get(alive)).route("/readyz", get(ready)).with_state(health)
+    Router::new().route("/livez", get(livez)).route("/readyz", get(readyz)).with_state(health)
 }
 
-async fn alive() -> Json<Answer> {
-    Json(Answer { status: "alive", missing: Vec::new(), degraded: Vec::new() })
+async fn livez() -> Json<HealthResponse> {
+    Json(HealthResponse { status: "alive", missing: Vec::new(), degraded: Vec::new() })
 }
 
-async fn ready(State(health): State<Health>) -> (StatusCode, Json<Answer>) {
+async fn readyz(State(health): State<Health>) -> (StatusCode, Json<HealthResponse>) {
     let missing: Vec<_> = health.missing().into_iter().map(Condition::name).collect();
     let degraded = health.degraded();
     if missing.is_empty() {
-        (StatusCode::OK, Json(Answer { status: "ready", missing, degraded }))
+        (StatusCode::OK, Json(HealthResponse { status: "ready", missing, degraded }))
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, Json(Answer { status: "not ready", missing, degraded }))
+        (StatusCode::SERVICE_UNAVAILABLE, Json(HealthResponse { status: "not ready", missing, degraded }))
     }
 }

@@ -1,21 +1,21 @@
-//! `/metrics`: what this node counts, for Prometheus, under the names that dashboards for Kafka ask for.
+//! The `/metrics` endpoint for Prometheus. Metric names match those that Kafka dashboards expect.
 //!
-//! Everything is counted where it happens and read here only when a scrape comes, so a node that is not scraped does no
-//! work for it. Counts live
-//! - in each partition, for what clients write to it and read from it: `partition/traffic.rs`;
-//! - in `PortFigures`, for their requests and connections: `server/kafka/port_figures.rs`;
-//! - in `ChangeCounts`, for what can be seen in metadata as it changes: `server/grpc/admin/change_counts.rs`;
-//! - in the quorum, for failovers, and in the coordinators, which `Coordinated::by` asks before the rest is gathered.
+//! Each component keeps its own counters, and this module reads them only during a scrape. The counters are in:
+//! - each partition, for produce and fetch traffic (`partition/traffic.rs`);
+//! - `PortMetrics`, for client requests and connections (`server/kafka/port_figures.rs`);
+//! - `ChangeCounts`, for metadata changes (`server/grpc/admin/change_counts.rs`);
+//! - the quorum, for failovers;
+//! - the coordinators, which `CoordinatorSnapshot::collect` queries before the other metrics are gathered.
 //!
-//! To add a metric, find its subject among the modules below, or add one and call it from `gather`. Names are those
-//! that the JMX exporter makes of Kafka's: `kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec` is
-//! `kafka_server_brokertopicmetrics_bytesin_total`. What Kafka has no name for begins with `dohle_`. Tests are in
+//! To add a metric, extend one of the modules below, or add a module and call it from `gather`. Use the name that the
+//! JMX exporter derives from Kafka's: `kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec` becomes
+//! `kafka_server_brokertopicmetrics_bytesin_total`. Metrics that Kafka lacks start with `dohle_`. Tests are in
 //! `tests/it/kafka_api/metrics.rs`.
 //!
-//! The admin port's thread is also Raft's. So a worker gathers: that takes long where there are many partitions, and
-//! waits for the lock of each, which a slow disk may hold.
+//! Metrics are gathered on a worker, because the admin port shares its thread with Raft. Gathering is slow with many
+//! partitions, and takes each partition's lock, which may be held during slow disk I/O.
 //!
-//! As in Kafka, each broker reports the partitions that it leads, so that sums over all brokers are right.
+//! As in Kafka, each broker reports the partitions that it leads, so that sums across brokers are correct.
 
 mod cluster;
 mod coordinators;
@@ -37,54 +37,55 @@ use crate::base::disk::Disk;
 use crate::base::executor::Worker;
 use crate::server::grpc::admin::AdminServices;
 use crate::telemetry::Exposition;
-use coordinators::Coordinated;
+use coordinators::CoordinatorSnapshot;
 
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What a scrape reads.
+/// The components that a scrape reads metrics from.
 #[derive(Clone)]
-struct Sources {
+struct MetricSources {
     admin: AdminServices,
     disk: Arc<dyn Disk>,
     worker: Arc<dyn Worker>,
-    /// Only one scrape waits for the worker, with its copy of all committed offsets. The others end with their client.
-    turn: Arc<Semaphore>,
+    /// Admits one scrape at a time, since each copies all committed offsets. A queued scrape ends if its client
+    /// disconnects.
+    scrapes: Arc<Semaphore>,
 }
 
 pub fn routes(admin: AdminServices, world: &World) -> Router {
     let worker = world.executor.worker("metrics");
-    let sources = Sources { admin, disk: Arc::clone(&world.disk), worker, turn: Arc::new(Semaphore::new(1)) };
-    Router::new().route("/metrics", get(answer)).with_state(sources)
+    let sources = MetricSources { admin, disk: Arc::clone(&world.disk), worker, scrapes: Arc::new(Semaphore::new(1)) };
+    Router::new().route("/metrics", get(scrape)).with_state(sources)
 }
 
-async fn answer(State(sources): State<Sources>) -> Response {
-    let turn = Arc::clone(&sources.turn).acquire_owned().await.expect("nobody closes it");
-    let coordinated = match sources.admin.figures().and_then(|(services, _)| services.broker.as_ref()) {
-        Some(broker) => Coordinated::by(broker).await,
-        None => Coordinated::default(),
+async fn scrape(State(sources): State<MetricSources>) -> Response {
+    let permit = Arc::clone(&sources.scrapes).acquire_owned().await.expect("the semaphore is never closed");
+    let snapshot = match sources.admin.metric_sources().and_then(|(services, _)| services.broker.as_ref()) {
+        Some(broker) => CoordinatorSnapshot::collect(broker).await,
+        None => CoordinatorSnapshot::default(),
     };
     let worker = Arc::clone(&sources.worker);
     let job = move || {
-        let _turn = turn;
-        gather(&sources, coordinated)
+        let _permit = permit;
+        gather(&sources, snapshot)
     };
     ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(job).await).into_response()
 }
 
-/// Every metric of this node. Until it has found its cluster, only a few exist.
-fn gather(sources: &Sources, coordinated: Coordinated) -> String {
-    let mut to = Exposition::default();
-    process::tell(&*sources.disk, &mut to);
-    if let Some((services, changes)) = sources.admin.figures() {
+/// Renders all metrics of this node. Only process metrics exist until the node has joined its cluster.
+fn gather(sources: &MetricSources, snapshot: CoordinatorSnapshot) -> String {
+    let mut out = Exposition::default();
+    process::write(&*sources.disk, &mut out);
+    if let Some((services, changes)) = sources.admin.metric_sources() {
         let image = Arc::clone(&services.images.borrow());
-        cluster::tell(services, &image, &changes, &mut to);
+        cluster::write(services, &image, &changes, &mut out);
         if let Some(broker) = &services.broker {
-            topics::tell(broker, &image, &mut to);
-            coordinators::tell(coordinated, &mut to);
+            topics::write(broker, &image, &mut out);
+            coordinators::write(snapshot, &mut out);
         }
         if let Some(port) = &services.kafka {
-            requests::tell(port, &mut to);
+            requests::write(port, &mut out);
         }
     }
-    to.into_text()
+    out.into_text()
 }

@@ -1,4 +1,4 @@
-//! HTTP on the admin port.
+//! The HTTP endpoints of the admin port.
 
 pub mod health;
 pub mod metrics;

@@ -1,22 +1,22 @@
-//! What a client may see and change, in the words of Kafka's authorizer: an operation on a resource.
+//! Authorization of client requests, modelled like Kafka's authorizer as operations on resources.
 //!
-//! Each handler declares in `NEEDS` which operation its API does on which kind of resource; `dispatch.rs` does not
-//! compile without it. The handler has the request judge by that (`RequestContext::authorize`), or by other [`Needs`]
-//! where it does several things. It finds topics only through a [`View`], which judges by itself, and can submit a
-//! change or reach the broker only with an [`Authorized`].
+//! Each handler declares its API's operation and resource type in `NEEDS`; `dispatch.rs` does not compile without it.
+//! The handler checks that permission with `RequestContext::authorize`, and further [`Permission`]s if its API performs
+//! several operations. It can look up topics only through a [`MetadataView`], which checks access itself, and it needs
+//! an [`Authorized`] token to submit a command or to access the broker.
 //!
-//! The compiler thus sees that a handler has asked, but not for what, and a view shows nodes and settings to all. That
-//! each handler asks for the right thing, and hides what it must, is tested in `tests/it/kafka_api/access.rs`.
+//! The compiler therefore proves that a handler made a check, but not that it made the right one, and a view shows
+//! nodes and settings to every client. `tests/it/kafka_api/access.rs` tests what each handler checks and hides.
 //!
-//! There is no authorizer yet: every client may do everything, and a node does not start with a listener or setting
-//! that promises otherwise. Unlike in Kafka, a request about a group is refused as a whole for one topic, and a topic
-//! that a member's pattern matches but that it may not see is left out of its answer, not of the group's assignment.
+//! There is no real authorizer yet: every client may do everything, and a node does not start with a listener or
+//! setting that implies otherwise. Unlike in Kafka, one unauthorized topic fails an entire group request, and an
+//! unauthorized topic that matches a member's pattern is omitted from the response but stays in the group's assignment.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::declined::Declined;
+use super::declined::ApiError;
 use crate::base::ids::{MetadataIndex, TopicId, Uuid};
 use crate::metadata::Image;
 use crate::metadata::cluster::Cluster;
@@ -26,7 +26,7 @@ use crate::metadata::topics::Topic;
 use crate::partition::PartitionError;
 use crate::wire::{ErrorCode, Text};
 
-/// What can be done to a resource; the numbers are Kafka's.
+/// An ACL operation. The discriminants are Kafka's codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Operation {
@@ -42,7 +42,7 @@ pub enum Operation {
     IdempotentWrite = 12,
 }
 
-/// The kinds of resources that operations are allowed on.
+/// The type of resource that an operation applies to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ResourceType {
     Topic,
@@ -51,32 +51,32 @@ pub enum ResourceType {
     Cluster,
 }
 
-/// Decides what clients may do.
+/// A policy that decides which operations clients may perform.
 pub trait Authorizer: Send + Sync + 'static {
-    /// Whether a client may do something to a resource. Its address is all that is known of it yet.
+    /// Returns whether a client may perform `operation` on `resource`. Clients are identified only by address so far.
     fn allows(&self, client: SocketAddr, operation: Operation, resource: Resource<'_>) -> bool;
 }
 
-/// What there is instead of an authorizer.
+/// An authorizer that allows every operation.
 pub struct AllowAll;
 
-/// What one client may do.
-pub struct Access {
+/// The authorizer, bound to one client.
+pub struct ClientAccess {
     authorizer: Arc<dyn Authorizer>,
     client: SocketAddr,
 }
 
-/// What an API does, and to what.
+/// The permission that an API requires: an operation on a type of resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Needs {
-    /// Every client may ask. Once there is authentication, these are the APIs that are served before it.
-    Nothing,
-    To(Operation, ResourceType),
+pub enum Permission {
+    /// Open to every client. Once authentication exists, these APIs will be served to unauthenticated clients.
+    Public,
+    Required(Operation, ResourceType),
 }
 
-/// A topic as a request names it.
+/// A reference to a topic in a request, by name or by id.
 #[derive(Clone, Copy)]
-pub enum Named<'a> {
+pub enum TopicRef<'a> {
     Name(&'a Text),
     Id(Uuid),
 }
@@ -85,21 +85,21 @@ pub enum Named<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Resource<'a> {
     Topic(&'a str),
-    /// A topic that is named by its id, of which this broker may not have heard yet.
+    /// A topic identified by its id, which this broker may not know yet.
     TopicId(TopicId),
     Group(&'a str),
     TransactionalId(&'a str),
     Cluster,
 }
 
-/// Proof that a request was judged: what the client may not touch has been declined. Only this file makes one.
+/// Proof that a request was authorized and its forbidden parts were rejected. Only this module can create one.
 pub struct Authorized(());
 
-/// Metadata as one client may see it: only topics to which it may do what its request does.
-pub struct View {
+/// The cluster metadata, restricted to the topics on which the client has the permission that its request needs.
+pub struct MetadataView {
     image: Arc<Image>,
-    pub(super) access: Rc<Access>,
-    needs: Needs,
+    pub(super) access: Rc<ClientAccess>,
+    permission: Permission,
 }
 
 impl Authorizer for AllowAll {
@@ -108,21 +108,21 @@ impl Authorizer for AllowAll {
     }
 }
 
-impl Needs {
+impl Permission {
     pub const fn topic(operation: Operation) -> Self {
-        Self::To(operation, ResourceType::Topic)
+        Self::Required(operation, ResourceType::Topic)
     }
 
     pub const fn group(operation: Operation) -> Self {
-        Self::To(operation, ResourceType::Group)
+        Self::Required(operation, ResourceType::Group)
     }
 
     pub const fn cluster(operation: Operation) -> Self {
-        Self::To(operation, ResourceType::Cluster)
+        Self::Required(operation, ResourceType::Cluster)
     }
 }
 
-impl Access {
+impl ClientAccess {
     pub fn new(authorizer: Arc<dyn Authorizer>, client: SocketAddr) -> Self {
         Self { authorizer, client }
     }
@@ -131,87 +131,88 @@ impl Access {
         self.authorizer.allows(self.client, operation, resource)
     }
 
-    /// Keeps what the client may touch, and declines the rest.
+    /// Replaces each item that the client may not access with an authorization error.
     pub fn authorize<T>(
         &self,
-        needs: Needs,
-        wanted: Vec<Result<T, Declined>>,
+        permission: Permission,
+        items: Vec<Result<T, ApiError>>,
         resource: impl Fn(&T) -> Resource<'_>,
-    ) -> (Vec<Result<T, Declined>>, Authorized) {
-        let judge = |wanted: Result<T, Declined>| {
-            let wanted = wanted?;
-            self.authorize_one(needs, resource(&wanted))?;
-            Ok(wanted)
+    ) -> (Vec<Result<T, ApiError>>, Authorized) {
+        let check = |item: Result<T, ApiError>| {
+            let item = item?;
+            self.authorize_one(permission, resource(&item))?;
+            Ok(item)
         };
-        (wanted.into_iter().map(judge).collect(), Authorized(()))
+        (items.into_iter().map(check).collect(), Authorized(()))
     }
 
-    /// Like `authorize`, for a request that is about one resource.
-    pub fn authorize_one(&self, needs: Needs, resource: Resource<'_>) -> Result<Authorized, Declined> {
-        if self.meets(needs, resource) { Ok(Authorized(())) } else { Err(resource.declined()) }
+    /// Authorizes a request for a single resource.
+    pub fn authorize_one(&self, permission: Permission, resource: Resource<'_>) -> Result<Authorized, ApiError> {
+        if self.has_permission(permission, resource) { Ok(Authorized(())) } else { Err(resource.denied_error()) }
     }
 
-    fn meets(&self, needs: Needs, resource: Resource<'_>) -> bool {
-        match needs {
-            Needs::Nothing => false, // such an API does nothing to any resource
-            Needs::To(operation, _) => self.allows(operation, resource),
+    fn has_permission(&self, permission: Permission, resource: Resource<'_>) -> bool {
+        match permission {
+            Permission::Public => false, // such an API must not access any resource
+            Permission::Required(operation, _) => self.allows(operation, resource),
         }
     }
 }
 
 impl<'a> Resource<'a> {
-    /// A topic of a message that names it in one of these ways, by its version.
+    /// Creates a topic resource from a message that carries either a name or an id, depending on its version.
     pub fn topic(name: &'a str, id: Uuid) -> Self {
         if name.is_empty() { Self::TopicId(TopicId(id)) } else { Self::Topic(name) }
     }
 
-    /// The error for a resource that the client has no access to.
-    fn declined(self) -> Declined {
+    /// Returns the authorization error for this type of resource.
+    fn denied_error(self) -> ApiError {
         let code = match self {
             Self::Topic(_) | Self::TopicId(_) => ErrorCode::TopicAuthorizationFailed,
             Self::Group(_) => ErrorCode::GroupAuthorizationFailed,
             Self::TransactionalId(_) => ErrorCode::TransactionalIdAuthorizationFailed,
             Self::Cluster => ErrorCode::ClusterAuthorizationFailed,
         };
-        Declined::new(code, code.message())
+        ApiError::new(code, code.message())
     }
 }
 
-impl View {
-    pub fn new(image: Arc<Image>, access: Rc<Access>, needs: Needs) -> Self {
-        Self { image, access, needs }
+impl MetadataView {
+    pub fn new(image: Arc<Image>, access: Rc<ClientAccess>, permission: Permission) -> Self {
+        Self { image, access, permission }
     }
 
-    /// The topic of this name or id. An unknown name and an unknown id have different error codes. Whoever has no
-    /// access hears the same of a name, whether there is such a topic or not; ids are no secret.
-    pub fn topic(&self, named: Named<'_>) -> Result<&Topic, PartitionError> {
-        match named {
-            Named::Name(name) if !self.shows(name) => Err(PartitionError::TopicUnauthorized),
-            Named::Name(name) => self.image.topics().named(name).ok_or(PartitionError::UnknownTopicOrPartition),
-            Named::Id(id) => {
+    /// Looks up a topic by name or id; an unknown name and an unknown id have different error codes. An unauthorized
+    /// name gets the same error whether or not the topic exists. Ids are not treated as secret.
+    pub fn topic(&self, topic_ref: TopicRef<'_>) -> Result<&Topic, PartitionError> {
+        match topic_ref {
+            TopicRef::Name(name) if !self.is_visible(name) => Err(PartitionError::TopicUnauthorized),
+            TopicRef::Name(name) => self.image.topics().named(name).ok_or(PartitionError::UnknownTopicOrPartition),
+            TopicRef::Id(id) => {
                 let topic = self.image.topics().get(TopicId(id)).ok_or(PartitionError::UnknownTopicId)?;
-                if self.shows(&topic.name) { Ok(topic) } else { Err(PartitionError::TopicUnauthorized) }
+                if self.is_visible(&topic.name) { Ok(topic) } else { Err(PartitionError::TopicUnauthorized) }
             }
         }
     }
 
-    pub fn topic_named(&self, name: &Text) -> Option<&Topic> {
-        self.topic(Named::Name(name)).ok()
+    pub fn topic_by_name(&self, name: &Text) -> Option<&Topic> {
+        self.topic(TopicRef::Name(name)).ok()
     }
 
-    pub fn topic_of(&self, id: TopicId) -> Option<&Topic> {
-        self.topic(Named::Id(id.0)).ok()
+    pub fn topic_by_id(&self, id: TopicId) -> Option<&Topic> {
+        self.topic(TopicRef::Id(id.0)).ok()
     }
 
-    /// All topics, by name.
+    /// Returns the topics that the client may see, sorted by name.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
-        self.image.topics().iter_by_name().filter(|topic| self.shows(&topic.name))
+        self.image.topics().iter_by_name().filter(|topic| self.is_visible(&topic.name))
     }
 
-    /// Whether the client may see a topic. An API that is about the cluster shows all or none.
-    fn shows(&self, topic: &str) -> bool {
-        let is_about_cluster = matches!(self.needs, Needs::To(_, ResourceType::Cluster));
-        self.access.meets(self.needs, if is_about_cluster { Resource::Cluster } else { Resource::Topic(topic) })
+    /// Returns whether the client may see a topic. A cluster-level API shows either all topics or none.
+    fn is_visible(&self, topic: &str) -> bool {
+        let is_cluster_api = matches!(self.permission, Permission::Required(_, ResourceType::Cluster));
+        self.access
+            .has_permission(self.permission, if is_cluster_api { Resource::Cluster } else { Resource::Topic(topic) })
     }
 
     pub fn nodes(&self) -> &Nodes {

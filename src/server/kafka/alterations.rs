@@ -1,94 +1,98 @@
-//! Changes of configuration, shared by AlterConfigs and IncrementalAlterConfigs: resources, and what became of each.
+//! Applies configuration changes, for both AlterConfigs and IncrementalAlterConfigs.
 //!
-//! A topic or a group is given by its name, a broker by its id, and all brokers by an empty name. A group need not
-//! exist: what is set for it applies once it does. Any broker takes a change; the active controller validates it
-//! against the table of keys and writes it to the metadata log. Only a log level stays here (`loggers.rs`).
+//! Topics and groups are identified by name, a broker by its id, and all brokers by an empty name. A group's settings
+//! can be changed before the group exists. Any broker accepts a change; the active controller validates it against the
+//! table of keys and appends it to the metadata log. Only log levels are changed locally (`loggers.rs`). Client metrics
+//! configuration is not supported.
 //!
-//! Answers per resource: INVALID_REQUEST to one that is named twice, to an invalid name, and to what a broker cannot be
-//! set to; INVALID_CONFIG to what a topic or a group cannot be set to; UNKNOWN_TOPIC_OR_PARTITION,
-//! BROKER_ID_NOT_REGISTERED; REQUEST_TIMED_OUT when no controller is active.
-//! Absent on purpose: client metrics, whose configuration is not stored.
+//! Errors per resource: INVALID_REQUEST for a duplicate resource, an invalid name or an invalid broker setting;
+//! INVALID_CONFIG for an invalid topic or group setting; UNKNOWN_TOPIC_OR_PARTITION; BROKER_ID_NOT_REGISTERED;
+//! REQUEST_TIMED_OUT when no controller is active.
 
 use super::access::Resource;
-use super::declined::{self, Declined, told};
+use super::declined::{self, ApiError, error_fields};
 use super::loggers;
-use super::repeated::repeated;
+use super::repeated::find_duplicates;
 use super::request_context::RequestContext;
-use super::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, word};
+use super::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
 use crate::base::ids::NodeId;
-use crate::base::limits::KAFKA_ALTER_PATIENCE_MS;
+use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
 use crate::wire::{ErrorCode, Text};
 
-/// The changes that a request wants for one resource.
+/// The requested configuration changes for one resource.
 pub struct Alteration {
     pub resource_type: i8,
     pub resource_name: Text,
-    pub operations: Result<Vec<(String, ConfigOperation)>, Declined>,
-    /// Whether keys that are not named are reset to their defaults.
+    pub operations: Result<Vec<(String, ConfigOperation)>, ApiError>,
+    /// Whether keys that the request omits are reset to their defaults.
     pub replaces: bool,
 }
 
-/// The result for one resource, with the fields that both responses have.
-pub struct Altered {
+/// The result for one resource, with the fields common to the responses of both APIs.
+pub struct AlterResult {
     pub error_code: ErrorCode,
     pub error_message: Option<Text>,
     pub resource_type: i8,
     pub resource_name: Text,
 }
 
-/// Has the active controller decide on changes. The results are in the order of the resources.
+/// Submits configuration changes to the active controller, and returns the results in request order.
 pub async fn alter(
     context: &RequestContext,
-    wanted: Vec<Alteration>,
+    changes: Vec<Alteration>,
     validate_only: bool,
-) -> impl Iterator<Item = Altered> {
-    let outcomes = outcomes(context, &wanted, validate_only).await;
-    wanted.into_iter().zip(outcomes).map(|(Alteration { resource_type, resource_name, .. }, outcome)| {
-        let (error_code, error_message) = told(outcome);
-        Altered { error_code, error_message, resource_type, resource_name }
+) -> impl Iterator<Item = AlterResult> {
+    let outcomes = apply_changes(context, &changes, validate_only).await;
+    changes.into_iter().zip(outcomes).map(|(Alteration { resource_type, resource_name, .. }, outcome)| {
+        let (error_code, error_message) = error_fields(outcome);
+        AlterResult { error_code, error_message, resource_type, resource_name }
     })
 }
 
-async fn outcomes(context: &RequestContext, wanted: &[Alteration], validate_only: bool) -> Vec<Result<(), Declined>> {
-    let name = |one: &Alteration| (one.resource_type, one.resource_name.clone());
-    let again = repeated(wanted.iter().map(name));
-    let once = |one: &Alteration| match again.contains(&name(one)) {
+async fn apply_changes(
+    context: &RequestContext,
+    changes: &[Alteration],
+    validate_only: bool,
+) -> Vec<Result<(), ApiError>> {
+    let name = |change: &Alteration| (change.resource_type, change.resource_name.clone());
+    let duplicates = find_duplicates(changes.iter().map(name));
+    let check_unique = |change: &Alteration| match duplicates.contains(&name(change)) {
         true => Err(invalid("Each resource must appear at most once.")),
         false => Ok(()),
     };
-    let stored = wanted.iter().filter(|one| one.resource_type != BROKER_LOGGER);
-    let parsed = stored.map(|one| once(one).and_then(|()| parse(one))).collect();
+    let stored = changes.iter().filter(|change| change.resource_type != BROKER_LOGGER);
+    let parsed = stored.map(|change| check_unique(change).and_then(|()| parse(change))).collect();
     let mut submitted = submit(context, parsed, validate_only).await.into_iter();
-    let outcome = |one: &Alteration| match one.resource_type {
-        BROKER_LOGGER => once(one).and_then(|()| loggers::alter(context, one, validate_only)),
-        _ => submitted.next().expect("each change that was submitted has an outcome"),
+    let outcome = |change: &Alteration| match change.resource_type {
+        BROKER_LOGGER => check_unique(change).and_then(|()| loggers::alter(context, change, validate_only)),
+        _ => submitted.next().expect("each submitted change has an outcome"),
     };
-    wanted.iter().map(outcome).collect()
+    changes.iter().map(outcome).collect()
 }
 
 async fn submit(
     context: &RequestContext,
-    parsed: Vec<Result<ConfigAlteration, Declined>>,
+    parsed: Vec<Result<ConfigAlteration, ApiError>>,
     validate_only: bool,
-) -> Vec<Result<(), Declined>> {
+) -> Vec<Result<(), ApiError>> {
     let (parsed, authorized) = context.authorize(parsed, resource);
     let resources: Vec<ConfigAlteration> = parsed.iter().flatten().cloned().collect();
-    let decided = if resources.is_empty() {
+    let results = if resources.is_empty() {
         Ok(Vec::new())
     } else {
         let command = Command::AlterConfigs(AlterConfigs { resources, validate_only });
-        match context.submit(&command, authorized, KAFKA_ALTER_PATIENCE_MS).await {
+        match context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await {
             Ok(Reply::AlteredConfigs(altered)) => Ok(altered),
-            Ok(other) => unreachable!("AlterConfigs is not answered by {other:?}"),
-            Err(declined) => Err(declined),
+            Ok(other) => unreachable!("unexpected reply to AlterConfigs: {other:?}"),
+            Err(error) => Err(error),
         }
     };
-    let altered = declined::outcomes(parsed, decided);
-    altered.map(|altered| altered.and_then(|it| it.outcome.map_err(|refused| Declined::from(&refused)))).collect()
+    let altered = declined::merge_results(parsed, results);
+    altered.map(|altered| altered.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
 }
 
-/// The resource that the client must be allowed to configure for this change.
+/// Returns the resource that the client must be authorized to configure for this change.
 fn resource(alteration: &ConfigAlteration) -> Resource<'_> {
     match &alteration.target {
         ConfigTarget::Topic(name) => Resource::Topic(name),
@@ -97,12 +101,12 @@ fn resource(alteration: &ConfigAlteration) -> Resource<'_> {
     }
 }
 
-fn parse(wanted: &Alteration) -> Result<ConfigAlteration, Declined> {
-    let target = target(wanted.resource_type, &wanted.resource_name)?;
-    Ok(ConfigAlteration { target, operations: wanted.operations.clone()?, replaces: wanted.replaces })
+fn parse(change: &Alteration) -> Result<ConfigAlteration, ApiError> {
+    let target = parse_target(change.resource_type, &change.resource_name)?;
+    Ok(ConfigAlteration { target, operations: change.operations.clone()?, replace_all: change.replaces })
 }
 
-fn target(resource_type: i8, name: &Text) -> Result<ConfigTarget, Declined> {
+fn parse_target(resource_type: i8, name: &Text) -> Result<ConfigTarget, ApiError> {
     match resource_type {
         TOPIC if name.is_empty() => Err(invalid("Default topic resources are not allowed.")),
         TOPIC => Ok(ConfigTarget::Topic(name.to_string())),
@@ -115,17 +119,17 @@ fn target(resource_type: i8, name: &Text) -> Result<ConfigTarget, Declined> {
         GROUP if name.is_empty() => Err(invalid("Default group resources are not allowed.")),
         GROUP => Ok(ConfigTarget::Group(name.to_string())),
         CLIENT_METRICS => {
-            Err(invalid(format!("{} {name:?} has no configuration that can be changed", word(CLIENT_METRICS))))
+            Err(invalid(format!("{} {name:?} has no configuration that can be changed", type_name(CLIENT_METRICS))))
         }
         other => Err(invalid(format!("Unknown resource type {other}"))),
     }
 }
 
-pub fn invalid(why: impl Into<Text>) -> Declined {
-    Declined::new(ErrorCode::InvalidRequest, why)
+pub fn invalid(message: impl Into<Text>) -> ApiError {
+    ApiError::new(ErrorCode::InvalidRequest, message)
 }
 
-/// The error, with Kafka's message, for an operation that needs a value and has none.
-pub fn without_value(name: &Text) -> Declined {
+/// Returns Kafka's error for an operation that requires a value but has none.
+pub fn null_value_error(name: &Text) -> ApiError {
     invalid(format!("Null value not supported for : {name}"))
 }

@@ -1,10 +1,10 @@
-//! The answers of one connection, in the order of its requests: from taking a request until its answer may be sent.
+//! Keeps the responses of one connection in request order until they can be sent.
 //!
 //! ```text
-//!   taken ─► open ─► waiting (Later, Ready) ─► outgoing
+//!   request read ─► unhandled ─► queued (Deferred, Ready) ─► write buffer
 //! ```
-//! Invariants: an answer never overtakes one to an earlier request; every request that was taken is counted until it is
-//! answered, and every answer that is ready until it is handed out.
+//! A response never overtakes the response to an earlier request. A request counts towards the connection's limits
+//! until its response leaves the queue, and so does a response that is ready.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -15,97 +15,97 @@ use tokio::time::Instant;
 use super::disconnect::DisconnectReason;
 use crate::wire::Frame;
 
-/// How a request is answered.
-pub enum Answer {
+/// The response that a handler returns, which may not be ready yet.
+pub enum ApiResponse {
     Ready(Frame),
-    Later(LocalBoxFuture<'static, Result<Frame, DisconnectReason>>),
-    /// There is no answer (Produce with acks=0).
-    Nothing,
+    Deferred(LocalBoxFuture<'static, Result<Frame, DisconnectReason>>),
+    /// No response is sent (Produce with acks=0).
+    Omitted,
 }
 
-impl Answer {
-    /// How many bytes are ready to be sent, and how many of those are in memory.
+impl ApiResponse {
+    /// Returns the size of a ready response and how much of it is in memory, or zeros if it is not ready.
     fn ready_bytes(&self) -> (usize, usize) {
-        if let Self::Ready(frame) = self { (frame.size(), frame.memory()) } else { (0, 0) }
+        if let Self::Ready(frame) = self { (frame.size(), frame.memory_bytes()) } else { (0, 0) }
     }
 }
 
-/// The requests that are not answered yet.
+/// The in-flight requests of a connection, with their responses.
 #[derive(Default)]
-pub struct Answers {
-    /// Answers that were pushed, ready or not, in the order of the requests.
-    waiting: VecDeque<(Answer, Taken)>,
-    /// Later requests, for which no answer was pushed yet.
-    open: VecDeque<Taken>,
-    /// API and arrival time of requests whose answers were handed out since the last `take_gone`.
-    gone: Vec<(i16, Instant)>,
-    /// Total size of the requests in `waiting` and `open`.
+pub struct ResponseQueue {
+    /// The responses pushed so far, ready or not, in request order.
+    queued: VecDeque<(ApiResponse, InFlightRequest)>,
+    /// The later requests, for which no response has been pushed yet.
+    unhandled: VecDeque<InFlightRequest>,
+    /// The API key and arrival time of each request completed since the last `drain_completed`.
+    completed: Vec<(i16, Instant)>,
+    /// The total size of the requests in `queued` and `unhandled`.
     request_bytes: usize,
-    /// Total size of the answers that are ready and wait only for those before them.
+    /// The total size of the ready responses, which only wait for earlier ones.
     ready_bytes: usize,
     ready_memory: usize,
 }
 
-/// A request that was taken.
-struct Taken {
+/// The API key, size and arrival time of an in-flight request.
+struct InFlightRequest {
     api: i16,
     bytes: usize,
-    at: Instant,
+    arrived_at: Instant,
 }
 
-impl Answers {
-    /// Notes that a request of this API was taken.
-    pub fn open(&mut self, api: i16, bytes: usize, at: Instant) {
-        self.open.push_back(Taken { api, bytes, at });
+impl ResponseQueue {
+    /// Registers a new in-flight request.
+    pub fn add_request(&mut self, api: i16, bytes: usize, arrived_at: Instant) {
+        self.unhandled.push_back(InFlightRequest { api, bytes, arrived_at });
         self.request_bytes += bytes;
     }
 
-    /// API and arrival time of the requests that have been answered since the last call.
-    pub fn take_gone(&mut self) -> impl Iterator<Item = (i16, Instant)> {
-        self.gone.drain(..)
+    /// Returns the API key and arrival time of each request completed since the last call.
+    pub fn drain_completed(&mut self) -> impl Iterator<Item = (i16, Instant)> {
+        self.completed.drain(..)
     }
 
-    /// Sets the answer to the first of the open requests.
-    pub fn push(&mut self, answer: Answer) {
-        let taken = self.open.pop_front().expect("who answers was asked");
-        let (ready_bytes, ready_memory) = answer.ready_bytes();
+    /// Queues the response to the oldest request that has none yet.
+    pub fn push(&mut self, response: ApiResponse) {
+        let request = self.unhandled.pop_front().expect("every response has a registered request");
+        let (ready_bytes, ready_memory) = response.ready_bytes();
         self.ready_bytes += ready_bytes;
         self.ready_memory += ready_memory;
-        self.waiting.push_back((answer, taken));
+        self.queued.push_back((response, request));
     }
 
-    /// The next answer, if it is ready.
-    pub fn next(&mut self, cx: &mut Context<'_>) -> Result<Option<Frame>, DisconnectReason> {
-        while let Some((answer, _)) = self.waiting.front_mut() {
-            let come = match answer {
-                Answer::Later(coming) => match coming.as_mut().poll(cx) {
+    /// Removes and returns the next response, if it is ready.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Result<Option<Frame>, DisconnectReason> {
+        while let Some((response, _)) = self.queued.front_mut() {
+            let resolved = match response {
+                ApiResponse::Deferred(future) => match future.as_mut().poll(cx) {
                     Poll::Ready(frame) => Some(frame?),
                     Poll::Pending => return Ok(None),
                 },
-                Answer::Ready(_) | Answer::Nothing => None,
+                ApiResponse::Ready(_) | ApiResponse::Omitted => None,
             };
-            let ready = self.take_first();
-            if let Some(frame) = come.or(ready) {
+            let ready = self.pop_front();
+            if let Some(frame) = resolved.or(ready) {
                 return Ok(Some(frame));
             }
         }
         Ok(None)
     }
 
-    /// Removes the first answer and its request from the counts; returns its frame if it was ready from the start.
-    fn take_first(&mut self) -> Option<Frame> {
-        let (answer, taken) = self.waiting.pop_front()?;
-        self.request_bytes -= taken.bytes;
-        self.gone.push((taken.api, taken.at));
-        let (ready_bytes, ready_memory) = answer.ready_bytes();
+    /// Removes the first response and updates the byte counts. Returns its frame unless the response was deferred.
+    fn pop_front(&mut self) -> Option<Frame> {
+        let (response, request) = self.queued.pop_front()?;
+        self.request_bytes -= request.bytes;
+        self.completed.push((request.api, request.arrived_at));
+        let (ready_bytes, ready_memory) = response.ready_bytes();
         self.ready_bytes -= ready_bytes;
         self.ready_memory -= ready_memory;
-        if let Answer::Ready(frame) = answer { Some(frame) } else { None }
+        if let ApiResponse::Ready(frame) = response { Some(frame) } else { None }
     }
 
-    /// The number of requests that are not answered yet.
+    /// Returns the number of in-flight requests.
     pub fn len(&self) -> usize {
-        self.waiting.len() + self.open.len()
+        self.queued.len() + self.unhandled.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -116,7 +116,7 @@ impl Answers {
         self.request_bytes
     }
 
-    /// Total size of the answers that are ready; `ready_memory` is the part of it that is in memory.
+    /// Returns the total size of the ready responses. `ready_memory` returns the part that is in memory.
     pub fn ready_bytes(&self) -> usize {
         self.ready_bytes
     }

@@ -1,32 +1,35 @@
-//! Threads that open large compressed batches, and compress large ones anew: a few megabytes that expand to many would
-//! otherwise stop every client of a reactor.
+//! Worker threads that decompress, validate and recompress large batches. On a reactor, a few megabytes that expand to
+//! many would stall all of its clients.
 //!
-//! Absent on purpose: an order. A connection waits for its batches before it appends anything (`dispatch.rs`).
+//! The pool does not preserve order. A connection waits for all its batches before it appends any (`dispatch.rs`).
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::base::executor::{Executor, Worker};
-use crate::base::limits::BATCH_OPENERS;
-use crate::record::check::Unopened;
+use crate::base::limits::DECOMPRESSION_THREADS;
+use crate::record::check::DeferredBatch;
 use crate::record::{Batch, RecordError};
 
-pub struct BatchOpeners {
+pub struct DecompressionPool {
     workers: Vec<Arc<dyn Worker>>,
-    /// Counts the batches, which go to the workers in turn.
+    /// The counter that assigns batches to workers round-robin.
     next: AtomicUsize,
 }
 
-impl BatchOpeners {
+impl DecompressionPool {
     pub fn new(executor: &dyn Executor) -> Self {
-        Self { workers: (0..BATCH_OPENERS).map(|_| executor.worker("batch-open")).collect(), next: AtomicUsize::new(0) }
+        Self {
+            workers: (0..DECOMPRESSION_THREADS).map(|_| executor.worker("batch-open")).collect(),
+            next: AtomicUsize::new(0),
+        }
     }
 
-    pub async fn open(&self, unopened: Unopened) -> Result<Batch, RecordError> {
+    pub async fn decompress(&self, batch: DeferredBatch) -> Result<Batch, RecordError> {
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len();
-        // A panic would end the worker, and with it the node. It is to end only the connection whose batch it was.
-        let open = move || catch_unwind(AssertUnwindSafe(|| unopened.open()));
-        self.workers[next].call(open).await.unwrap_or_else(|panic| resume_unwind(panic))
+        // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
+        let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));
+        self.workers[next].call(job).await.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }

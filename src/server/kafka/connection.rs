@@ -1,21 +1,19 @@
-//! One client's connection: frames in, answers out, in the order of the requests.
+//! Serves one client connection: reads request frames and writes the responses in request order.
 //!
 //! ```text
-//!  socket ─► received ─► answerer ─► answers ──► outgoing ─► socket
-//!            (requests)  (at once)   (in order)  (segments)
+//!  socket ─► read buffer ─► handler ─► response queue ─► write buffer ─► socket
 //! ```
 //!
-//! One task does it all, and starts no other. A request is handed over as soon as it is complete, so its effects (an
-//! append) happen in the order of arrival, together with those of requests that arrived with it; what it has to wait
-//! for is a future in a queue, polled here.
+//! A single task does all of this and spawns no others. Each request goes to the handler as soon as it is complete, so
+//! its effects (such as an append) happen in arrival order, batched with those of requests that arrived with it. A
+//! response that has to wait is a future in the response queue, which this task polls.
 //!
-//! Invariants:
-//! - nothing is allocated because a frame declares a large size: buffers grow with what has arrived, and beyond a small
-//!   allowance only within the shared budget (`memory.rs`);
-//! - the number and size of requests in flight is limited; beyond that reading stops, and TCP makes the client wait;
-//! - a client that misbehaves loses its own connection and affects no other.
+//! - Buffers grow with the bytes received, never with the size that a frame declares. Beyond a small allowance, they
+//!   grow only within the shared budget (`memory.rs`).
+//! - The number and size of in-flight requests are limited. At the limit, reading stops and TCP applies backpressure.
+//! - A misbehaving client loses its own connection and affects no other.
 //!
-//! Absent on purpose: what requests mean (`dispatch.rs`).
+//! Requests are decoded and routed in `dispatch.rs`.
 
 use std::future::poll_fn;
 use std::io;
@@ -29,254 +27,254 @@ use bytes::{BufMut, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::Instant;
 
-use super::answers::Answers;
+use super::answers::ResponseQueue;
 use super::disconnect::DisconnectReason;
-use super::memory::Share;
-use super::outgoing::Outgoing;
-use super::received::Received;
-use super::timeouts::{ConnectionTimeouts, LastUse, Reading};
+use super::memory::MemoryReservation;
+use super::outgoing::WriteBuffer;
+use super::received::ReadBuffer;
+use super::timeouts::{ConnectionState, ConnectionTimeouts, LastUse};
 use crate::base::executor::Worker;
-use crate::base::limits::{KAFKA_BYTES_IN_FLIGHT_MAX, KAFKA_REQUESTS_IN_FLIGHT_MAX};
+use crate::base::limits::{MAX_IN_FLIGHT_BYTES, MAX_IN_FLIGHT_REQUESTS};
 use crate::base::network::Connection;
 
 #[cfg(test)]
 pub mod tests;
 
-/// The size of a read when nothing is known of what comes; on the stack, so that an idle connection holds no buffer.
-/// Large enough for five requests of 16 KiB, as many as Kafka's clients pipeline, to be read and appended together.
+/// The size of an ordinary read. The buffer is on the stack, so that an idle connection holds none. It fits five
+/// requests of 16 KiB, as many as Kafka's clients pipeline, so that they are read and appended together.
 const CHUNK_BYTES: usize = 128 * 1024;
-/// If more than this can be read next of an unfinished request, it goes directly into the request's own buffer.
-const REST_BYTES_MIN: usize = 64 * 1024;
+/// Reads larger than this go directly into the buffer of the incomplete request.
+const MIN_DIRECT_READ_BYTES: usize = 64 * 1024;
 
-/// Answers requests.
-pub trait Answerer {
-    /// Takes a request and does what has to happen in the order of arrival, at the latest in `settle`. By then its
-    /// answer has been pushed, behind those to every request before it, unless `is_busy`.
-    fn take(&mut self, frame: Bytes, answers: &mut Answers) -> Result<(), DisconnectReason>;
+/// The handler of one connection's requests.
+pub trait RequestHandler {
+    /// Starts handling a request. Effects that must happen in arrival order may be postponed until `flush`. After
+    /// `flush`, the response has been pushed behind those of all earlier requests, unless `is_busy` is true.
+    fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason>;
 
-    /// Called when no more requests are taken for now: does and answers what `take` has put off to be done together. If
-    /// that takes time, `is_busy` until a later call, for which the task is woken.
-    fn settle(&mut self, answers: &mut Answers, cx: &mut Context<'_>) -> Result<(), DisconnectReason>;
+    /// Executes the requests that `handle` postponed for batching; called when there are no more requests for now. If
+    /// that takes time, `is_busy` stays true and the task is woken to call `flush` again.
+    fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason>;
 
-    /// Whether requests that were taken must be carried out before the next one is taken.
+    /// Returns whether earlier requests must finish executing before the next one can be handled.
     fn is_busy(&self) -> bool {
         false
     }
 
-    /// Whether the connection is to end with the next answer that leaves no other request open.
+    /// Returns whether the connection should close once it has sent a response and has no request in flight.
     fn is_closing(&self) -> bool {
         false
     }
 
-    /// Called while everything is answered and nothing more comes; may end the connection.
+    /// Called while no request is in flight and none is arriving. Returning an error closes the connection.
     fn poll_idle(&mut self, _cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
         Ok(())
     }
 
-    /// Notes that the answers to these requests, given by API and arrival time, are being sent.
-    fn answered(&self, _requests: impl Iterator<Item = (i16, Instant)>) {}
+    /// Called when responses start to be sent, with the API key and arrival time of each request.
+    fn on_responses(&self, _requests: impl Iterator<Item = (i16, Instant)>) {}
 }
 
 /// Limits that apply to every connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms {
+pub struct ConnectionConfig {
     /// `socket.request.max.bytes`
-    pub request_bytes_max: usize,
-    /// `connections.max.idle.ms`; `None` means no limit.
-    pub idle_max: Option<Duration>,
+    pub max_request_bytes: usize,
+    /// `connections.max.idle.ms`, or `None` for no limit.
+    pub max_idle: Option<Duration>,
 }
 
-/// Serves a connection until it ends, and returns why it ended. The loader brings file contents that are not in memory
-/// there before they are sent.
+/// Serves a connection until it closes, and returns the reason. `loader` reads uncached file data into the page cache
+/// before it is sent.
 pub async fn serve(
     stream: Connection,
-    answerer: impl Answerer,
-    share: Share,
-    terms: Terms,
-    used: LastUse,
+    handler: impl RequestHandler,
+    memory: MemoryReservation,
+    config: ConnectionConfig,
+    last_use: LastUse,
     loader: Arc<dyn Worker>,
 ) -> DisconnectReason {
-    let mut conversation = Conversation::new(stream, answerer, share, terms, used, loader);
-    match poll_fn(|cx| conversation.poll(cx)).await {
+    let mut connection = ClientConnection::new(stream, handler, memory, config, last_use, loader);
+    match poll_fn(|cx| connection.poll(cx)).await {
         Ok(never) => match never {},
-        Err(disconnect) => disconnect,
+        Err(reason) => reason,
     }
 }
 
-/// Has no values: a conversation ends only with a reason to disconnect.
+/// An uninhabited type: a connection only ever finishes with a [`DisconnectReason`].
 enum Never {}
 
-struct Conversation<A> {
+struct ClientConnection<A> {
     stream: Connection,
-    answerer: A,
-    share: Share,
+    handler: A,
+    memory: MemoryReservation,
     timeouts: ConnectionTimeouts,
-    terms: Terms,
-    /// Bytes that have arrived and were not handed to the answerer yet.
-    received: Received,
-    answers: Answers,
-    outgoing: Outgoing,
+    config: ConnectionConfig,
+    /// The bytes received but not yet passed to the handler.
+    read_buffer: ReadBuffer,
+    responses: ResponseQueue,
+    write_buffer: WriteBuffer,
 }
 
-impl<A: Answerer> Conversation<A> {
+impl<A: RequestHandler> ClientConnection<A> {
     fn new(
         stream: Connection,
-        answerer: A,
-        share: Share,
-        terms: Terms,
-        used: LastUse,
+        handler: A,
+        memory: MemoryReservation,
+        config: ConnectionConfig,
+        last_use: LastUse,
         loader: Arc<dyn Worker>,
     ) -> Self {
         Self {
             stream,
-            answerer,
-            share,
-            timeouts: ConnectionTimeouts::new(terms.idle_max, used),
-            terms,
-            received: Received::default(),
-            answers: Answers::default(),
-            outgoing: Outgoing::new(loader),
+            handler,
+            memory,
+            timeouts: ConnectionTimeouts::new(config.max_idle, last_use),
+            config,
+            read_buffer: ReadBuffer::default(),
+            responses: ResponseQueue::default(),
+            write_buffer: WriteBuffer::new(loader),
         }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Never, DisconnectReason>> {
         let written = loop {
-            self.take_requests(cx)?;
-            self.collect_answers(cx)?;
-            // Further requests are read before anything is written, so that answers are written together.
-            match if self.outgoing.may_grow() { self.poll_read(cx) } else { Ok(Poll::Pending) } {
+            self.handle_requests(cx)?;
+            self.collect_responses(cx)?;
+            // Read further requests before writing, so that their responses share one write.
+            match if self.write_buffer.can_batch_more() { self.poll_read(cx) } else { Ok(Poll::Pending) } {
                 Ok(Poll::Ready(())) => continue,
                 Ok(Poll::Pending) => {}
-                Err(disconnect) => {
-                    self.outgoing.poll_write(&mut self.stream, cx)?; // the client may still read
-                    return Poll::Ready(Err(disconnect));
+                Err(reason) => {
+                    self.write_buffer.poll_write(&mut self.stream, cx)?; // the client may still be reading
+                    return Poll::Ready(Err(reason));
                 }
             }
-            let written = self.outgoing.poll_write(&mut self.stream, cx)?;
+            let written = self.write_buffer.poll_write(&mut self.stream, cx)?;
             if written > 0 {
-                self.timeouts.moved();
+                self.timeouts.record_activity();
             }
-            self.note_answers();
-            if self.share.exceeds_response_limit() {
+            self.update_response_bytes();
+            if self.memory.exceeds_response_limit() {
                 return Poll::Ready(Err(DisconnectReason::TooManyUnreadResponses));
             }
-            if self.received.has_next() && self.may_take() {
+            if self.read_buffer.has_next() && self.can_handle() {
                 continue; // writing has freed capacity for the next request
             }
             if self.poll_read(cx)?.is_pending() {
                 break written;
             }
         };
-        let reading = self.reading();
-        if written > 0 && reading == Reading::Idle && self.answerer.is_closing() {
+        let state = self.state();
+        if written > 0 && state == ConnectionState::Idle && self.handler.is_closing() {
             return Poll::Ready(Err(DisconnectReason::Stopping));
         }
-        if reading == Reading::Idle {
-            self.answerer.poll_idle(cx)?;
+        if state == ConnectionState::Idle {
+            self.handler.poll_idle(cx)?;
         }
-        ready!(self.timeouts.poll(cx, reading))?;
-        unreachable!("patience waits or ends")
+        ready!(self.timeouts.poll(cx, state))?;
+        unreachable!("the timeout either stays pending or returns an error")
     }
 
-    /// Hands complete requests to the answerer, as long as the limits allow.
-    fn take_requests(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+    /// Passes complete requests to the handler until an in-flight limit is reached.
+    fn handle_requests(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
         let mut now = None;
-        while self.may_take() {
-            let Some(frame) = self.received.next() else { break };
-            self.timeouts.request_taken();
+        while self.can_handle() {
+            let Some(frame) = self.read_buffer.next() else { break };
+            self.timeouts.on_request();
             // The first two bytes of a request are its API key.
             let api = frame.first_chunk().map_or(-1, |number| i16::from_be_bytes(*number));
-            self.answers.open(api, frame.len(), *now.get_or_insert_with(Instant::now));
-            self.answerer.take(frame, &mut self.answers)?;
-            self.note_answers(); // `may_take` depends on it
+            self.responses.add_request(api, frame.len(), *now.get_or_insert_with(Instant::now));
+            self.handler.handle(frame, &mut self.responses)?;
+            self.update_response_bytes(); // `can_handle` depends on it
         }
-        self.answerer.settle(&mut self.answers, cx)?;
-        self.note_answers();
+        self.handler.flush(&mut self.responses, cx)?;
+        self.update_response_bytes();
         Ok(())
     }
 
-    fn note_answers(&mut self) {
-        self.share.note_answers(self.answers.ready_memory() + self.outgoing.memory);
+    fn update_response_bytes(&mut self) {
+        self.memory.set_response_bytes(self.responses.ready_memory() + self.write_buffer.memory);
     }
 
-    /// Moves answers that are ready to `outgoing`, in the order of the requests.
-    fn collect_answers(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
-        while let Some(frame) = self.answers.next(cx)? {
-            self.outgoing.push(&frame);
+    /// Moves ready responses to the write buffer, in request order.
+    fn collect_responses(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        while let Some(frame) = self.responses.poll_next(cx)? {
+            self.write_buffer.push(&frame);
         }
-        self.answerer.answered(self.answers.take_gone());
-        self.share.shrink_to(self.held());
+        self.handler.on_responses(self.responses.drain_completed());
+        self.memory.shrink_to(self.request_memory());
         Ok(())
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Result<Poll<()>, DisconnectReason> {
-        if !self.may_take() {
-            return Ok(Poll::Pending); // woken when something is written, answered or settled
+        if !self.can_handle() {
+            return Ok(Poll::Pending); // the task is woken when a write, a response or a flush completes
         }
-        let room = self.received.large(REST_BYTES_MIN);
-        let buffer = self.received.held() + room.unwrap_or(CHUNK_BYTES);
-        if self.share.poll_cover(buffer + self.answers.request_bytes(), cx).is_pending() {
+        let size = self.read_buffer.direct_read_size(MIN_DIRECT_READ_BYTES);
+        let buffer = self.read_buffer.memory_bytes() + size.unwrap_or(CHUNK_BYTES);
+        if self.memory.poll_reserve(buffer + self.responses.request_bytes(), cx).is_pending() {
             return Ok(Poll::Pending);
         }
-        let read = match room {
+        let read = match size {
             None => self.poll_read_chunk(cx)?,
-            Some(room) => self.poll_read_large(room, cx),
+            Some(size) => self.poll_read_direct(size, cx),
         };
         match read {
             Poll::Pending => Ok(Poll::Pending),
-            Poll::Ready(Ok(0)) if self.received.is_empty() => Err(DisconnectReason::ByPeer),
-            Poll::Ready(Ok(0)) => Err(DisconnectReason::CutShort { received: self.received.partial() }),
+            Poll::Ready(Ok(0)) if self.read_buffer.is_empty() => Err(DisconnectReason::ClosedByClient),
+            Poll::Ready(Ok(0)) => Err(DisconnectReason::TruncatedRequest { received: self.read_buffer.partial_len() }),
             Poll::Ready(Ok(_)) => {
-                self.timeouts.moved();
+                self.timeouts.record_activity();
                 Ok(Poll::Ready(()))
             }
             Poll::Ready(Err(error)) => Err(error.into()),
         }
     }
 
-    /// Reads whatever comes, up to a chunk.
+    /// Reads up to `CHUNK_BYTES` from the socket.
     fn poll_read_chunk(&mut self, cx: &mut Context<'_>) -> Result<Poll<io::Result<usize>>, DisconnectReason> {
         let mut chunk = [MaybeUninit::uninit(); CHUNK_BYTES];
         let mut chunk = ReadBuf::uninit(&mut chunk);
         let read = Pin::new(&mut self.stream).poll_read(cx, &mut chunk);
-        self.received.take(chunk.filled(), self.terms.request_bytes_max)?;
+        self.read_buffer.extend(chunk.filled(), self.config.max_request_bytes)?;
         Ok(read.map_ok(|()| chunk.filled().len()))
     }
 
     /// Reads the rest of a large request directly into its buffer.
-    fn poll_read_large(&mut self, room: usize, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let buffer = self.received.buffer();
-        buffer.reserve(room);
-        let mut buffer = buffer.limit(room);
+    fn poll_read_direct(&mut self, size: usize, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let buffer = self.read_buffer.buffer();
+        buffer.reserve(size);
+        let mut buffer = buffer.limit(size);
         let read = ready!(pin!(self.stream.read_buf(&mut buffer)).poll(cx));
-        self.received.complete();
+        self.read_buffer.finish_frame();
         Poll::Ready(read)
     }
 
-    fn held(&self) -> usize {
-        self.received.held() + self.answers.request_bytes()
+    fn request_memory(&self) -> usize {
+        self.read_buffer.memory_bytes() + self.responses.request_bytes()
     }
 
-    /// Whether another request may be taken.
-    fn may_take(&self) -> bool {
-        let bytes = self.answers.request_bytes() + self.answers.ready_bytes() + self.outgoing.bytes;
-        self.answers.len() < KAFKA_REQUESTS_IN_FLIGHT_MAX
-            && bytes < KAFKA_BYTES_IN_FLIGHT_MAX
-            && self.share.has_room_for_answer()
-            && !self.answerer.is_busy()
+    /// Returns whether the in-flight limits and the handler allow another request.
+    fn can_handle(&self) -> bool {
+        let bytes = self.responses.request_bytes() + self.responses.ready_bytes() + self.write_buffer.bytes;
+        self.responses.len() < MAX_IN_FLIGHT_REQUESTS
+            && bytes < MAX_IN_FLIGHT_BYTES
+            && self.memory.can_respond()
+            && !self.handler.is_busy()
     }
 
-    fn reading(&self) -> Reading {
-        if self.outgoing.bytes > 0 {
-            Reading::Sending
-        } else if !self.answers.is_empty() {
-            Reading::Busy
-        } else if self.share.is_waiting() {
-            Reading::Starved
-        } else if self.received.is_empty() {
-            Reading::Idle
+    fn state(&self) -> ConnectionState {
+        if self.write_buffer.bytes > 0 {
+            ConnectionState::Sending
+        } else if !self.responses.is_empty() {
+            ConnectionState::Handling
+        } else if self.memory.is_waiting() {
+            ConnectionState::AwaitingMemory
+        } else if self.read_buffer.is_empty() {
+            ConnectionState::Idle
         } else {
-            Reading::Frame { received: self.received.partial() }
+            ConnectionState::Receiving { received: self.read_buffer.partial_len() }
         }
     }
 }

@@ -1,12 +1,11 @@
 //! Limits on the number of connections (in total, per listener, per address) and on the rate of accepting them.
 //!
-//! As in Kafka, a connection over the total or the listener's limit waits until another one closes, and its listener
-//! accepts no further ones meanwhile. One that exceeds the rate is delayed, and its listener with it. A connection over
-//! its address' limit is closed. The total counts all listeners together, and an address may have a limit of its own
-//! (`max.connections.per.ip.overrides`).
+//! As in Kafka, a connection over the broker's or the listener's limit waits until another one closes, and one over the
+//! rate limit is delayed. In both cases the listener stops accepting other connections. A connection over the limit for
+//! its IP address is closed; `max.connections.per.ip.overrides` sets that limit for specific addresses.
 //!
-//! All limits may change while connections are open. If there are then more than the total allows, those that were idle
-//! for longest are closed; limits of listeners and addresses apply to new connections only.
+//! All limits can change at runtime. If the broker's limit, which covers all listeners, drops below the number of open
+//! connections, those idle for longest are closed. Listener and address limits apply only to new connections.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,209 +24,212 @@ mod pace;
 #[cfg(test)]
 mod tests;
 
-pub use limits::{IN_ALL, Limits, OF_ONE};
-use pace::Pace;
+pub use limits::{ConnectionLimits, MAX_CONNECTIONS, MAX_PER_IP};
+use pace::RateLimiter;
 
 /// The connection limits of a broker, and the connections that count against them. Clones share their state.
 #[derive(Clone)]
 pub struct ConnectionQuotas(Arc<Shared>);
 
-/// The limits as they apply to one listener.
+/// The connection quotas as they apply to one listener.
 pub struct ListenerQuota {
     listener: String,
-    connection_quotas: ConnectionQuotas,
+    quotas: ConnectionQuotas,
 }
 
-/// An accepted connection's share of the limits; dropping it lets another connection in.
+/// A permit for one open connection. Dropping it frees capacity for another connection.
 pub struct ConnectionSlot {
-    number: u64,
-    from: IpAddr,
+    id: u64,
+    ip: IpAddr,
     listener: String,
-    guest: Arc<Guest>,
-    connection_quotas: ConnectionQuotas,
+    handle: Arc<SlotHandle>,
+    quotas: ConnectionQuotas,
 }
 
-/// The address has reached its limit of connections.
+/// The error returned when an IP address has reached its connection limit.
 #[derive(PartialEq, Eq, Debug)]
-pub struct TooMany;
+pub struct AddressLimitReached;
 
 struct Shared {
-    books: Mutex<Books>,
+    state: Mutex<QuotaState>,
     /// Notified when a connection has closed or the limits have changed.
     changed: Notify,
 }
 
-/// The open connections, and what is counted of them.
-struct Books {
-    limits: Limits,
-    guests: BTreeMap<u64, Seated>,
-    next_number: u64,
-    at_listener: BTreeMap<String, AtListener>,
-    of_address: BTreeMap<IpAddr, usize>,
-    pace: Pace,
+/// The limits, the open connections, and their counts per listener and per address.
+struct QuotaState {
+    limits: ConnectionLimits,
+    connections: BTreeMap<u64, OpenConnection>,
+    next_id: u64,
+    listeners: BTreeMap<String, ListenerState>,
+    per_address: BTreeMap<IpAddr, usize>,
+    rate: RateLimiter,
 }
 
 #[derive(Default)]
-struct AtListener {
-    taken: usize,
-    pace: Pace,
+struct ListenerState {
+    open: usize,
+    rate: RateLimiter,
 }
 
-struct Seated {
-    guest: Arc<Guest>,
-    is_leaving: bool,
+struct OpenConnection {
+    handle: Arc<SlotHandle>,
+    is_evicted: bool,
 }
 
-struct Guest {
-    used: LastUse,
-    leave: Notify,
+struct SlotHandle {
+    last_use: LastUse,
+    evict: Notify,
 }
 
 impl ConnectionQuotas {
-    pub fn new(limits: Limits) -> Self {
-        limits.warn_of_names();
-        let at_listener = limits.listeners().map(|name| (name.to_owned(), AtListener::default())).collect();
-        let books = Books {
+    pub fn new(limits: ConnectionLimits) -> Self {
+        limits.warn_about_host_names();
+        let listeners = limits.listeners().map(|name| (name.to_owned(), ListenerState::default())).collect();
+        let state = QuotaState {
             limits,
-            guests: BTreeMap::new(),
-            next_number: 0,
-            at_listener,
-            of_address: BTreeMap::new(),
-            pace: Pace::default(),
+            connections: BTreeMap::new(),
+            next_id: 0,
+            listeners,
+            per_address: BTreeMap::new(),
+            rate: RateLimiter::default(),
         };
-        Self(Arc::new(Shared { books: Mutex::new(books), changed: Notify::new() }))
+        Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
 
-    /// The quota of one listener, which must be one of those that have limits.
-    pub fn at(&self, listener: &str) -> ListenerQuota {
-        assert!(self.books().at_listener.contains_key(listener), "the caller names another listener than before");
-        ListenerQuota { listener: listener.to_owned(), connection_quotas: self.clone() }
+    /// Returns the quota of a listener, which must be one that the limits were created for.
+    pub fn for_listener(&self, listener: &str) -> ListenerQuota {
+        assert!(self.state().listeners.contains_key(listener), "no connection limits exist for this listener");
+        ListenerQuota { listener: listener.to_owned(), quotas: self.clone() }
     }
 
     /// Replaces the limits, and closes connections if there are too many now.
-    pub fn limit(&self, limits: Limits) {
-        let mut books = self.books();
-        if books.limits != limits {
-            limits.warn_of_names();
-            books.limits = limits;
-            books.dismiss_surplus();
+    pub fn set_limits(&self, limits: ConnectionLimits) {
+        let mut state = self.state();
+        if state.limits != limits {
+            limits.warn_about_host_names();
+            state.limits = limits;
+            state.evict_excess();
             self.0.changed.notify_waiters();
         }
     }
 
-    /// The number of open connections of each listener.
-    pub fn taken(&self) -> Vec<(String, usize)> {
-        self.books().at_listener.iter().map(|(name, listener)| (name.clone(), listener.taken)).collect()
+    /// Returns the number of open connections of each listener.
+    pub fn open_connections(&self) -> Vec<(String, usize)> {
+        self.state().listeners.iter().map(|(name, listener)| (name.clone(), listener.open)).collect()
     }
 
-    fn books(&self) -> MutexGuard<'_, Books> {
-        self.0.books.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, QuotaState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl ListenerQuota {
-    /// Waits until the rate and the limits allow another connection.
-    pub async fn place(&self, from: IpAddr) -> Result<ConnectionSlot, TooMany> {
+    /// Waits until the rate and connection limits allow another connection, and returns its slot.
+    pub async fn acquire(&self, ip: IpAddr) -> Result<ConnectionSlot, AddressLimitReached> {
         let listener = &self.listener;
-        let delay = self.connection_quotas.books().delay(listener, Instant::now());
+        let delay = self.quotas.state().delay(listener, Instant::now());
         if !delay.is_zero() {
-            debug!(event = "kafka.accept_delayed", listener, ms = delay.as_millis(), "connections come too fast");
+            debug!(
+                event = "kafka.accept_delayed",
+                listener,
+                ms = delay.as_millis(),
+                "delayed a connection to enforce the rate limit"
+            );
             sleep(delay).await;
         }
-        let mut is_told = false;
+        let mut has_warned = false;
         loop {
-            let mut changed = pin!(self.connection_quotas.0.changed.notified());
+            let mut changed = pin!(self.quotas.0.changed.notified());
             changed.as_mut().enable(); // registers now, so that no later change is missed
-            if let Some(outcome) = self.try_place(from.to_canonical()) {
+            if let Some(outcome) = self.try_acquire(ip.to_canonical()) {
                 return outcome;
             }
-            if !std::mem::replace(&mut is_told, true) {
-                warn!(event = "kafka.no_place", listener, "nobody is accepted until a connection closes: see {IN_ALL}");
+            if !std::mem::replace(&mut has_warned, true) {
+                warn!(
+                    event = "kafka.connection_limit_reached",
+                    listener, "stopped accepting connections: reached {MAX_CONNECTIONS}"
+                );
             }
             changed.await;
         }
     }
 
-    /// `None` while the total or the listener's limit is reached.
-    fn try_place(&self, from: IpAddr) -> Option<Result<ConnectionSlot, TooMany>> {
-        let mut books = self.connection_quotas.books();
-        if !books.has_place(&self.listener) {
+    /// Tries to acquire a slot. Returns `None` while the broker or the listener is at its connection limit.
+    fn try_acquire(&self, ip: IpAddr) -> Option<Result<ConnectionSlot, AddressLimitReached>> {
+        let mut state = self.quotas.state();
+        if !state.has_capacity(&self.listener) {
             return None;
         }
-        if books.of_address.get(&from).copied().unwrap_or(0) >= books.limits.of_address(from) {
-            return Some(Err(TooMany));
+        if state.per_address.get(&ip).copied().unwrap_or(0) >= state.limits.for_address(ip) {
+            return Some(Err(AddressLimitReached));
         }
-        let (number, guest) = books.seat(&self.listener, from);
-        Some(Ok(ConnectionSlot {
-            number,
-            from,
-            listener: self.listener.clone(),
-            guest,
-            connection_quotas: self.connection_quotas.clone(),
-        }))
+        let (id, handle) = state.register(&self.listener, ip);
+        Some(Ok(ConnectionSlot { id, ip, listener: self.listener.clone(), handle, quotas: self.quotas.clone() }))
     }
 }
 
 impl ConnectionSlot {
-    /// Where to note each use of the connection, by which idle ones are found.
-    pub fn used(&self) -> LastUse {
-        self.guest.used.clone()
+    /// Returns the connection's last-use timestamp, which determines the order of eviction.
+    pub fn last_use(&self) -> LastUse {
+        self.handle.last_use.clone()
     }
 
-    /// Waits until this connection has to close because the total was lowered.
-    pub async fn lost(&self) {
-        self.guest.leave.notified().await;
+    /// Waits until this connection must close because `max.connections` was lowered.
+    pub async fn evicted(&self) {
+        self.handle.evict.notified().await;
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.connection_quotas.books().leave(self.number, &self.listener, self.from);
-        self.connection_quotas.0.changed.notify_waiters();
+        self.quotas.state().unregister(self.id, &self.listener, self.ip);
+        self.quotas.0.changed.notify_waiters();
     }
 }
 
-impl Books {
-    /// Counts a new connection against the rates, and returns how long it has to wait.
+impl QuotaState {
+    /// Counts a new connection against the rate limits, and returns how long it must wait.
     fn delay(&mut self, listener: &str, now: Instant) -> Duration {
-        let own = self.at_listener.get_mut(listener).expect("an entrance is at one of the listeners");
-        let [in_all, at_listener] = self.limits.per_second(listener);
-        self.pace.delay(in_all, now).max(own.pace.delay(at_listener, now))
+        let own = self.listeners.get_mut(listener).expect("the listener is registered");
+        let [broker_rate, listener_rate] = self.limits.max_rates(listener);
+        self.rate.delay(broker_rate, now).max(own.rate.delay(listener_rate, now))
     }
 
-    fn has_place(&self, listener: &str) -> bool {
-        self.guests.len() < self.limits.in_all() && self.at_listener[listener].taken < self.limits.at_listener(listener)
+    fn has_capacity(&self, listener: &str) -> bool {
+        self.connections.len() < self.limits.for_broker()
+            && self.listeners[listener].open < self.limits.for_listener(listener)
     }
 
-    fn seat(&mut self, listener: &str, from: IpAddr) -> (u64, Arc<Guest>) {
-        let guest = Arc::new(Guest { used: LastUse::now(), leave: Notify::new() });
-        let number = self.next_number;
-        self.next_number += 1;
-        self.guests.insert(number, Seated { guest: Arc::clone(&guest), is_leaving: false });
-        self.at_listener.get_mut(listener).expect("it was found when a place was looked for").taken += 1;
-        *self.of_address.entry(from).or_default() += 1;
-        (number, guest)
+    fn register(&mut self, listener: &str, ip: IpAddr) -> (u64, Arc<SlotHandle>) {
+        let handle = Arc::new(SlotHandle { last_use: LastUse::now(), evict: Notify::new() });
+        let id = self.next_id;
+        self.next_id += 1;
+        self.connections.insert(id, OpenConnection { handle: Arc::clone(&handle), is_evicted: false });
+        self.listeners.get_mut(listener).expect("the listener is registered").open += 1;
+        *self.per_address.entry(ip).or_default() += 1;
+        (id, handle)
     }
 
-    fn leave(&mut self, number: u64, listener: &str, from: IpAddr) {
-        self.guests.remove(&number);
-        self.at_listener.get_mut(listener).expect("listeners stay as long as their connections").taken -= 1;
-        if let Some(by) = self.of_address.get_mut(&from) {
-            *by -= 1;
-            if *by == 0 {
-                self.of_address.remove(&from);
+    fn unregister(&mut self, id: u64, listener: &str, ip: IpAddr) {
+        self.connections.remove(&id);
+        self.listeners.get_mut(listener).expect("a listener outlives its connections").open -= 1;
+        if let Some(count) = self.per_address.get_mut(&ip) {
+            *count -= 1;
+            if *count == 0 {
+                self.per_address.remove(&ip);
             }
         }
     }
 
-    /// Asks connections beyond the total to close, those first that were idle for longest.
-    fn dismiss_surplus(&mut self) {
-        let mut staying: Vec<_> = self.guests.values_mut().filter(|seated| !seated.is_leaving).collect();
-        let surplus = staying.len().saturating_sub(self.limits.in_all());
-        staying.sort_by_key(|seated| seated.guest.used.at());
-        for seated in staying.into_iter().take(surplus) {
-            seated.is_leaving = true;
-            seated.guest.leave.notify_one();
+    /// Signals the connections over the broker's limit to close, starting with those idle for longest.
+    fn evict_excess(&mut self) {
+        let mut open: Vec<_> = self.connections.values_mut().filter(|connection| !connection.is_evicted).collect();
+        let excess = open.len().saturating_sub(self.limits.for_broker());
+        open.sort_by_key(|connection| connection.handle.last_use.get());
+        for connection in open.into_iter().take(excess) {
+            connection.is_evicted = true;
+            connection.handle.evict.notify_one();
         }
     }
 }

@@ -1,85 +1,85 @@
-//! Why a command was refused or not decided in time: an error code for programs and a message for people.
+//! The error that handlers return to clients when a request is rejected or times out.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::broker::SubmitError;
-use crate::controller::{PartitionOutcome, Refused};
-use crate::metadata::topics::NAME_LEN_MAX;
+use crate::controller::{PartitionOutcome, Rejection};
+use crate::metadata::topics::MAX_NAME_LEN;
 use crate::wire::{ErrorCode, Text};
 
-/// A refusal of a whole command, or of a part of it.
+/// A Kafka error code with a message, for an entire request or for one of its items.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Declined {
+pub struct ApiError {
     pub code: ErrorCode,
     pub message: Text,
 }
 
-impl Declined {
+impl ApiError {
     pub fn new(code: ErrorCode, message: impl Into<Text>) -> Self {
         Self { code, message: message.into() }
     }
 
-    /// Kafka's message for the code, followed by the details known here. `why` begins with a common noun.
-    pub fn explained(code: ErrorCode, why: impl fmt::Display) -> Self {
-        Self::new(code, code.explained(why))
+    /// Creates an error with Kafka's message for `code`, followed by `reason`, which must start with a common noun.
+    pub fn with_reason(code: ErrorCode, reason: impl fmt::Display) -> Self {
+        Self::new(code, code.explained(reason))
     }
 }
 
-/// The outcome of each item of a request: either it was declined here, or the controller has decided about it.
-/// `decided` is in the order in which the controller was asked.
-pub fn outcomes<T, D>(
-    wanted: Vec<Result<T, Declined>>,
-    decided: Result<Vec<D>, Declined>,
-) -> impl Iterator<Item = Result<D, Declined>> {
-    let mut decided = decided.map(Vec::into_iter);
-    wanted.into_iter().map(move |wanted| match (wanted, &mut decided) {
-        (Err(declined), _) => Err(declined),
-        (Ok(_), Ok(decided)) => Ok(decided.next().expect("the controller answers for everything it was asked for")),
-        (Ok(_), Err(declined)) => Err(declined.clone()),
+/// Returns one outcome per request item: its local error if it has one, or else the controller's result. `results` has
+/// one entry for each item without a local error, in the same order.
+pub fn merge_results<T, D>(
+    items: Vec<Result<T, ApiError>>,
+    results: Result<Vec<D>, ApiError>,
+) -> impl Iterator<Item = Result<D, ApiError>> {
+    let mut results = results.map(Vec::into_iter);
+    items.into_iter().map(move |item| match (item, &mut results) {
+        (Err(error), _) => Err(error),
+        (Ok(_), Ok(results)) => Ok(results.next().expect("the controller returns one result per item")),
+        (Ok(_), Err(error)) => Err(error.clone()),
     })
 }
 
 /// Rejects topic names that are too long to exist, for commands that carry a copy of the name for every partition.
-pub fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Result<(), Declined> {
-    let is_too_long = names.any(|name| name.as_bytes().len() > NAME_LEN_MAX);
+pub fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Result<(), ApiError> {
+    let is_too_long = names.any(|name| name.as_bytes().len() > MAX_NAME_LEN);
     let error =
-        || Declined::new(ErrorCode::InvalidTopicException, format!("A topic name exceeds {NAME_LEN_MAX} bytes."));
+        || ApiError::new(ErrorCode::InvalidTopicException, format!("A topic name exceeds {MAX_NAME_LEN} bytes."));
     if is_too_long { Err(error()) } else { Ok(()) }
 }
 
-/// An outcome as the error code and message of a response.
-pub fn told(outcome: Result<(), Declined>) -> (ErrorCode, Option<Text>) {
+/// Converts an outcome to the error code and message fields of a response.
+pub fn error_fields(outcome: Result<(), ApiError>) -> (ErrorCode, Option<Text>) {
     match outcome {
         Ok(()) => (ErrorCode::None, None),
-        Err(Declined { code, message }) => (code, Some(message)),
+        Err(ApiError { code, message }) => (code, Some(message)),
     }
 }
 
-/// What the controller says of partitions, topic by topic. `part` makes what a response holds for one partition.
-pub fn by_topic<P>(
-    decided: Vec<PartitionOutcome>,
+/// Groups the controller's partition outcomes by topic. `part` builds the response entry of one partition.
+pub fn group_by_topic<P>(
+    results: Vec<PartitionOutcome>,
     part: impl Fn(i32, ErrorCode, Option<Text>) -> P,
 ) -> impl Iterator<Item = (Text, Vec<P>)> {
     let mut topics: BTreeMap<String, Vec<P>> = BTreeMap::new();
-    for PartitionOutcome { topic, partition, outcome } in decided {
-        let (code, message) = told(outcome.map_err(|refused| Declined::from(&refused)));
+    for PartitionOutcome { topic, partition, outcome } in results {
+        let (code, message) = error_fields(outcome.map_err(|rejection| ApiError::from(&rejection)));
         topics.entry(topic).or_default().push(part(partition.0, code, message));
     }
     topics.into_iter().map(|(topic, parts)| (topic.into(), parts))
 }
 
-impl From<&Refused> for Declined {
-    fn from(refused: &Refused) -> Self {
-        Self::new(ErrorCode::from_number(refused.refusal.code()), refused.message.as_str())
+impl From<&Rejection> for ApiError {
+    fn from(rejection: &Rejection) -> Self {
+        Self::new(ErrorCode::from_number(rejection.code.number()), rejection.message.as_str())
     }
 }
 
-impl From<SubmitError> for Declined {
+impl From<SubmitError> for ApiError {
     fn from(error: SubmitError) -> Self {
         match &error {
-            SubmitError::Refused(refused) => refused.into(),
-            SubmitError::Unknown(_) | SubmitError::NotReady(_) => Self::explained(ErrorCode::RequestTimedOut, &error),
+            SubmitError::Rejected(rejection) => rejection.into(),
+            SubmitError::Unknown(_) | SubmitError::NotReady(_) => Self::with_reason(ErrorCode::RequestTimedOut, &error),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Why a connection ends, and at which level that is logged.
+//! The reasons for closing a client connection, and the level at which each is logged.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,61 +10,68 @@ use crate::wire::frame::FrameError;
 use crate::wire::header::HeaderError;
 use crate::wire::{ApiKey, DecodeError, EncodeError};
 
-/// Why a connection ended.
+/// The reason why a client connection was closed.
 #[derive(Debug, thiserror::Error)]
 pub enum DisconnectReason {
-    #[error("the client has closed it")]
-    ByPeer,
-    #[error("the client has closed it in the middle of a request, after {received} bytes")]
-    CutShort { received: usize },
+    #[error("the client closed the connection")]
+    ClosedByClient,
+    #[error("the client closed the connection in the middle of a request, after {received} bytes")]
+    TruncatedRequest { received: usize },
     #[error("this broker has not caught up with the cluster metadata yet")]
     NoMetadata,
-    #[error("this broker stops")]
+    #[error("this broker is shutting down")]
     Stopping,
-    #[error("its producer may wait for a coordinator that is gone, and looks for the next one when a connection ends")]
+    #[error("the producer may be waiting for a dead coordinator; disconnecting makes it look up the new one")]
     StalledProducer,
-    #[error("nothing was said for {} s (connections.max.idle.ms)", .0.as_secs())]
+    #[error("the connection was idle for {} s (connections.max.idle.ms)", .0.as_secs())]
     Idle(Duration),
-    #[error("a request did not arrive in time: {received} bytes so far")]
-    Slow { received: usize },
-    #[error("there was no memory for a large request: too many others are on their way")]
+    #[error("timed out reading a request after {received} bytes")]
+    SlowRequest { received: usize },
+    #[error("timed out waiting for memory for a large request: too many other requests are in flight")]
     NoMemory,
-    #[error("its response is large, and clients that do not read theirs hold too much memory")]
+    #[error("the response is large, and unread responses already use too much memory")]
     TooManyUnreadResponses,
-    #[error("max.connections was lowered, and others were used more recently")]
-    NoPlace,
+    #[error("max.connections was lowered, and this connection was among the least recently used")]
+    Evicted,
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
     Header(#[from] HeaderError),
     #[error(transparent)]
     Body(#[from] DecodeError),
-    #[error("{api} is not served")]
-    NotServed { api: ApiKey },
-    #[error("a produce request with acks=0 failed, and there is no other way to tell: {why}")]
-    UnacknowledgedFailure { why: String },
-    #[error("the answer cannot be said: {0}")]
-    Answer(#[from] EncodeError),
+    #[error("the {api} API is not supported")]
+    UnsupportedApi { api: ApiKey },
+    #[error("a produce request with acks=0 failed, which can only be reported by disconnecting: {reason}")]
+    UnacknowledgedFailure { reason: String },
+    #[error("failed to encode the response: {0}")]
+    Encode(#[from] EncodeError),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 impl DisconnectReason {
-    /// Logs the reason. Most ends of connections are normal; only what an operator should look into is a warning.
-    pub fn report(&self, from: SocketAddr) {
+    /// Logs the disconnect: as a warning if an operator should investigate, otherwise at debug level.
+    pub fn log(&self, from: SocketAddr) {
         match self {
-            Self::ByPeer
-            | Self::CutShort { .. }
+            Self::ClosedByClient
+            | Self::TruncatedRequest { .. }
             | Self::NoMetadata
             | Self::Stopping
             | Self::StalledProducer
             | Self::Idle(_)
-            | Self::NoPlace
+            | Self::Evicted
             | Self::Io(_)
             | Self::UnacknowledgedFailure { .. } => {
-                debug!(event = "kafka.connection_ended", %from, why = %self, "a connection ended");
+                debug!(event = "kafka.connection_ended", %from, reason = %self, "client connection closed");
             }
-            _ => warn!(event = "kafka.connection_refused", %from, why = %self, "a connection was closed"),
+            _ => {
+                warn!(
+                    event = "kafka.connection_closed_on_error",
+                    %from,
+                    reason = %self,
+                    "closed a client connection after an error"
+                )
+            }
         }
     }
 }

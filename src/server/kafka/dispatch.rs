@@ -1,9 +1,8 @@
-//! Which handler answers which API, as in Kafka's `KafkaApis`. One line each; `ApiVersions` lists exactly these.
-//! `api/mod.rs` says what else a new one needs.
+//! Routes each request to the handler of its API, like Kafka's `KafkaApis`. `ApiVersions` advertises exactly the APIs
+//! listed here. See `api/mod.rs` for how to add one.
 //!
-//! Produce requests that arrive together are answered together, before anything else is done for this client: also if
-//! that takes time because a worker has to open their batches, or a coordinator to confirm their transaction. So its
-//! appends are made in the order of its requests.
+//! Produce requests that arrive together are executed as a group before any later request of the connection, even if
+//! they must wait for decompression or transaction verification. A client's appends thus happen in request order.
 
 use std::future::Future;
 use std::rc::Rc;
@@ -14,186 +13,178 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::answers::{Answer, Answers};
+use super::answers::{ApiResponse, ResponseQueue};
 use super::api;
-use super::api::produce::Together;
-use super::connection::Answerer;
+use super::api::produce::ProduceGroup;
+use super::connection::RequestHandler;
 use super::disconnect::DisconnectReason;
 use super::request_context::{Client, RequestContext};
 use super::request_times::ReactorTimes;
-use super::stalled_producer::StalledProducer;
+use super::stalled_producer::StallDetector;
 use crate::wire::header::HeaderError;
 use crate::wire::messages::produce::ProduceRequest;
 use crate::wire::{ApiKey, Message, Request, RequestHeader};
 
-/// Declares the handlers: `at_once` returns its response, `later` returns a future of it, `itself` chooses between the
-/// two. Produce requests are answered `together` with those that arrive with them, see [`Dispatch`].
+/// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
+/// `custom` one chooses between the two. Produce requests that arrive together are `grouped`, see [`Dispatcher`].
 macro_rules! apis {
-    (Produce => together; $($api:ident => $how:ident $module:ident;)*) => {
-        /// The APIs that are served, in the order of their numbers.
+    (Produce => grouped; $($api:ident => $how:ident $module:ident;)*) => {
+        /// The supported APIs, ordered by API key.
         pub const SERVED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$api,)*];
 
-        /// Answers any request but one to produce.
-        fn answer(client: Rc<Client>, header: RequestHeader, body: Bytes) -> Result<Answer, DisconnectReason> {
+        /// Routes any request other than Produce to its handler.
+        fn route(client: Rc<Client>, header: RequestHeader, body: Bytes) -> Result<ApiResponse, DisconnectReason> {
             match header.api {
                 $(ApiKey::$api => {
-                    $how(RequestContext::new(client, header, api::$module::NEEDS), body, api::$module::answer)
+                    $how(RequestContext::new(client, header, api::$module::NEEDS), body, api::$module::handle)
                 })*
-                api => Err(DisconnectReason::NotServed { api }),
+                api => Err(DisconnectReason::UnsupportedApi { api }),
             }
         }
     };
 }
 
 apis! {
-    Produce => together;
-    Fetch => itself fetch;
-    ListOffsets => later list_offsets;
-    Metadata => later metadata;
-    OffsetCommit => later offset_commit;
-    OffsetFetch => later offset_fetch;
-    FindCoordinator => later find_coordinator;
-    JoinGroup => later join_group;
-    Heartbeat => later heartbeat;
-    LeaveGroup => later leave_group;
-    SyncGroup => later sync_group;
-    DescribeGroups => later describe_groups;
-    ListGroups => later list_groups;
-    ApiVersions => at_once api_versions;
-    CreateTopics => later create_topics;
-    DeleteTopics => later delete_topics;
-    DeleteRecords => later delete_records;
-    InitProducerId => later init_producer_id;
-    OffsetForLeaderEpoch => later offset_for_leader_epoch;
-    AddPartitionsToTxn => later add_partitions_to_txn;
-    AddOffsetsToTxn => later add_offsets_to_txn;
-    EndTxn => later end_txn;
-    WriteTxnMarkers => later write_txn_markers;
-    TxnOffsetCommit => later txn_offset_commit;
-    DescribeAcls => at_once describe_acls;
-    DescribeConfigs => at_once describe_configs;
-    AlterConfigs => later alter_configs;
-    DescribeLogDirs => later describe_log_dirs;
-    CreatePartitions => later create_partitions;
-    DeleteGroups => later delete_groups;
-    ElectLeaders => later elect_leaders;
-    IncrementalAlterConfigs => later incremental_alter_configs;
-    AlterPartitionReassignments => later alter_partition_reassignments;
-    ListPartitionReassignments => at_once list_partition_reassignments;
-    OffsetDelete => later offset_delete;
-    DescribeClientQuotas => at_once describe_client_quotas;
-    DescribeUserScramCredentials => at_once describe_user_scram_credentials;
-    DescribeQuorum => later describe_quorum;
-    UpdateFeatures => later update_features;
-    DescribeCluster => at_once describe_cluster;
-    DescribeProducers => at_once describe_producers;
-    UnregisterBroker => later unregister_broker;
-    DescribeTransactions => later describe_transactions;
-    ListTransactions => later list_transactions;
-    ConsumerGroupHeartbeat => later consumer_group_heartbeat;
-    ConsumerGroupDescribe => later consumer_group_describe;
-    ListConfigResources => at_once list_config_resources;
-    DescribeTopicPartitions => at_once describe_topic_partitions;
-    AddRaftVoter => later add_raft_voter;
-    RemoveRaftVoter => later remove_raft_voter;
+    Produce => grouped;
+    Fetch => custom fetch;
+    ListOffsets => deferred list_offsets;
+    Metadata => deferred metadata;
+    OffsetCommit => deferred offset_commit;
+    OffsetFetch => deferred offset_fetch;
+    FindCoordinator => deferred find_coordinator;
+    JoinGroup => deferred join_group;
+    Heartbeat => deferred heartbeat;
+    LeaveGroup => deferred leave_group;
+    SyncGroup => deferred sync_group;
+    DescribeGroups => deferred describe_groups;
+    ListGroups => deferred list_groups;
+    ApiVersions => immediate api_versions;
+    CreateTopics => deferred create_topics;
+    DeleteTopics => deferred delete_topics;
+    DeleteRecords => deferred delete_records;
+    InitProducerId => deferred init_producer_id;
+    OffsetForLeaderEpoch => deferred offset_for_leader_epoch;
+    AddPartitionsToTxn => deferred add_partitions_to_txn;
+    AddOffsetsToTxn => deferred add_offsets_to_txn;
+    EndTxn => deferred end_txn;
+    WriteTxnMarkers => deferred write_txn_markers;
+    TxnOffsetCommit => deferred txn_offset_commit;
+    DescribeAcls => immediate describe_acls;
+    DescribeConfigs => immediate describe_configs;
+    AlterConfigs => deferred alter_configs;
+    DescribeLogDirs => deferred describe_log_dirs;
+    CreatePartitions => deferred create_partitions;
+    DeleteGroups => deferred delete_groups;
+    ElectLeaders => deferred elect_leaders;
+    IncrementalAlterConfigs => deferred incremental_alter_configs;
+    AlterPartitionReassignments => deferred alter_partition_reassignments;
+    ListPartitionReassignments => immediate list_partition_reassignments;
+    OffsetDelete => deferred offset_delete;
+    DescribeClientQuotas => immediate describe_client_quotas;
+    DescribeUserScramCredentials => immediate describe_user_scram_credentials;
+    DescribeQuorum => deferred describe_quorum;
+    UpdateFeatures => deferred update_features;
+    DescribeCluster => immediate describe_cluster;
+    DescribeProducers => immediate describe_producers;
+    UnregisterBroker => deferred unregister_broker;
+    DescribeTransactions => deferred describe_transactions;
+    ListTransactions => deferred list_transactions;
+    ConsumerGroupHeartbeat => deferred consumer_group_heartbeat;
+    ConsumerGroupDescribe => deferred consumer_group_describe;
+    ListConfigResources => immediate list_config_resources;
+    DescribeTopicPartitions => immediate describe_topic_partitions;
+    AddRaftVoter => deferred add_raft_voter;
+    RemoveRaftVoter => deferred remove_raft_voter;
 }
 
-/// Answers one client's requests.
-pub struct Dispatch {
+/// The request handler of one client connection.
+pub struct Dispatcher {
     client: Rc<Client>,
-    /// Produce requests that are to be answered together.
-    producing: Vec<(RequestContext, ProduceRequest)>,
-    /// Those that are being prepared, and what was taken after them.
-    preparing: Option<LocalBoxFuture<'static, Together>>,
-    next: Option<Taken>,
+    /// The produce requests collected for execution as one group.
+    produces: Vec<(RequestContext, ProduceRequest)>,
+    /// The produce group that awaits decompression or verification. `next` is the request that followed it.
+    preparing: Option<LocalBoxFuture<'static, ProduceGroup>>,
+    next: Option<DecodedRequest>,
     times: ReactorTimes,
-    stalled: StalledProducer,
-    /// Changes when the port is being closed.
+    stalled: StallDetector,
+    /// Changes when the port starts closing.
     closing: watch::Receiver<()>,
 }
 
-/// A request that is not a produce request, or why it is none at all.
-type Taken = Result<(RequestHeader, Bytes), DisconnectReason>;
+/// The header and body of a request other than Produce, or the error from decoding a request.
+type DecodedRequest = Result<(RequestHeader, Bytes), DisconnectReason>;
 
-impl Dispatch {
+impl Dispatcher {
     pub fn new(client: Rc<Client>, times: ReactorTimes, closing: watch::Receiver<()>) -> Self {
-        Self {
-            client,
-            producing: Vec::new(),
-            preparing: None,
-            next: None,
-            times,
-            stalled: StalledProducer::No,
-            closing,
-        }
+        Self { client, produces: Vec::new(), preparing: None, next: None, times, stalled: StallDetector::Idle, closing }
     }
 
-    /// Carries out the produce requests, or begins to.
-    fn produce(&mut self, answers: &mut Answers) -> Result<(), DisconnectReason> {
-        match Together::check(std::mem::take(&mut self.producing)) {
-            Some(together) if together.is_unprepared() => self.preparing = Some(Box::pin(together.prepare())),
-            Some(together) => together.append(answers)?,
+    /// Executes the collected produce requests, or starts preparing them if they need decompression or verification.
+    fn flush_produces(&mut self, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        match ProduceGroup::validate(std::mem::take(&mut self.produces)) {
+            Some(group) if group.needs_prepare() => self.preparing = Some(Box::pin(group.prepare())),
+            Some(group) => group.append(responses)?,
             None => {}
         }
         Ok(())
     }
 
-    fn answer(&self, taken: Taken) -> Result<Answer, DisconnectReason> {
-        match taken {
+    fn dispatch(&self, decoded: DecodedRequest) -> Result<ApiResponse, DisconnectReason> {
+        match decoded {
             Ok((header, body)) => {
                 self.client
                     .coordinator_lookups
                     .update(|count| count + u64::from(header.api == ApiKey::FindCoordinator));
-                answer(self.client.clone(), header, body)
+                route(self.client.clone(), header, body)
             }
             Err(DisconnectReason::Header(HeaderError::UnsupportedVersion {
                 api: ApiKey::ApiVersions,
                 correlation_id,
                 ..
             })) => {
-                let (header, response) = api::api_versions::unknown_version(correlation_id);
+                let (header, response) = api::api_versions::unsupported_version(correlation_id);
                 let (client, needs) = (self.client.clone(), api::api_versions::NEEDS);
-                Ok(Answer::Ready(RequestContext::new(client, header, needs).encode(&response)?))
+                Ok(ApiResponse::Ready(RequestContext::new(client, header, needs).encode(&response)?))
             }
             Err(error) => Err(error),
         }
     }
 }
 
-impl Answerer for Dispatch {
-    /// Puts off a produce request, to be answered together with others; before anything else, answers those.
+impl RequestHandler for Dispatcher {
+    /// Collects a produce request for batching. For any other request, first executes the collected produce requests.
     ///
-    /// Every request of a connection passes here. So this is the place for SASL authentication, which Kafka has in
-    /// `SaslServerAuthenticator` and which is not served yet; `src/lib.rs` lists what else that needs.
-    fn take(&mut self, frame: Bytes, answers: &mut Answers) -> Result<(), DisconnectReason> {
-        let taken = match RequestHeader::decode(frame) {
+    /// Every request passes through here, so this is where SASL authentication (Kafka's `SaslServerAuthenticator`)
+    /// would go. It is not supported yet; `src/lib.rs` lists what else it would need.
+    fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        let decoded = match RequestHeader::decode(frame) {
             Ok((header, body)) if header.api == ApiKey::Produce => match ProduceRequest::decode(header.version, body) {
                 Ok(request) => {
                     let client = self.client.clone();
-                    self.producing.push((RequestContext::new(client, header, api::produce::NEEDS), request));
+                    self.produces.push((RequestContext::new(client, header, api::produce::NEEDS), request));
                     return Ok(());
                 }
                 Err(error) => Err(error.into()),
             },
             other => other.inspect(|(header, _)| self.stalled.on_request(header)).map_err(DisconnectReason::from),
         };
-        self.produce(answers)?; // also if this request ends the connection
+        self.flush_produces(responses)?; // even if this request closes the connection
         if self.is_busy() {
-            self.next = Some(taken);
+            self.next = Some(decoded);
         } else {
-            answers.push(self.answer(taken)?);
+            responses.push(self.dispatch(decoded)?);
         }
         Ok(())
     }
 
-    fn settle(&mut self, answers: &mut Answers, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
-        self.produce(answers)?;
+    fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        self.flush_produces(responses)?;
         let Some(preparing) = &mut self.preparing else { return Ok(()) };
-        let Poll::Ready(together) = preparing.as_mut().poll(cx) else { return Ok(()) };
+        let Poll::Ready(group) = preparing.as_mut().poll(cx) else { return Ok(()) };
         self.preparing = None;
-        together.append(answers)?;
-        if let Some(taken) = self.next.take() {
-            answers.push(self.answer(taken)?);
+        group.append(responses)?;
+        if let Some(decoded) = self.next.take() {
+            responses.push(self.dispatch(decoded)?);
         }
         Ok(())
     }
@@ -207,40 +198,41 @@ impl Answerer for Dispatch {
     }
 
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
-        let is_stalled = self.stalled.poll(cx) && self.client.listener_context.unjudged_broker().has_lost_a_broker();
+        let is_stalled =
+            self.stalled.poll(cx) && self.client.listener_context.raw_broker().may_have_stale_coordinators();
         if is_stalled { Err(DisconnectReason::StalledProducer) } else { Ok(()) }
     }
 
-    fn answered(&self, requests: impl Iterator<Item = (i16, Instant)>) {
-        self.times.answered(requests);
+    fn on_responses(&self, requests: impl Iterator<Item = (i16, Instant)>) {
+        self.times.record_completed(requests);
     }
 }
 
-fn at_once<R: Request>(
+fn immediate<R: Request>(
     context: RequestContext,
     body: Bytes,
     handle: impl FnOnce(&RequestContext, R) -> R::Response,
-) -> Result<Answer, DisconnectReason> {
+) -> Result<ApiResponse, DisconnectReason> {
     let request = R::decode(context.version(), body)?;
-    Ok(Answer::Ready(context.encode(&handle(&context, request))?))
+    Ok(ApiResponse::Ready(context.encode(&handle(&context, request))?))
 }
 
-fn later<R: Request, F: Future<Output = R::Response> + 'static>(
+fn deferred<R: Request, F: Future<Output = R::Response> + 'static>(
     context: RequestContext,
     body: Bytes,
     handle: impl FnOnce(Rc<RequestContext>, R) -> F,
-) -> Result<Answer, DisconnectReason> {
+) -> Result<ApiResponse, DisconnectReason> {
     let request = R::decode(context.version(), body)?;
     let context = Rc::new(context);
-    let coming = handle(context.clone(), request);
-    Ok(Answer::Later(Box::pin(async move { context.encode(&coming.await) })))
+    let response = handle(context.clone(), request);
+    Ok(ApiResponse::Deferred(Box::pin(async move { context.encode(&response.await) })))
 }
 
-fn itself<R: Request>(
+fn custom<R: Request>(
     context: RequestContext,
     body: Bytes,
-    handle: impl FnOnce(RequestContext, R) -> Result<Answer, DisconnectReason>,
-) -> Result<Answer, DisconnectReason> {
+    handle: impl FnOnce(RequestContext, R) -> Result<ApiResponse, DisconnectReason>,
+) -> Result<ApiResponse, DisconnectReason> {
     let request = R::decode(context.version(), body)?;
     handle(context, request)
 }

@@ -1,23 +1,23 @@
-//! The current leader and its address, sent along with an error (KIP-951) so that a client need not ask for metadata.
+//! Adds the current leader and its address to error responses (KIP-951), which saves the client a metadata request.
 
-use super::access::View;
+use super::access::MetadataView;
 use super::request_context::{Endpoint, RequestContext};
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::partition::{NotLeaderReason, PartitionError};
 
-/// Collects the leaders that one response names.
-pub struct Hints<'a> {
+/// The leader endpoints collected for one response.
+pub struct LeaderHints<'a> {
     context: &'a RequestContext,
-    view: &'a View,
+    view: &'a MetadataView,
     endpoints: Vec<Endpoint>,
 }
 
-impl<'a> Hints<'a> {
-    pub fn new(context: &'a RequestContext, view: &'a View) -> Self {
+impl<'a> LeaderHints<'a> {
+    pub fn new(context: &'a RequestContext, view: &'a MetadataView) -> Self {
         Self { context, view, endpoints: Vec::new() }
     }
 
-    /// The current leader, if it is known and the error means that the client has an outdated one.
+    /// Returns the current leader, if it is known and `error` means that the client's leader is out of date.
     pub fn leader(
         &mut self,
         topic: TopicId,
@@ -25,19 +25,19 @@ impl<'a> Hints<'a> {
         error: &PartitionError,
     ) -> Option<(NodeId, LeaderEpoch)> {
         let known = match error {
-            // By metadata it is this very broker, which another one may have replaced by now.
-            PartitionError::NotLeader { reason: NotLeaderReason::CutOff | NotLeaderReason::Unconfirmed, .. } => {
+            // The metadata names this broker as the leader, but another broker may have replaced it.
+            PartitionError::NotLeader { reason: NotLeaderReason::Isolated | NotLeaderReason::Unconfirmed, .. } => {
                 return None;
             }
             PartitionError::NotLeader { leader, .. } => *leader,
             PartitionError::FencedLeaderEpoch { .. } => None,
             _ => return None,
         };
-        self.named(known.or_else(|| self.leader_of(topic, index))?)
+        self.add_endpoint(known.or_else(|| self.metadata_leader(topic, index))?)
     }
 
-    /// Adds a known leader to the response, if clients can reach it.
-    fn named(&mut self, (leader, epoch): (NodeId, LeaderEpoch)) -> Option<(NodeId, LeaderEpoch)> {
+    /// Adds the leader's endpoint to the response. Returns `None` if clients cannot reach the leader.
+    fn add_endpoint(&mut self, (leader, epoch): (NodeId, LeaderEpoch)) -> Option<(NodeId, LeaderEpoch)> {
         let endpoint = self.context.endpoint(self.view.nodes().get(leader)?)?;
         if self.endpoints.iter().all(|known| known.node != leader) {
             self.endpoints.push(endpoint);
@@ -45,13 +45,13 @@ impl<'a> Hints<'a> {
         Some((leader, epoch))
     }
 
-    /// The endpoints of all leaders that were named.
+    /// Returns the endpoints of all hinted leaders.
     pub fn into_endpoints(self) -> Vec<Endpoint> {
         self.endpoints
     }
 
-    fn leader_of(&self, topic: TopicId, index: PartitionIndex) -> Option<(NodeId, LeaderEpoch)> {
-        let state = &self.view.topic_of(topic)?.partition(index)?.state;
+    fn metadata_leader(&self, topic: TopicId, index: PartitionIndex) -> Option<(NodeId, LeaderEpoch)> {
+        let state = &self.view.topic_by_id(topic)?.partition(index)?.state;
         Some((state.leader?, state.leader_epoch))
     }
 }

@@ -1,4 +1,4 @@
-//! The Kafka port: accepts clients on every listener and hands their connections to the reactors, round-robin.
+//! Accepts client connections on every Kafka listener, and distributes them round-robin over the reactors.
 
 use std::future::Future;
 use std::io;
@@ -14,195 +14,198 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
 use super::access::Authorizer;
-use super::connection::{Terms, serve};
-use super::connection_quotas::{ConnectionQuotas, ConnectionSlot, Limits, ListenerQuota, OF_ONE};
+use super::connection::{ConnectionConfig, serve};
+use super::connection_quotas::{ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota, MAX_PER_IP};
 use super::disconnect::DisconnectReason;
-use super::dispatch::Dispatch;
+use super::dispatch::Dispatcher;
 use super::listener_context::ListenerContext;
-use super::peer_requests::PeerAnswerer;
-use super::port_figures::PortFigures;
+use super::peer_requests::PeerRequestHandler;
+use super::port_figures::PortMetrics;
 use super::request_context::Client;
 use super::request_errors::RequestErrors;
 use super::request_times::{ReactorTimes, RequestTimes};
-use super::values::Values;
+use super::values::ConfigLookup;
 use crate::base::executor::{LocalFuture, Reactor, Task};
-use crate::base::limits::{ACCEPT_RETRY_MS, CLIENTS_HELD_MS_MAX, KAFKA_REQUEST_BYTES_MAX, LAST_ANSWERS_MS_MAX};
-use crate::base::network::{Connection, Detached, Listener};
+use crate::base::limits::{ACCEPT_RETRY_MS, MAX_REQUEST_MEMORY_BYTES, MAX_STARTUP_HOLD_MS, SHUTDOWN_DRAIN_TIMEOUT_MS};
+use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::broker::Broker;
-use crate::config::Resolved;
+use crate::config::ResolvedConfig;
 use crate::metadata::Image;
 
-/// The open Kafka port, all listeners together; dropping it closes them and their connections.
+/// The broker's open Kafka listeners. Dropping this closes them and their connections.
 pub struct KafkaPort {
-    figures: PortFigures,
-    peer_answerer: PeerAnswerer,
-    accepting: Vec<Task>,
-    _limiting: Task,
+    metrics: PortMetrics,
+    peer_handler: PeerRequestHandler,
+    acceptors: Vec<Task>,
+    _limits_task: Task,
     open: watch::Sender<()>,
 }
 
-/// A listener that is bound, and the name it has in `listeners`.
-pub struct Bound {
+/// A bound listener socket, with its name from the `listeners` setting.
+pub struct BoundListener {
     pub name: String,
-    /// Whether the address that this broker has registered for it is a guess.
-    pub is_guessed: bool,
+    /// Whether the broker guessed the address that it advertises for this listener.
+    pub is_address_guessed: bool,
     pub listener: Box<dyn Listener>,
 }
 
 impl KafkaPort {
-    /// Opens the port. Connections live on the reactors, of which there is at least one.
+    /// Starts accepting connections, which are served on `reactors`. Panics if `reactors` is empty.
     pub fn open(
         broker: &Broker,
         reactors: &[Arc<dyn Reactor>],
-        listeners: Vec<Bound>,
+        listeners: Vec<BoundListener>,
         authorizer: Arc<dyn Authorizer>,
     ) -> Self {
-        assert!(!reactors.is_empty(), "the caller starts a reactor before it opens a port for it");
+        assert!(!reactors.is_empty(), "the Kafka port needs at least one reactor");
         let (world, settings) = (broker.world(), broker.settings());
         let (open, closing) = watch::channel(());
         let names: Vec<String> = listeners.iter().map(|bound| bound.name.clone()).collect();
-        let figures = PortFigures {
+        let metrics = PortMetrics {
             times: RequestTimes::new(reactors.len()),
             errors: RequestErrors::default(),
-            connection_quotas: ConnectionQuotas::new(limits(broker, &broker.image(), &names)),
+            connection_quotas: ConnectionQuotas::new(read_limits(broker, &broker.image(), &names)),
         };
-        let context = ListenerContext::new(broker.clone(), figures.clone(), authorizer);
-        let terms = terms(settings);
-        let accepting = listeners.into_iter().map(|Bound { name, is_guessed, listener }| {
-            let entrance = figures.connection_quotas.at(&name);
-            let listener_context = Arc::new(context.at(name, is_guessed));
+        let shared = ListenerContext::new(broker.clone(), metrics.clone(), authorizer);
+        let config = connection_config(settings);
+        let acceptors = listeners.into_iter().map(|BoundListener { name, is_address_guessed, listener }| {
+            let quota = metrics.connection_quotas.for_listener(&name);
+            let context = Arc::new(shared.for_listener(name, is_address_guessed));
             let (reactors, closing) = (reactors.to_vec(), closing.clone());
-            let reception = Reception { reactors, next: 0, entrance, listener_context, terms, closing };
-            world.executor.spawn_essential("kafka.accept", Box::pin(reception.accept(listener)))
+            let acceptor = Acceptor { reactors, next: 0, quota, context, config, closing };
+            world.executor.spawn_essential("kafka.accept", Box::pin(acceptor.run(listener)))
         });
-        let accepting = accepting.collect();
-        let peer_answerer = PeerAnswerer::new(broker.clone());
-        let limiting = follow_limits(broker.clone(), figures.connection_quotas.clone(), names);
-        let limiting = world.executor.spawn_essential("kafka.limits", Box::pin(limiting));
-        Self { figures, peer_answerer, accepting, _limiting: limiting, open }
+        let acceptors = acceptors.collect();
+        let peer_handler = PeerRequestHandler::new(broker.clone());
+        let limits_task = watch_limits(broker.clone(), metrics.connection_quotas.clone(), names);
+        let limits_task = world.executor.spawn_essential("kafka.limits", Box::pin(limits_task));
+        Self { metrics, peer_handler, acceptors, _limits_task: limits_task, open }
     }
 
-    /// Takes no more connections, and waits a little for those that it has to end with an answer: a client's next
-    /// request is then unlikely to be under way, and some applications hear of one that is lost.
+    /// Stops accepting connections, and waits briefly for each open one to close right after a response. A request is
+    /// unlikely to be in flight at that point, which matters because some applications see a lost request as an error.
     pub async fn close(self) {
-        drop(self.accepting);
+        drop(self.acceptors);
         self.open.send_replace(());
-        drop(timeout(Duration::from_millis(LAST_ANSWERS_MS_MAX), self.open.closed()).await);
+        drop(timeout(Duration::from_millis(SHUTDOWN_DRAIN_TIMEOUT_MS), self.open.closed()).await);
     }
 
-    /// What answers other brokers, for the gRPC API that they call.
-    pub fn peer_answerer(&self) -> &PeerAnswerer {
-        &self.peer_answerer
+    /// Returns the handler for Kafka requests that other brokers send over gRPC.
+    pub fn peer_handler(&self) -> &PeerRequestHandler {
+        &self.peer_handler
     }
 
-    pub fn figures(&self) -> &PortFigures {
-        &self.figures
+    pub fn metrics(&self) -> &PortMetrics {
+        &self.metrics
     }
 }
 
 /// Updates the connection limits whenever the dynamic configuration changes.
-async fn follow_limits(broker: Broker, connection_quotas: ConnectionQuotas, listeners: Vec<String>) {
+async fn watch_limits(broker: Broker, connection_quotas: ConnectionQuotas, listeners: Vec<String>) {
     let mut image = broker.image();
     loop {
-        connection_quotas.limit(limits(&broker, &image, &listeners));
+        connection_quotas.set_limits(read_limits(&broker, &image, &listeners));
         image = broker.image_after(image.applied()).await;
     }
 }
 
-fn limits(broker: &Broker, image: &Image, listeners: &[String]) -> Limits {
-    Limits::of(&Values { configs: image.configs(), settings: broker.settings(), node: broker.node() }, listeners)
+fn read_limits(broker: &Broker, image: &Image, listeners: &[String]) -> ConnectionLimits {
+    ConnectionLimits::from_config(
+        &ConfigLookup { configs: image.configs(), settings: broker.settings(), node: broker.node() },
+        listeners,
+    )
 }
 
-fn terms(settings: &Resolved) -> Terms {
-    let request_bytes_max = usize::try_from(settings.number("socket.request.max.bytes")).unwrap_or(0);
+fn connection_config(settings: &ResolvedConfig) -> ConnectionConfig {
+    let max_request_bytes = usize::try_from(settings.number("socket.request.max.bytes")).unwrap_or(0);
     let idle_ms = u64::try_from(settings.number("connections.max.idle.ms")).ok().filter(|ms| *ms > 0);
-    Terms {
-        request_bytes_max: request_bytes_max.min(KAFKA_REQUEST_BYTES_MAX / 2),
-        idle_max: idle_ms.map(Duration::from_millis),
+    ConnectionConfig {
+        max_request_bytes: max_request_bytes.min(MAX_REQUEST_MEMORY_BYTES / 2),
+        max_idle: idle_ms.map(Duration::from_millis),
     }
 }
 
 /// The accept loop of one listener.
-struct Reception {
+struct Acceptor {
     reactors: Vec<Arc<dyn Reactor>>,
     next: usize,
-    entrance: ListenerQuota,
-    listener_context: Arc<ListenerContext>,
-    terms: Terms,
-    /// Changes when the port is being closed; its sender is dropped when it is.
+    quota: ListenerQuota,
+    context: Arc<ListenerContext>,
+    config: ConnectionConfig,
+    /// Changes when the port starts closing. The sender is dropped once the port is closed.
     closing: watch::Receiver<()>,
 }
 
-impl Reception {
-    async fn accept(mut self, mut listener: Box<dyn Listener>) {
+impl Acceptor {
+    async fn run(mut self, mut listener: Box<dyn Listener>) {
         loop {
-            match listener.accept().await.and_then(arrived) {
-                Ok((from, stream)) => self.hand_over(from, stream).await,
+            match listener.accept().await.and_then(detach) {
+                Ok((from, stream)) => self.assign(from, stream).await,
                 Err(error) => {
-                    warn!(event = "kafka.accept_failed", %error, "a connection could not be accepted");
+                    warn!(event = "kafka.accept_failed", %error, "failed to accept a connection");
                     sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
                 }
             }
         }
     }
 
-    /// Hands a connection to the next reactor. Waits while the limits allow no more, which stops the accept loop.
-    async fn hand_over(&mut self, from: SocketAddr, stream: Box<dyn Detached>) {
-        let Ok(place) = self.entrance.place(from.ip()).await else {
-            return warn!(event = "kafka.too_many_connections", %from, "a connection was closed: see {OF_ONE}");
+    /// Passes a connection to the next reactor. Blocks the accept loop while the connection limits are reached.
+    async fn assign(&mut self, from: SocketAddr, stream: Box<dyn DetachedStream>) {
+        let Ok(slot) = self.quota.acquire(from.ip()).await else {
+            return warn!(event = "kafka.too_many_connections", %from, "rejected a connection: reached {MAX_PER_IP}");
         };
-        let (listener_context, terms, closing) = (self.listener_context.clone(), self.terms, self.closing.clone());
+        let (context, config, closing) = (self.context.clone(), self.config, self.closing.clone());
         self.next = (self.next + 1) % self.reactors.len();
-        let times = self.listener_context.figures.times.of_reactor(self.next);
-        let make = move || -> LocalFuture {
-            Box::pin(contained(from, talk((from, stream), listener_context, terms, closing, place, times)))
+        let times = self.context.metrics.times.for_reactor(self.next);
+        let make_task = move || -> LocalFuture {
+            Box::pin(catch_panic(from, serve_client((from, stream), context, config, closing, slot, times)))
         };
-        self.reactors[self.next].run(Box::new(make)).await;
+        self.reactors[self.next].run(Box::new(make_task)).await;
     }
 }
 
 /// Detaches a connection from the acceptor's runtime, and returns it with the client's address.
-fn arrived(stream: Connection) -> io::Result<(SocketAddr, Box<dyn Detached>)> {
+fn detach(stream: Connection) -> io::Result<(SocketAddr, Box<dyn DetachedStream>)> {
     Ok((stream.peer_addr()?, stream.detach()?))
 }
 
-/// A panic ends only the connection that caused it: otherwise one client's request could bring down one broker after
-/// another. If it has left a partition half changed, that ends the node all the same (`partition/state.rs`).
-async fn contained(from: SocketAddr, conversation: impl Future<Output = ()>) {
-    if AssertUnwindSafe(conversation).catch_unwind().await.is_err() {
-        error!(event = "kafka.panicked", %from, "a bug was met in answering a client, its connection was closed");
+/// Runs a connection's future and catches its panics, so that one client's request cannot crash one broker after
+/// another. A panic that leaves a partition half updated still stops the node (`partition/state.rs`).
+async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
+    if AssertUnwindSafe(connection).catch_unwind().await.is_err() {
+        error!(event = "kafka.panicked", %from, "closed a connection after its handler panicked; this is a bug");
     }
 }
 
 /// Serves one connection, on its reactor, until it ends or the port is closed.
-async fn talk(
-    (from, stream): (SocketAddr, Box<dyn Detached>),
-    listener_context: Arc<ListenerContext>,
-    terms: Terms,
+async fn serve_client(
+    (from, stream): (SocketAddr, Box<dyn DetachedStream>),
+    context: Arc<ListenerContext>,
+    config: ConnectionConfig,
     mut closing: watch::Receiver<()>,
-    place: ConnectionSlot,
+    slot: ConnectionSlot,
     times: ReactorTimes,
 ) {
-    let (stream, dialled) = match stream.attach().and_then(|stream| Ok((stream.local_addr()?, stream))) {
-        Ok((dialled, stream)) => (stream, dialled),
-        Err(error) => return debug!(event = "kafka.connection_ended", %from, %error, "a connection ended at once"),
+    let (stream, local_addr) = match stream.attach().and_then(|stream| Ok((stream.local_addr()?, stream))) {
+        Ok((local_addr, stream)) => (stream, local_addr),
+        Err(error) => return debug!(event = "kafka.connection_ended", %from, %error, "failed to set up a connection"),
     };
-    let (memory, cold_reads) = (listener_context.memory.share(), Arc::clone(&listener_context.cold_reads));
-    let broker = listener_context.unjudged_broker().clone();
-    let client = Rc::new(Client::new(listener_context, from, dialled));
-    let dispatch = Dispatch::new(client, times, closing.clone());
-    let conversation = async {
+    let (memory, cold_reads) = (context.memory.reservation(), Arc::clone(&context.cold_reads));
+    let broker = context.raw_broker().clone();
+    let client = Rc::new(Client::new(context, from, local_addr));
+    let dispatcher = Dispatcher::new(client, times, closing.clone());
+    let connection = async {
         // A broker without current metadata would report that topics do not exist, and clients would drop records.
-        match timeout(Duration::from_millis(CLIENTS_HELD_MS_MAX), broker.caught_up()).await {
-            Ok(()) => serve(stream, dispatch, memory, terms, place.used(), cold_reads).await,
+        match timeout(Duration::from_millis(MAX_STARTUP_HOLD_MS), broker.wait_until_caught_up()).await {
+            Ok(()) => serve(stream, dispatcher, memory, config, slot.last_use(), cold_reads).await,
             Err(_) => DisconnectReason::NoMetadata,
         }
     };
     tokio::select! {
         biased;
-        disconnect = conversation => disconnect.report(from),
-        () = place.lost() => DisconnectReason::NoPlace.report(from),
-        // The first change wakes the conversation, too, which ends by itself then.
+        reason = connection => reason.log(from),
+        () = slot.evicted() => DisconnectReason::Evicted.log(from),
+        // The first change only wakes the connection, which then closes itself. A dropped sender closes it at once.
         () = async { while closing.changed().await.is_ok() {} } => {}
     }
 }

@@ -1,66 +1,66 @@
-//! What the handlers of one listener share: the broker, and workers for what would keep a reactor busy or waiting.
+//! The state shared by the handlers of one listener: the broker, and workers for tasks that would block a reactor.
 
 use std::sync::Arc;
 
 use super::access::Authorizer;
-use super::batch_openers::BatchOpeners;
-use super::fetching::Sessions;
-use super::memory::Memory;
-use super::port_figures::PortFigures;
+use super::batch_openers::DecompressionPool;
+use super::fetching::SessionCache;
+use super::memory::MemoryBudget;
+use super::port_figures::PortMetrics;
 use crate::base::World;
 use crate::base::executor::Worker;
 use crate::base::ids::NodeId;
-use crate::base::limits::{KAFKA_FETCH_SESSION_PARTITIONS_MAX, KAFKA_REQUEST_BYTES_MAX};
+use crate::base::limits::{MAX_FETCH_SESSION_PARTITIONS, MAX_REQUEST_MEMORY_BYTES};
 use crate::broker::Broker;
-use crate::config::Resolved;
+use crate::config::ResolvedConfig;
 
-/// The broker and the settings, as the handlers of one listener see them. Clones share all that counts or remembers.
+/// The broker and settings for the handlers of one listener. Clones share all mutable state.
 #[derive(Clone)]
 pub struct ListenerContext {
     broker: Broker,
-    /// The name in `listeners`: clients are given other brokers' endpoints that are registered under the same name.
+    /// The listener's name. Clients are given the endpoints that other brokers registered under the same name.
     pub listener: String,
-    /// The address that this broker registered under that name is a guess; the one a client has dialled is better.
-    pub is_guessed: bool,
+    /// Whether the advertised address is a guess, in which case the address that the client connected to is preferred.
+    pub is_address_guessed: bool,
     pub cold_reads: Arc<dyn Worker>,
-    pub batch_openers: Arc<BatchOpeners>,
-    /// Runs requests that compile a client's regular expression, which can take tens of milliseconds.
+    pub decompression: Arc<DecompressionPool>,
+    /// The worker that compiles clients' regular expressions, which can take tens of milliseconds.
     pub regex_worker: Arc<dyn Worker>,
-    /// A client may continue a session at another listener.
-    pub sessions: Sessions,
-    pub memory: Memory,
-    pub figures: PortFigures,
+    /// The fetch sessions, shared by all listeners because a client may continue its session on another one.
+    pub sessions: SessionCache,
+    pub memory: MemoryBudget,
+    pub metrics: PortMetrics,
     pub authorizer: Arc<dyn Authorizer>,
     /// `fetch.max.bytes`
-    pub fetch_bytes_max: usize,
+    pub max_fetch_bytes: usize,
     /// `auto.create.topics.enable`
-    pub creates_topics: bool,
+    pub auto_create_topics: bool,
 }
 
 impl ListenerContext {
-    /// Creates the state that all listeners share; [`Self::at`] derives the context of each listener from it.
-    pub fn new(broker: Broker, figures: PortFigures, authorizer: Arc<dyn Authorizer>) -> Self {
+    /// Creates the state that all listeners share. [`Self::for_listener`] derives each listener's context from it.
+    pub fn new(broker: Broker, metrics: PortMetrics, authorizer: Arc<dyn Authorizer>) -> Self {
         let (executor, settings) = (&broker.world().executor, broker.settings());
         let size = |key| usize::try_from(settings.number(key)).unwrap_or(0);
         let slots = size("max.incremental.fetch.session.cache.slots");
         Self {
             listener: String::new(),
-            is_guessed: false,
+            is_address_guessed: false,
             cold_reads: executor.worker("cold-read"),
-            batch_openers: Arc::new(BatchOpeners::new(&**executor)),
+            decompression: Arc::new(DecompressionPool::new(&**executor)),
             regex_worker: executor.worker("regex"),
-            sessions: Sessions::new(slots, KAFKA_FETCH_SESSION_PARTITIONS_MAX),
-            memory: Memory::new(KAFKA_REQUEST_BYTES_MAX),
-            figures,
+            sessions: SessionCache::new(slots, MAX_FETCH_SESSION_PARTITIONS),
+            memory: MemoryBudget::new(MAX_REQUEST_MEMORY_BYTES),
+            metrics,
             authorizer,
-            fetch_bytes_max: size("fetch.max.bytes"),
-            creates_topics: settings.boolean("auto.create.topics.enable"),
+            max_fetch_bytes: size("fetch.max.bytes"),
+            auto_create_topics: settings.boolean("auto.create.topics.enable"),
             broker,
         }
     }
 
-    /// The broker with all that it has, for the code that judges. Handlers ask `RequestContext::broker`.
-    pub fn unjudged_broker(&self) -> &Broker {
+    /// Returns the broker without an authorization check. Handlers must use `RequestContext::broker` instead.
+    pub fn raw_broker(&self) -> &Broker {
         &self.broker
     }
 
@@ -68,7 +68,7 @@ impl ListenerContext {
         self.broker.node()
     }
 
-    pub fn settings(&self) -> &Resolved {
+    pub fn settings(&self) -> &ResolvedConfig {
         self.broker.settings()
     }
 
@@ -76,8 +76,8 @@ impl ListenerContext {
         self.broker.world()
     }
 
-    /// For clients of a listener.
-    pub fn at(&self, listener: String, is_guessed: bool) -> Self {
-        Self { listener, is_guessed, ..self.clone() }
+    /// Returns a copy of this context for the given listener.
+    pub fn for_listener(&self, listener: String, is_address_guessed: bool) -> Self {
+        Self { listener, is_address_guessed, ..self.clone() }
     }
 }

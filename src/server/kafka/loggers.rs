@@ -1,19 +1,20 @@
-//! The log level as Kafka's tools see it: the resource BROKER_LOGGER, which here has one logger, `root`.
+//! Exposes the log level to Kafka's tools as the BROKER_LOGGER resource, with a single logger named `root`.
 //!
 //! ```text
 //! kafka-configs --bootstrap-server localhost:9092 --entity-type broker-loggers --entity-name 1 \
 //!     --alter --add-config root=DEBUG
 //! ```
 //!
-//! As in Kafka, a level is no metadata: only the broker that is named takes the request, and a restart forgets it.
+//! As in Kafka, the level is not stored in metadata: only the named broker accepts the request, and a restart resets
+//! it.
 
 use tracing::warn;
 
 use super::access::Resource;
 use super::alterations::{Alteration, invalid};
-use super::declined::Declined;
+use super::declined::ApiError;
 use super::request_context::RequestContext;
-use super::values::Source;
+use super::values::ConfigSource;
 use crate::controller::ConfigOperation;
 use crate::telemetry::LogLevel;
 use crate::wire::ErrorCode;
@@ -21,7 +22,7 @@ use crate::wire::messages::describe_configs::DescribeConfigsResourceResult;
 
 const ROOT: &str = "root";
 
-/// The names that log4j has for levels. A level is shown by its first one.
+/// The log4j level names. A level with several names is displayed with the first one.
 const LEVELS: [(&str, LogLevel); 6] = [
     ("TRACE", LogLevel::Trace),
     ("DEBUG", LogLevel::Debug),
@@ -31,42 +32,44 @@ const LEVELS: [(&str, LogLevel); 6] = [
     ("FATAL", LogLevel::Error),
 ];
 
-/// The logger of this broker, and its level.
+/// Returns this broker's logger and its current level.
 pub fn describe() -> Option<DescribeConfigsResourceResult> {
     let current = LogLevel::current()?;
     let (name, _) = LEVELS.into_iter().find(|(_, level)| *level == current)?;
     Some(DescribeConfigsResourceResult {
         name: ROOT.into(),
         value: Some(name.into()),
-        config_source: Source::Logger as i8,
+        config_source: ConfigSource::Logger as i8,
         ..Default::default()
     })
 }
 
-pub fn alter(context: &RequestContext, wanted: &Alteration, validate_only: bool) -> Result<(), Declined> {
+pub fn alter(context: &RequestContext, change: &Alteration, validate_only: bool) -> Result<(), ApiError> {
     context.authorize_one(Resource::Cluster)?;
-    let (here, named) = (context.listener_context().node(), &wanted.resource_name);
-    if **named != *here.to_string() {
-        return Err(invalid(format!("Unexpected node id. Expected {here}, but received {named}")));
+    let (node_id, name) = (context.listener_context().node(), &change.resource_name);
+    if **name != *node_id.to_string() {
+        return Err(invalid(format!("Unexpected node id. Expected {node_id}, but received {name}")));
     }
-    let levels: Vec<_> = wanted.operations.clone()?.into_iter().map(level).collect::<Result<_, _>>()?;
+    let levels: Vec<_> = change.operations.clone()?.into_iter().map(parse_level).collect::<Result<_, _>>()?;
     if let Some(level) = levels.last().filter(|level| !validate_only && Some(**level) != LogLevel::current()) {
         let by = context.client.address;
-        warn!(event = "log.level_changed", to = ?level, %by, "the log has another level, which a restart forgets");
-        level.make_current();
+        warn!(event = "log.level_changed", to = ?level, %by, "changed the log level until the next restart");
+        level.set_current();
     }
     Ok(())
 }
 
-fn level((logger, operation): (String, ConfigOperation)) -> Result<LogLevel, Declined> {
-    let unknown = |why: String| Declined::new(ErrorCode::InvalidConfig, why);
+fn parse_level((logger, operation): (String, ConfigOperation)) -> Result<LogLevel, ApiError> {
+    let invalid_config = |message: String| ApiError::new(ErrorCode::InvalidConfig, message);
     if logger != ROOT {
-        return Err(unknown(format!("Logger {logger} does not exist! The only one is {ROOT}.")));
+        return Err(invalid_config(format!("Logger {logger} does not exist! The only one is {ROOT}.")));
     }
-    let ConfigOperation::Set(wanted) = operation else {
+    let ConfigOperation::Set(value) = operation else {
         return Err(invalid(format!("The level of the {ROOT} logger can only be set.")));
     };
-    let found = LEVELS.into_iter().find_map(|(name, level)| name.eq_ignore_ascii_case(&wanted).then_some(level));
+    let found = LEVELS.into_iter().find_map(|(name, level)| name.eq_ignore_ascii_case(&value).then_some(level));
     let names = || LEVELS.map(|(name, _)| name).join(", ");
-    found.ok_or_else(|| unknown(format!("Cannot set the log level of {ROOT} to {wanted}: it is none of {}.", names())))
+    found.ok_or_else(|| {
+        invalid_config(format!("Cannot set the log level of {ROOT} to {value}: it is none of {}.", names()))
+    })
 }

@@ -1,18 +1,18 @@
-//! Kafka's protocol, served: connections, requests in order, one handler per API.
+//! The Kafka protocol server: client connections, request ordering, and one handler per API.
 //!
 //! ```text
-//! listener.rs ──a reactor each──► connection.rs ──frame──► dispatch.rs ──► api/<name>.rs ──► Broker, Partition
-//!                                      ▲                                        │
-//!                                      └────────────── Answer ──────────────────┘
+//! listener.rs ──► connection.rs ──request──► dispatch.rs ──► api/<name>.rs ──► Broker, Partition
+//!                       ▲                                          │
+//!                       └──────────────── response ────────────────┘
 //! ```
 //!
-//! A handler is a function from a request to a response; it may ask the broker's image, a partition or the controller,
-//! and keeps no state. What it does at once happens in the order in which requests arrived on the connection; what it
-//! waits for is a future that the connection polls. So no request costs a task, a channel or a lock held while waiting.
-//! Only appends are put off until no further request is complete, to be made together (`appending.rs`); if a large
-//! compressed batch is among them, all later requests of the client wait until a worker has checked it.
+//! A handler is a stateless function from a request to a response, which may use the metadata image, a partition or the
+//! controller. Its synchronous part runs in the order in which requests arrived on the connection, and the rest is a
+//! future that the connection polls. A request therefore needs no task or channel, and holds no lock while waiting.
 //!
-//! Reading order: how a port opens, what a connection does, which handler answers what; then the handlers.
+//! Only appends are postponed, until no more complete requests are buffered, so that they can be batched
+//! (`appending.rs`). If they include a large compressed batch, the client's later requests wait until a worker has
+//! validated it.
 
 pub mod listener;
 
@@ -58,5 +58,5 @@ mod api;
 mod dispatch;
 
 pub use access::{AllowAll, Authorizer, Operation, Resource};
-pub use peer_requests::PeerAnswerer;
-pub use port_figures::PortFigures;
+pub use peer_requests::PeerRequestHandler;
+pub use port_figures::PortMetrics;

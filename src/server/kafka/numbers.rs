@@ -1,14 +1,14 @@
-//! Converts numbers in requests to what they mean.
+//! Converts numeric request fields to typed values.
 
 use crate::base::ids::LeaderEpoch;
 use crate::partition::Isolation;
 
-/// The isolation level of a reader.
-pub fn isolation(level: i8) -> Isolation {
+/// Parses a consumer's isolation level.
+pub fn parse_isolation(level: i8) -> Isolation {
     if level == 1 { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
 }
 
-/// The leader epoch that a client knows; -1 means that it should not be checked.
-pub fn epoch(epoch: i32) -> Option<LeaderEpoch> {
-    (epoch >= 0).then_some(LeaderEpoch(epoch))
+/// Parses a client's leader epoch. Returns `None` for -1, which means that the epoch should not be checked.
+pub fn parse_epoch(parse_epoch: i32) -> Option<LeaderEpoch> {
+    (parse_epoch >= 0).then_some(LeaderEpoch(parse_epoch))
 }

@@ -1,28 +1,28 @@
-//! The operations a client is allowed, as bit sets of Kafka's numbers for them.
+//! Computes the `authorized_operations` fields of responses, which are bit sets of Kafka's operation codes.
 
 use super::access::Operation::{
     self, Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
 };
-use super::access::{Resource, View};
+use super::access::{MetadataView, Resource};
 
-/// What can be done with a topic.
+/// The operations that apply to a topic.
 const TOPIC: &[Operation] = &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs];
 
-/// What can be done with a group.
+/// The operations that apply to a group.
 const GROUP: &[Operation] = &[Read, Delete, Describe, DescribeConfigs, AlterConfigs];
 
-/// What can be done with a transactional id.
+/// The operations that apply to a transactional id.
 const TRANSACTIONAL_ID: &[Operation] = &[Write, Describe];
 
-/// What can be done with a cluster.
+/// The operations that apply to the cluster.
 const CLUSTER: &[Operation] = &[Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite];
 
-/// The value for clients that did not ask for their operations.
-pub const NOT_ASKED_FOR: i32 = i32::MIN;
+/// The value returned when the client did not request its authorized operations.
+pub const NOT_REQUESTED: i32 = i32::MIN;
 
-impl View {
-    /// What the client may do with a resource.
-    pub fn operations(&self, resource: Resource<'_>) -> i32 {
+impl MetadataView {
+    /// Returns the bit set of operations that the client may perform on `resource`.
+    pub fn authorized_operations(&self, resource: Resource<'_>) -> i32 {
         let possible = match resource {
             Resource::Topic(_) | Resource::TopicId(_) => TOPIC,
             Resource::Group(_) => GROUP,

@@ -1,11 +1,10 @@
-//! Answers that are being sent: from memory, or directly from files.
+//! Writes responses to the socket, from memory or directly from files.
 //!
-//! Invariants:
-//! - a reactor never waits for a disk: a part of a file is sent only if it seems to be in memory; if not, a worker
-//!   loads it first, a piece at a time, while only this connection waits;
-//! - if a file was truncated in the middle of what was to be sent of it, the connection ends: nothing is made up.
+//! - A reactor never waits for the disk. A file range is sent only if it appears to be in the page cache. Otherwise a
+//!   worker loads it first, one chunk at a time, and only this connection waits.
+//! - If a file is truncated within a range that is being sent, the connection closes rather than padding the response.
 //!
-//! Absent on purpose: TCP_CORK and MSG_MORE. Small segments are written together with those in memory behind them.
+//! TCP_CORK and MSG_MORE are not used, because consecutive in-memory segments already share one vectored write.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -22,62 +21,62 @@ use crate::base::executor::Worker;
 use crate::base::network::Connection;
 use crate::wire::{Frame, Records};
 
-/// The most segments that one system call writes.
-const SEGMENTS_PER_WRITE_MAX: usize = 64;
+/// The maximum number of segments written by one system call.
+const MAX_SEGMENTS_PER_WRITE: usize = 64;
 
-/// How much of a file is checked to be in memory, and then sent, at once.
-const PIECE_BYTES_MAX: usize = 256 * 1024;
+/// The maximum number of file bytes that are checked for being cached, and then sent, in one step.
+const MAX_CHUNK_BYTES: usize = 256 * 1024;
 
-/// When this many answers or bytes are waiting, they are written even if there are more requests to take: every write
-/// wakes the client, but no answer should wait for long.
-const ANSWERS_TOGETHER_MAX: usize = 16;
-const BYTES_TOGETHER_MAX: usize = 64 * 1024;
+/// The number of buffered responses or bytes that triggers a write even if more requests are available. Every write
+/// wakes the client, so batching helps, but no response should wait long.
+const MAX_BATCHED_RESPONSES: usize = 16;
+const MAX_BATCHED_BYTES: usize = 64 * 1024;
 
-/// Segments to be written, in order.
-pub struct Outgoing {
+/// The queue of response segments to write to one connection.
+pub struct WriteBuffer {
     segments: VecDeque<Records>,
-    /// The size of all segments, and of those in memory.
+    /// The total size of all segments. `memory` counts only those in memory.
     pub bytes: usize,
     pub memory: usize,
-    /// How many answers were pushed since something was written.
-    answers: usize,
+    /// The number of responses pushed since the last write.
+    responses: usize,
     unflushed: bool,
     loader: Arc<dyn Worker>,
-    /// Set while a worker loads the next piece of a file into memory.
+    /// Set while a worker loads the next chunk of a file into the page cache.
     loading: Option<LocalBoxFuture<'static, io::Result<()>>>,
-    /// How many bytes of that piece are still to be sent. They are not checked again, because not every file system can
-    /// say whether they are in memory.
+    /// The unsent bytes of the loaded chunk. They are not checked again, because some file systems cannot report
+    /// whether data is cached.
     loaded: usize,
 }
 
-impl Outgoing {
+impl WriteBuffer {
     pub fn new(loader: Arc<dyn Worker>) -> Self {
         let segments = VecDeque::new();
-        Self { segments, bytes: 0, memory: 0, answers: 0, unflushed: false, loader, loading: None, loaded: 0 }
+        Self { segments, bytes: 0, memory: 0, responses: 0, unflushed: false, loader, loading: None, loaded: 0 }
     }
 
     pub fn push(&mut self, frame: &Frame) {
         self.segments.extend(frame.segments());
         self.bytes += frame.size();
-        self.memory += frame.memory();
-        self.answers += 1;
+        self.memory += frame.memory_bytes();
+        self.responses += 1;
     }
 
-    /// Whether further requests should be read before anything is written.
-    pub fn may_grow(&self) -> bool {
-        self.answers < ANSWERS_TOGETHER_MAX && self.bytes < BYTES_TOGETHER_MAX
+    /// Returns whether more requests should be read before writing.
+    pub fn can_batch_more(&self) -> bool {
+        self.responses < MAX_BATCHED_RESPONSES && self.bytes < MAX_BATCHED_BYTES
     }
 
-    /// Writes as much as the socket takes. Returns how much that was.
+    /// Writes as much as the socket accepts, and returns the number of bytes written.
     pub fn poll_write(&mut self, stream: &mut Connection, cx: &mut Context<'_>) -> io::Result<usize> {
         let before = self.bytes;
-        self.answers = 0;
+        self.responses = 0;
         while let Some(first) = self.segments.front() {
             let written = match first {
                 Records::Memory(_) => self.poll_write_memory(stream, cx),
                 Records::Stored(range) => {
-                    let piece = range.first(if self.loaded > 0 { self.loaded } else { PIECE_BYTES_MAX });
-                    self.poll_send(stream, &piece, cx)
+                    let chunk = range.prefix(if self.loaded > 0 { self.loaded } else { MAX_CHUNK_BYTES });
+                    self.poll_send_file(stream, &chunk, cx)
                 }
             };
             match written {
@@ -96,9 +95,9 @@ impl Outgoing {
         Ok(before - self.bytes)
     }
 
-    /// Writes the segments in memory, up to the first that is in a file.
+    /// Writes the leading in-memory segments, up to the first file segment.
     fn poll_write_memory(&self, stream: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let mut slices = [IoSlice::new(&[]); SEGMENTS_PER_WRITE_MAX];
+        let mut slices = [IoSlice::new(&[]); MAX_SEGMENTS_PER_WRITE];
         let mut count = 0;
         for (slice, segment) in slices.iter_mut().zip(&self.segments) {
             let Records::Memory(bytes) = segment else { break };
@@ -108,42 +107,42 @@ impl Outgoing {
         Pin::new(stream).poll_write_vectored(cx, &slices[..count])
     }
 
-    fn poll_send(
+    fn poll_send_file(
         &mut self,
         stream: &mut Connection,
-        piece: &FileRange,
+        chunk: &FileRange,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        if self.loaded == 0 && self.loading.is_none() && !piece.is_cached()? {
-            let (loader, piece) = (Arc::clone(&self.loader), piece.clone());
-            self.loading = Some(Box::pin(async move { loader.call(move || piece.load()).await }));
+        if self.loaded == 0 && self.loading.is_none() && !chunk.is_cached()? {
+            let (loader, chunk) = (Arc::clone(&self.loader), chunk.clone());
+            self.loading = Some(Box::pin(async move { loader.call(move || chunk.load()).await }));
         }
         if let Some(loading) = &mut self.loading {
             let loaded = ready!(loading.as_mut().poll(cx));
             self.loading = None;
             loaded?;
-            self.loaded = piece.length;
+            self.loaded = chunk.length;
         }
-        Pin::new(&mut **stream).poll_send(cx, piece)
+        Pin::new(&mut **stream).poll_send_file(cx, chunk)
     }
 
     fn advance(&mut self, mut written: usize) {
         self.bytes -= written;
-        self.loaded = self.loaded.saturating_sub(written); // the loaded piece is at the front
+        self.loaded = self.loaded.saturating_sub(written); // the loaded chunk is at the front
         while let Some(first) = self.segments.front_mut() {
             let length = first.len();
-            let gone = written.min(length);
+            let consumed = written.min(length);
             match first {
                 Records::Memory(bytes) => {
-                    self.memory -= gone;
-                    bytes.advance(gone);
+                    self.memory -= consumed;
+                    bytes.advance(consumed);
                 }
-                Records::Stored(range) => range.advance(gone),
+                Records::Stored(range) => range.advance(consumed),
             }
-            if gone < length {
+            if consumed < length {
                 return;
             }
-            written -= gone;
+            written -= consumed;
             self.segments.pop_front();
         }
     }

@@ -8,9 +8,9 @@ use crate::rpc::peer::KafkaRequest;
 
 /// The handler of requests from other brokers.
 #[derive(Clone)]
-pub struct PeerAnswerer(Broker);
+pub struct PeerRequestHandler(Broker);
 
-impl PeerAnswerer {
+impl PeerRequestHandler {
     pub fn new(broker: Broker) -> Self {
         Self(broker)
     }
@@ -18,15 +18,15 @@ impl PeerAnswerer {
     /// Handles one request and returns the encoded response.
     ///
     /// # Errors
-    /// Rejects requests from another cluster, and client requests that an older release has forwarded. That release
-    /// then returns NOT_COORDINATOR to its client.
-    pub async fn answer(&self, request: KafkaRequest) -> Result<Bytes, Status> {
+    /// Rejects requests from another cluster, and client requests forwarded by a broker on an older release. That
+    /// broker then returns NOT_COORDINATOR to its client.
+    pub async fn handle(&self, request: KafkaRequest) -> Result<Bytes, Status> {
         if request.cluster_id.as_ref() != self.0.cluster().0.0.as_slice() {
             return Err(Status::failed_precondition("this node belongs to another cluster"));
         }
         if request.forwarded_for.is_some() {
             return Err(Status::unimplemented("forwarded client requests are not supported"));
         }
-        self.0.answer_peer(request.frame).await
+        self.0.handle_peer_request(request.frame).await
     }
 }

@@ -1,15 +1,15 @@
-//! What the Kafka port counts of requests and connections, for metrics.
+//! The request and connection metrics of the Kafka port.
 //!
-//! A new count is a field here. Handlers reach it through their listener's context, and
-//! `server/http/metrics/requests.rs` shows it; `tests/it/kafka_api/metrics.rs` tests it.
+//! To add a metric, add a field here, update it through the listener's context, export it in
+//! `server/http/metrics/requests.rs`, and test it in `tests/it/kafka_api/metrics.rs`.
 
 use super::connection_quotas::ConnectionQuotas;
 use super::request_errors::RequestErrors;
 use super::request_times::RequestTimes;
 
-/// The counts of all listeners. Clones share them.
+/// The metrics of all listeners combined. Clones share the same counters.
 #[derive(Clone)]
-pub struct PortFigures {
+pub struct PortMetrics {
     pub times: RequestTimes,
     pub errors: RequestErrors,
     pub connection_quotas: ConnectionQuotas,

@@ -1,20 +1,20 @@
-//! What AddRaftVoter and RemoveRaftVoter have in common: they say whether a node is to vote, and see it happen.
+//! Changes whether a node is a voter and waits for the change to take effect, for AddRaftVoter and RemoveRaftVoter.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::access::Authorized;
-use super::declined::Declined;
+use super::declined::ApiError;
 use super::request_context::RequestContext;
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::base::limits::{KAFKA_COMMAND_PATIENCE_MS_MAX, KAFKA_QUORUM_PATIENCE_MS, VOTERS_REVIEW_MS};
+use crate::base::limits::{KAFKA_QUORUM_TIMEOUT_MS, MAX_COMMAND_TIMEOUT_MS, VOTER_CHECK_INTERVAL_MS};
 use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, Reply};
 use crate::metadata::configs::QUORUM_MEMBER;
 use crate::rpc::controller::Member;
 use crate::wire::ErrorCode;
 
-/// A controller as Kafka names it: a node on one disk.
+/// A controller as Kafka identifies it, by node id and directory id.
 #[derive(Clone, Copy)]
 pub struct RaftVoter {
     pub node: NodeId,
@@ -22,49 +22,60 @@ pub struct RaftVoter {
 }
 
 impl RaftVoter {
-    /// Whether it votes now. Kafka's tool names the directory that it finds with the logs, DescribeQuorum the one with
-    /// the metadata: either will do.
-    pub async fn votes(self, context: &RequestContext) -> Result<bool, Declined> {
-        let patience = Duration::from_millis(KAFKA_QUORUM_PATIENCE_MS);
-        let state = context.listener_context().unjudged_broker().describe_quorum(patience).await?;
-        let is_meant = |it: &Member| it.directory_id[..] == self.directory.0.0 || self.is_registered(context);
+    /// Returns whether this node is currently a voter. Accepts the id of a log directory, which Kafka's tool sends, or
+    /// of the metadata directory, which DescribeQuorum reports.
+    pub async fn is_voter(self, context: &RequestContext) -> Result<bool, ApiError> {
+        let timeout = Duration::from_millis(KAFKA_QUORUM_TIMEOUT_MS);
+        let state = context.listener_context().raw_broker().describe_quorum(timeout).await?;
+        let is_same_dir = |it: &Member| it.directory_id[..] == self.directory.0.0 || self.is_registered(context);
         let mut voters = state.voters.iter().filter_map(|voter| voter.member.as_ref());
-        Ok(voters.any(|it| it.node_id == self.node.0 && is_meant(it)))
+        Ok(voters.any(|it| it.node_id == self.node.0 && is_same_dir(it)))
     }
 
-    /// Whether the node has this directory.
+    /// Returns whether the directory belongs to the node.
     pub fn is_registered(self, context: &RequestContext) -> bool {
         let view = context.view();
-        let is_its_own = view.nodes().has_only_id(self.node) && view.nodes().id_of(self.directory) == Some(self.node);
-        is_its_own
+        let is_own_dir =
+            view.nodes().is_allocated_only(self.node) && view.nodes().id_of(self.directory) == Some(self.node);
+        is_own_dir
             || view.nodes().get(self.node).is_some_and(|it| it.registration.directories.contains(&self.directory))
     }
 
-    /// Says whether it is to vote: `always` or `never`.
-    pub async fn set_vote(self, context: &RequestContext, vote: &str, authorized: Authorized) -> Result<(), Declined> {
-        let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(vote.to_owned()))];
-        let command = Command::AlterConfigs(AlterConfigs::of(ConfigTarget::Node(self.node), operations));
-        let patience_ms = i32::try_from(KAFKA_QUORUM_PATIENCE_MS).unwrap_or(i32::MAX);
-        let Reply::AlteredConfigs(altered) = context.submit(&command, authorized, patience_ms).await? else {
-            unreachable!("AlterConfigs is answered by what was altered");
+    /// Sets the node's quorum membership setting to `always` or `never`.
+    pub async fn set_membership(
+        self,
+        context: &RequestContext,
+        membership: &str,
+        authorized: Authorized,
+    ) -> Result<(), ApiError> {
+        let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(membership.to_owned()))];
+        let command = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Node(self.node), operations));
+        let wait_ms = i32::try_from(KAFKA_QUORUM_TIMEOUT_MS).unwrap_or(i32::MAX);
+        let Reply::AlteredConfigs(altered) = context.submit(&command, authorized, wait_ms).await? else {
+            unreachable!("unexpected reply to AlterConfigs");
         };
-        altered.into_iter().try_for_each(|altered| altered.outcome.map_err(|refused| Declined::from(&refused)))
+        altered.into_iter().try_for_each(|altered| altered.outcome.map_err(|rejection| ApiError::from(&rejection)))
     }
 
-    /// Waits until it votes, or votes no longer.
-    pub async fn until(self, context: &RequestContext, is_to_vote: bool, timeout_ms: i32) -> Result<(), Declined> {
-        let patience_ms = u64::try_from(timeout_ms).unwrap_or(0).min(KAFKA_COMMAND_PATIENCE_MS_MAX);
-        let deadline = Instant::now() + Duration::from_millis(patience_ms);
-        let settled = async {
-            while self.votes(context).await? != is_to_vote {
-                sleep(Duration::from_millis(VOTERS_REVIEW_MS)).await;
+    /// Waits until the node's voter status equals `should_vote`, or the timeout expires.
+    pub async fn wait_for_status(
+        self,
+        context: &RequestContext,
+        should_vote: bool,
+        timeout_ms: i32,
+    ) -> Result<(), ApiError> {
+        let wait_ms = u64::try_from(timeout_ms).unwrap_or(0).min(MAX_COMMAND_TIMEOUT_MS);
+        let deadline = Instant::now() + Duration::from_millis(wait_ms);
+        let changed = async {
+            while self.is_voter(context).await? != should_vote {
+                sleep(Duration::from_millis(VOTER_CHECK_INTERVAL_MS)).await;
             }
             Ok(())
         };
-        timeout_at(deadline, settled).await.unwrap_or_else(|_| {
-            Err(Declined::explained(
+        timeout_at(deadline, changed).await.unwrap_or_else(|_| {
+            Err(ApiError::with_reason(
                 ErrorCode::RequestTimedOut,
-                "the controllers have not changed yet; they still will",
+                "the voter set has not changed yet; the change is still pending",
             ))
         })
     }

@@ -1,110 +1,111 @@
-//! Bytes that a client has sent and that were not taken yet: whole requests, and the beginning of one.
+//! Splits the bytes received from a client into request frames.
 //!
-//! Invariants: a request has a buffer of its own, exactly as long as it is, so that keeping a slice of it keeps no
-//! other request in memory; nothing is allocated because a frame declares a large size.
+//! Each request gets its own buffer of exactly its size, so that holding a slice of it keeps no other request in
+//! memory. Memory is never allocated based on the size that a frame declares.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::wire::frame::{FrameError, length_of};
+use crate::wire::frame::{FrameError, peek_length};
 
 const LENGTH_BYTES: usize = 4;
 
-/// By what factor the buffer of a large frame may grow at once: few reallocations, and little unused memory.
+/// The maximum factor by which a large frame's buffer grows per step. It trades reallocations against unused memory.
 const GROWTH_FACTOR: usize = 4;
 
-/// Requests in the order they came.
+/// The complete requests in arrival order, followed by at most one partial request.
 #[derive(Default)]
-pub struct Received {
-    whole: VecDeque<Bytes>,
-    whole_bytes: usize,
-    /// The beginning of a frame, with its length prefix.
+pub struct ReadBuffer {
+    frames: VecDeque<Bytes>,
+    frame_bytes: usize,
+    /// The start of an incomplete frame, including its length prefix.
     partial: BytesMut,
 }
 
-impl Received {
-    /// The next request, without its length prefix.
+impl ReadBuffer {
+    /// Removes and returns the next complete request, without its length prefix.
     pub fn next(&mut self) -> Option<Bytes> {
-        let next = self.whole.pop_front()?;
-        self.whole_bytes -= next.len();
-        if self.whole.is_empty() {
-            self.whole = VecDeque::new();
+        let next = self.frames.pop_front()?;
+        self.frame_bytes -= next.len();
+        if self.frames.is_empty() {
+            self.frames = VecDeque::new();
         }
         Some(next)
     }
 
     pub fn has_next(&self) -> bool {
-        !self.whole.is_empty()
+        !self.frames.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.whole.is_empty() && self.partial.is_empty()
+        self.frames.is_empty() && self.partial.is_empty()
     }
 
-    /// How many bytes of an unfinished request have arrived.
-    pub fn partial(&self) -> usize {
+    /// Returns the number of bytes received of the incomplete request.
+    pub fn partial_len(&self) -> usize {
         self.partial.len()
     }
 
-    /// How much memory is held.
-    pub fn held(&self) -> usize {
-        self.whole_bytes + self.whole.len() * size_of::<Bytes>() + self.partial.capacity()
+    /// Returns the number of bytes of memory in use.
+    pub fn memory_bytes(&self) -> usize {
+        self.frame_bytes + self.frames.len() * size_of::<Bytes>() + self.partial.capacity()
     }
 
-    /// How many bytes of an unfinished frame to read directly into its buffer: what is missing, but no more than a
-    /// multiple of what has arrived. `None` if that is not more than `than`.
-    pub fn large(&mut self, than: usize) -> Option<usize> {
-        let room = self.missing().min(self.partial.len() * (GROWTH_FACTOR - 1));
-        (room > than).then_some(room)
+    /// Returns how many bytes to read directly into the incomplete frame's buffer: the missing bytes, capped at a
+    /// multiple of those received. Returns `None` unless that exceeds `threshold`.
+    pub fn direct_read_size(&mut self, threshold: usize) -> Option<usize> {
+        let size = self.missing().min(self.partial.len() * (GROWTH_FACTOR - 1));
+        (size > threshold).then_some(size)
     }
 
-    /// The buffer to read into after `large` has returned a size.
+    /// Returns the buffer to read into after `direct_read_size` has returned a size.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.partial
     }
 
-    /// Checks whether the bytes that were read into the buffer complete the request.
-    pub fn complete(&mut self) {
+    /// Queues the partial frame as a request if all its bytes have arrived.
+    pub fn finish_frame(&mut self) {
         if self.partial.len() >= LENGTH_BYTES && self.missing() == 0 {
             let frame = std::mem::take(&mut self.partial).freeze().slice(LENGTH_BYTES..);
             self.push(frame);
         }
     }
 
-    /// Adds bytes that have arrived, wherever they begin or end within frames.
-    pub fn take(&mut self, mut piece: &[u8], bytes_max: usize) -> Result<(), FrameError> {
-        while !piece.is_empty() {
+    /// Appends received bytes, which need not be aligned to frame boundaries.
+    pub fn extend(&mut self, mut chunk: &[u8], max_bytes: usize) -> Result<(), FrameError> {
+        while !chunk.is_empty() {
             if self.partial.is_empty()
-                && let Some(length) = length_of(piece, bytes_max)?
-                && let Some(frame) = piece.get(LENGTH_BYTES..LENGTH_BYTES + length)
+                && let Some(length) = peek_length(chunk, max_bytes)?
+                && let Some(frame) = chunk.get(LENGTH_BYTES..LENGTH_BYTES + length)
             {
                 self.push(Bytes::copy_from_slice(frame));
-                piece = &piece[LENGTH_BYTES + length..];
+                chunk = &chunk[LENGTH_BYTES + length..];
                 continue;
             }
-            let wanted = match self.partial.len() {
+            let needed = match self.partial.len() {
                 known @ 0..LENGTH_BYTES => LENGTH_BYTES - known,
                 _ => self.missing(),
             };
-            let (taken, rest) = piece.split_at(wanted.min(piece.len()));
-            self.partial.extend_from_slice(taken);
-            length_of(&self.partial, bytes_max)?;
-            self.complete();
-            piece = rest;
+            let (head, rest) = chunk.split_at(needed.min(chunk.len()));
+            self.partial.extend_from_slice(head);
+            peek_length(&self.partial, max_bytes)?;
+            self.finish_frame();
+            chunk = rest;
         }
         Ok(())
     }
 
-    /// How many bytes of the unfinished request are missing; 0 if its length has not arrived yet.
+    /// Returns the number of bytes missing from the incomplete request, or from its length prefix if that is
+    /// incomplete.
     fn missing(&self) -> usize {
         let length = self.partial.first_chunk::<LENGTH_BYTES>().map_or(0, |prefix| i32::from_be_bytes(*prefix));
         (usize::try_from(length).unwrap_or(0) + LENGTH_BYTES).saturating_sub(self.partial.len())
     }
 
     fn push(&mut self, frame: Bytes) {
-        self.whole_bytes += frame.len();
-        self.whole.push_back(frame);
+        self.frame_bytes += frame.len();
+        self.frames.push_back(frame);
     }
 }
 
@@ -112,50 +113,50 @@ impl Received {
 mod tests {
     use super::*;
 
-    const BYTES_MAX: usize = 1000;
+    const MAX_BYTES: usize = 1000;
 
-    fn sent(frames: &[Vec<u8>]) -> Vec<u8> {
+    fn encode(frames: &[Vec<u8>]) -> Vec<u8> {
         frames.iter().flat_map(|frame| (frame.len() as i32).to_be_bytes().into_iter().chain(frame.clone())).collect()
     }
 
     #[test]
-    fn requests_come_out_whole_whatever_the_pieces_they_come_in() {
+    fn reassembles_requests_from_chunks_of_any_size() {
         let frames: Vec<Vec<u8>> = [3, 0, 700, 1, 20, 0, 0, 999].map(|size| vec![size as u8; size]).into();
-        let sent = sent(&frames);
-        for piece in 1..sent.len() {
-            let (mut received, mut came) = (Received::default(), Vec::new());
-            for piece in sent.chunks(piece) {
-                received.take(piece, BYTES_MAX).unwrap();
-                came.extend(std::iter::from_fn(|| received.next()));
+        let sent = encode(&frames);
+        for chunk in 1..sent.len() {
+            let (mut buffer, mut requests) = (ReadBuffer::default(), Vec::new());
+            for chunk in sent.chunks(chunk) {
+                buffer.extend(chunk, MAX_BYTES).unwrap();
+                requests.extend(std::iter::from_fn(|| buffer.next()));
             }
-            assert_eq!(came, frames, "in pieces of {piece}");
-            assert!(received.is_empty() && received.held() == 0, "in pieces of {piece}");
+            assert_eq!(requests, frames, "in chunks of {chunk}");
+            assert!(buffer.is_empty() && buffer.memory_bytes() == 0, "in chunks of {chunk}");
         }
     }
 
     #[test]
-    fn a_large_request_is_read_to_where_it_stays_in_steps_that_follow_what_has_come() {
+    fn direct_read_size_grows_with_the_bytes_received() {
         let frame = vec![7; 900];
-        let sent = sent(std::slice::from_ref(&frame));
-        let mut received = Received::default();
-        received.take(&sent[..20], BYTES_MAX).unwrap();
-        assert_eq!((received.large(100), received.large(50)), (None, Some(60)));
-        received.take(&sent[20..300], BYTES_MAX).unwrap();
-        assert_eq!(received.large(100), Some(604));
-        received.buffer().extend_from_slice(&sent[300..]);
-        received.complete();
-        assert_eq!(received.next().unwrap(), frame);
-        assert!(received.is_empty());
+        let sent = encode(std::slice::from_ref(&frame));
+        let mut buffer = ReadBuffer::default();
+        buffer.extend(&sent[..20], MAX_BYTES).unwrap();
+        assert_eq!((buffer.direct_read_size(100), buffer.direct_read_size(50)), (None, Some(60)));
+        buffer.extend(&sent[20..300], MAX_BYTES).unwrap();
+        assert_eq!(buffer.direct_read_size(100), Some(604));
+        buffer.buffer().extend_from_slice(&sent[300..]);
+        buffer.finish_frame();
+        assert_eq!(buffer.next().unwrap(), frame);
+        assert!(buffer.is_empty());
     }
 
     #[test]
-    fn a_length_that_cannot_be_is_refused_as_soon_as_it_is_there() {
-        let refused = |pieces: &[&[u8]]| {
-            let mut received = Received::default();
-            pieces.iter().try_for_each(|piece| received.take(piece, BYTES_MAX)).unwrap_err()
+    fn rejects_an_invalid_length_immediately() {
+        let error = |chunks: &[&[u8]]| {
+            let mut buffer = ReadBuffer::default();
+            chunks.iter().try_for_each(|chunk| buffer.extend(chunk, MAX_BYTES)).unwrap_err()
         };
-        assert_eq!(refused(&[b"GET / HTTP/1.1"]), FrameError::Http);
-        assert_eq!(refused(&[b"GE", b"T "]), FrameError::Http);
-        assert_eq!(refused(&[&[0, 0, 0, 1, 9, 0, 0, 3, 0xe9]]), FrameError::TooLong { length: 1001, bytes_max: 1000 });
+        assert_eq!(error(&[b"GET / HTTP/1.1"]), FrameError::Http);
+        assert_eq!(error(&[b"GE", b"T "]), FrameError::Http);
+        assert_eq!(error(&[&[0, 0, 0, 1, 9, 0, 0, 3, 0xe9]]), FrameError::TooLong { length: 1001, max_bytes: 1000 });
     }
 }

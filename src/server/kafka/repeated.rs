@@ -1,26 +1,26 @@
-//! Items that a request names more than once: nothing is done for them, because it is unclear which entry is meant.
+//! Finds or removes the duplicate items of a request.
 
 use std::collections::BTreeSet;
 
-/// The items that come more than once.
-pub fn repeated<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
-    let mut seen = BTreeSet::new();
-    let mut again = BTreeSet::new();
+/// Returns the items that occur more than once. Handlers do not apply these, because the request is ambiguous.
+pub fn find_duplicates<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
+    let mut unique = BTreeSet::new();
+    let mut duplicates = BTreeSet::new();
     for item in items {
-        if seen.contains(&item) {
-            again.insert(item);
+        if unique.contains(&item) {
+            duplicates.insert(item);
         } else {
-            seen.insert(item);
+            unique.insert(item);
         }
     }
-    again
+    duplicates
 }
 
-/// The items without those that came before. For requests that only read: answering some item a million times would
-/// cost the memory of a million answers.
-pub fn once<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> impl Iterator<Item = T> {
-    let mut seen = BTreeSet::new();
-    items.into_iter().filter(move |item| seen.insert(key(item)))
+/// Keeps only the first item with each key. Read-only requests use this so that repeating an item a million times does
+/// not cost the memory of a million results.
+pub fn dedup<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> impl Iterator<Item = T> {
+    let mut unique = BTreeSet::new();
+    items.into_iter().filter(move |item| unique.insert(key(item)))
 }
 
 #[cfg(test)]
@@ -28,13 +28,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_again_is_left_out() {
-        assert!(once(vec!["b", "a", "b", "c", "a"], |it| *it).eq(["b", "a", "c"]));
+    fn dedup_keeps_the_first_occurrence() {
+        assert!(dedup(vec!["b", "a", "b", "c", "a"], |it| *it).eq(["b", "a", "c"]));
     }
 
     #[test]
-    fn what_comes_twice_is_found_once() {
-        assert_eq!(Vec::from_iter(repeated(["b", "a", "b", "c", "a", "b"])), ["a", "b"]);
-        assert!(repeated([1, 2, 3]).is_empty());
+    fn each_duplicate_is_reported_once() {
+        assert_eq!(Vec::from_iter(find_duplicates(["b", "a", "b", "c", "a", "b"])), ["a", "b"]);
+        assert!(find_duplicates([1, 2, 3]).is_empty());
     }
 }

@@ -1,18 +1,17 @@
-//! The errors that clients are answered with, by API: here shows why requests are refused, as `request_times` shows how
-//! slow they are.
+//! Counts the error codes returned to clients, per API.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::wire::{ApiKey, ErrorCode};
 
-/// The counts of all listeners; clones share them. Only answers with errors take the lock.
+/// The error counts of all listeners, shared between clones. Only responses with errors take the lock.
 #[derive(Clone, Default)]
 pub struct RequestErrors(Arc<Mutex<BTreeMap<(ApiKey, ErrorCode), u64>>>);
 
 impl RequestErrors {
-    /// Counts the errors of one answer, each as often as it holds it.
-    pub fn note(&self, api: ApiKey, errors: BTreeMap<ErrorCode, u64>) {
+    /// Adds the error counts of one response.
+    pub fn record(&self, api: ApiKey, errors: BTreeMap<ErrorCode, u64>) {
         if errors.is_empty() {
             return;
         }

@@ -1,6 +1,6 @@
-//! How long clients' requests take, by API: from when a request is complete until its answer is being sent.
+//! Measures request latency per API, from when a request has fully arrived until its response starts to be sent.
 //!
-//! Each reactor has its own counts, whose lock it shares only with scrapes, so counting costs next to nothing.
+//! Each reactor has its own statistics, whose lock is contended only by metric scrapes, so recording is cheap.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,14 +11,14 @@ use tokio::time::Instant;
 use crate::telemetry::Latencies;
 use crate::wire::ApiKey;
 
-/// Quantiles cover the last one to two windows, so that old requests do not hide what happens now.
+/// Quantiles cover the last one to two windows, so that old requests do not mask the current latency.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// The counts of all reactors. Clones share them.
+/// The request latencies of all reactors. Clones share the same data.
 #[derive(Clone)]
 pub struct RequestTimes(Arc<[Mutex<ByApi>]>);
 
-/// The counts of one reactor. Clones share them.
+/// A handle for recording the request latencies of one reactor.
 #[derive(Clone)]
 pub struct ReactorTimes {
     all: RequestTimes,
@@ -27,15 +27,15 @@ pub struct ReactorTimes {
 
 type ByApi = BTreeMap<i16, ApiTimes>;
 
-/// The requests of one API.
+/// The request count and latencies of one API.
 #[derive(Clone, Default)]
 pub struct ApiTimes {
     pub count: u64,
     pub total: Duration,
-    /// When the present window began.
-    since: Option<Instant>,
-    present: Latencies,
-    before: Latencies,
+    /// The start of the current window.
+    window_start: Option<Instant>,
+    current: Latencies,
+    previous: Latencies,
 }
 
 impl RequestTimes {
@@ -43,12 +43,12 @@ impl RequestTimes {
         Self((0..reactors).map(|_| Mutex::default()).collect())
     }
 
-    pub fn of_reactor(&self, reactor: usize) -> ReactorTimes {
-        assert!(reactor < self.0.len(), "the caller counts reactors otherwise than when it made this");
+    pub fn for_reactor(&self, reactor: usize) -> ReactorTimes {
+        assert!(reactor < self.0.len(), "reactor index out of range");
         ReactorTimes { all: self.clone(), reactor }
     }
 
-    /// The counts of each API that was used, summed over all reactors.
+    /// Returns the statistics of each API that was used, summed over all reactors.
     pub fn by_api(&self) -> BTreeMap<ApiKey, ApiTimes> {
         let now = Instant::now();
         let mut sums: BTreeMap<ApiKey, ApiTimes> = BTreeMap::new();
@@ -56,7 +56,7 @@ impl RequestTimes {
             let mut apis = reactor.lock().unwrap_or_else(PoisonError::into_inner);
             for (api, times) in &mut *apis {
                 let Some(api) = ApiKey::from_number(*api) else { continue };
-                times.turn_window(now);
+                times.rotate_window(now);
                 sums.entry(api).or_default().add(times);
             }
         }
@@ -65,49 +65,49 @@ impl RequestTimes {
 }
 
 impl ReactorTimes {
-    /// Counts requests that are answered now, each given by its API and arrival time.
-    pub fn answered(&self, requests: impl Iterator<Item = (i16, Instant)>) {
+    /// Records the latency of requests that have just completed, given their API keys and arrival times.
+    pub fn record_completed(&self, requests: impl Iterator<Item = (i16, Instant)>) {
         let mut requests = requests.peekable();
         if requests.peek().is_none() {
             return;
         }
         let now = Instant::now();
         let mut apis = self.all.0[self.reactor].lock().unwrap_or_else(PoisonError::into_inner);
-        for (api, since) in requests {
-            apis.entry(api).or_default().record(now.saturating_duration_since(since), now);
+        for (api, start) in requests {
+            apis.entry(api).or_default().record(now.saturating_duration_since(start), now);
         }
     }
 }
 
 impl ApiTimes {
-    /// The latency quantile of the latest requests, in thousandths: 990 is the 99th percentile.
-    pub fn below(&self, thousandths: u64) -> Option<Duration> {
-        let mut latest = self.present.clone();
-        latest.add(&self.before);
-        latest.below(thousandths)
+    /// Returns a latency quantile of recent requests. `thousandths` is 990 for the 99th percentile.
+    pub fn quantile(&self, thousandths: u64) -> Option<Duration> {
+        let mut latest = self.current.clone();
+        latest.merge(&self.previous);
+        latest.quantile(thousandths)
     }
 
-    fn record(&mut self, took: Duration, now: Instant) {
-        self.turn_window(now);
+    fn record(&mut self, latency: Duration, now: Instant) {
+        self.rotate_window(now);
         self.count += 1;
-        self.total += took;
-        self.present.record(took);
+        self.total += latency;
+        self.current.record(latency);
     }
 
-    fn turn_window(&mut self, now: Instant) {
-        let age = now.saturating_duration_since(*self.since.get_or_insert(now));
+    fn rotate_window(&mut self, now: Instant) {
+        let age = now.saturating_duration_since(*self.window_start.get_or_insert(now));
         if age >= WINDOW {
-            let present = std::mem::take(&mut self.present);
-            self.before = if age < 2 * WINDOW { present } else { Latencies::default() };
-            self.since = Some(now);
+            let current = std::mem::take(&mut self.current);
+            self.previous = if age < 2 * WINDOW { current } else { Latencies::default() };
+            self.window_start = Some(now);
         }
     }
 
     fn add(&mut self, other: &Self) {
         self.count += other.count;
         self.total += other.total;
-        self.present.add(&other.present);
-        self.before.add(&other.before);
+        self.current.merge(&other.current);
+        self.previous.merge(&other.previous);
     }
 }
 
@@ -116,26 +116,26 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn quantiles_forget_what_is_two_windows_old_and_counts_do_not() {
+    async fn quantiles_expire_after_two_windows_but_counts_do_not() {
         let times = RequestTimes::new(2);
-        let ask = |reactor: usize, took: u64| {
-            let since = Instant::now() - Duration::from_millis(took);
-            times.of_reactor(reactor).answered([(ApiKey::Metadata.number(), since)].into_iter());
+        let record = |reactor: usize, latency: u64| {
+            let start = Instant::now() - Duration::from_millis(latency);
+            times.for_reactor(reactor).record_completed([(ApiKey::Metadata.number(), start)].into_iter());
         };
-        let seen = || {
+        let snapshot = || {
             let metadata = times.by_api().remove(&ApiKey::Metadata).unwrap();
-            (metadata.count, metadata.below(999).map(|took| took.as_millis()))
+            (metadata.count, metadata.quantile(999).map(|latency| latency.as_millis()))
         };
         tokio::time::advance(Duration::from_secs(10)).await;
-        ask(0, 500);
-        ask(1, 5);
-        assert_eq!(seen(), (2, Some(503)));
+        record(0, 500);
+        record(1, 5);
+        assert_eq!(snapshot(), (2, Some(503)));
         tokio::time::advance(WINDOW).await;
-        ask(1, 7);
-        assert_eq!(seen(), (3, Some(503)), "one window ago");
+        record(1, 7);
+        assert_eq!(snapshot(), (3, Some(503)), "the previous window still counts");
         tokio::time::advance(WINDOW).await;
-        assert_eq!(seen(), (3, Some(7)));
+        assert_eq!(snapshot(), (3, Some(7)));
         tokio::time::advance(2 * WINDOW).await;
-        assert_eq!(seen(), (3, None));
+        assert_eq!(snapshot(), (3, None));
     }
 }

@@ -1,4 +1,4 @@
-//! Kafka's numbers for the resource types that can have a configuration, and their names.
+//! Kafka's codes for the resource types that have a configuration, and their display names.
 
 pub const TOPIC: i8 = 2;
 pub const BROKER: i8 = 4;
@@ -6,8 +6,8 @@ pub const BROKER_LOGGER: i8 = 8;
 pub const CLIENT_METRICS: i8 = 16;
 pub const GROUP: i8 = 32;
 
-/// The name of a resource type, for messages.
-pub fn word(resource_type: i8) -> String {
+/// Returns the name of a resource type, for use in messages.
+pub fn type_name(resource_type: i8) -> String {
     match resource_type {
         TOPIC => "topic".to_owned(),
         BROKER => "broker".to_owned(),

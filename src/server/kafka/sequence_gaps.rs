@@ -1,15 +1,15 @@
-//! Batches of a connection's idempotent producers that were not appended, and that later ones must not overtake.
+//! Prevents an idempotent producer's batch from overtaking an earlier one that was not appended.
 //!
 //! ```text
-//!   sequence 0 ──► refused: this broker does not lead yet       its producer will send it again
-//!   sequence 1 ──► was under way already; now this broker leads
+//!   sequence 0 ──► rejected, because this broker is not the leader yet; the producer will retry it
+//!   sequence 1 ──► already in flight; arrives after this broker has become the leader
 //! ```
 //!
-//! A partition that does not know the producer would take the second batch, and librdkafka then reports the first as
-//! delivered, too. One that knows it would answer OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka numbers all that
-//! it has not been answered anew, so that some of it is written twice. So the second batch is refused like the first.
+//! A partition that does not know the producer would accept the second batch, and librdkafka would then report the
+//! first as delivered too. A partition that knows it would return OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka
+//! renumbers all unacknowledged batches and writes some twice. So the second batch is rejected like the first.
 //!
-//! Invariants: only a batch behind one that was not appended is refused; a connection without such pays nothing.
+//! Only batches that follow a gap are rejected, and a connection without gaps has no overhead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,25 +17,25 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::access::Named;
+use super::access::TopicRef;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, Uuid};
-use crate::base::limits::{PRODUCER_RETRIES_MS, SEQUENCE_GAPS_MAX};
+use crate::base::limits::{MAX_SEQUENCE_GAPS, PRODUCER_RETRY_WINDOW_MS};
 use crate::metadata::topics::check_name;
 use crate::partition::{Partition, PartitionError};
 use crate::record::{Batch, BatchHeader};
 use crate::replica::producers::Sequence;
 
-/// The gaps of one connection.
+/// The sequence gaps of the producers on one connection.
 #[derive(Default)]
 pub struct SequenceGaps {
-    open: BTreeMap<(ProducerId, ProducerEpoch, PartitionIndex, Topic), Gap>,
-    /// When gaps that are over were last looked for.
+    gaps: BTreeMap<(ProducerId, ProducerEpoch, PartitionIndex, TopicKey), Gap>,
+    /// The time when expired gaps were last removed.
     swept_at: Option<Instant>,
 }
 
-/// A topic as it was named: this broker may not have known it then.
+/// A topic as the request identified it, since this broker may not have known the topic at that time.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Topic {
+enum TopicKey {
     Id(Uuid),
     Name(Arc<str>),
 }
@@ -43,56 +43,57 @@ enum Topic {
 #[derive(Clone, Copy)]
 struct Gap {
     first: Sequence,
-    /// By then the batch was given up or appended elsewhere, and its producer may have been forgotten.
-    until: Instant,
+    /// The expiry time. By then the batch was abandoned or appended elsewhere, and its producer's state may be gone.
+    expiry: Instant,
 }
 
-/// Between two looks for gaps that are over.
-const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+/// The minimum interval between two removals of expired gaps.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl SequenceGaps {
-    /// A batch was refused and will come again, or it waits for a leader.
-    pub fn note(&mut self, topic: Named<'_>, index: PartitionIndex, header: &BatchHeader) {
+    /// Records a gap for a batch that was rejected and will be retried, or that is waiting for a leader.
+    pub fn record(&mut self, topic: TopicRef<'_>, index: PartitionIndex, header: &BatchHeader) {
         let topic = match topic {
             _ if !header.has_producer() => return,
-            Named::Id(id) => Topic::Id(id),
-            Named::Name(name) if check_name(name).is_ok() => Topic::Name(name.as_str().into()),
-            Named::Name(_) => return,
+            TopicRef::Id(id) => TopicKey::Id(id),
+            TopicRef::Name(name) if check_name(name).is_ok() => TopicKey::Name(name.as_str().into()),
+            TopicRef::Name(_) => return,
         };
         let now = self.sweep();
-        if self.open.len() < SEQUENCE_GAPS_MAX {
-            let (first, until) = (Sequence(header.base_sequence), now + Duration::from_millis(PRODUCER_RETRIES_MS));
+        if self.gaps.len() < MAX_SEQUENCE_GAPS {
+            let (first, expiry) =
+                (Sequence(header.base_sequence), now + Duration::from_millis(PRODUCER_RETRY_WINDOW_MS));
             let key = (header.producer_id, header.producer_epoch, index, topic);
-            let gap = self.open.entry(key).or_insert(Gap { first, until });
+            let gap = self.gaps.entry(key).or_insert(Gap { first, expiry });
             if !gap.first.is_before(first) {
-                *gap = Gap { first, until };
+                *gap = Gap { first, expiry };
             }
         }
     }
 
-    /// Refuses a batch that lies behind a gap, unless that was closed some other way.
+    /// Rejects a batch that follows a gap, unless the gap has been filled in some other way.
     pub fn check(&mut self, partition: &Partition, batch: &Batch) -> Result<(), PartitionError> {
-        if self.open.is_empty() {
+        if self.gaps.is_empty() {
             return Ok(());
         }
         self.sweep();
         let (header, sequence) = (batch.header(), Sequence(batch.header().base_sequence));
-        for topic in [Topic::Id(partition.topic.0), Topic::Name(Arc::clone(&partition.name))] {
+        for topic in [TopicKey::Id(partition.topic.0), TopicKey::Name(Arc::clone(&partition.name))] {
             let key = (header.producer_id, header.producer_epoch, partition.index, topic);
-            let Some(gap) = self.open.get(&key).filter(|gap| !sequence.is_before(gap.first)) else { continue };
+            let Some(gap) = self.gaps.get(&key).filter(|gap| !sequence.is_before(gap.first)) else { continue };
             if gap.first != sequence {
-                partition.check_in_turn(batch)?;
+                partition.check_order(batch)?;
             }
-            self.open.remove(&key);
+            self.gaps.remove(&key);
         }
         Ok(())
     }
 
-    /// Forgets gaps that are over, now and then; returns the time.
+    /// Removes expired gaps, at most once per `SWEEP_INTERVAL`. Returns the current time.
     fn sweep(&mut self) -> Instant {
         let now = Instant::now();
-        if self.swept_at.is_none_or(|at| at + SWEEP_PAUSE <= now) {
-            self.open.retain(|_, gap| now < gap.until);
+        if self.swept_at.is_none_or(|at| at + SWEEP_INTERVAL <= now) {
+            self.gaps.retain(|_, gap| now < gap.expiry);
             self.swept_at = Some(now);
         }
         now

@@ -1,10 +1,9 @@
-//! Gets a transactional producer of librdkafka going again that waits for the dead coordinator of its group.
+//! Works around a librdkafka bug in which a transactional producer waits forever for a dead group coordinator.
 //!
-//! After AddOffsetsToTxn it sends the offsets to the coordinator that it remembers. If that is down, it asks for the
-//! next one only when it dials it in vain, or when any of its connections begins or ends. Once it has stopped dialling,
-//! it would wait for ever (seen in 2.12 and 2.16). So its idle connection is closed, which any client has to expect.
-//!
-//! Invariants: only a connection without open requests is closed, and only where a broker was lost of late.
+//! After AddOffsetsToTxn, the producer sends its offsets to the cached coordinator. If that broker is down, the
+//! producer looks up the new one only when a connection attempt fails or any of its connections opens or closes. Once
+//! it stops reconnecting, it hangs (seen in 2.12 and 2.16). So the broker closes the producer's connection, which every
+//! client must tolerate. It does so only if no request is in flight and a broker was lost recently.
 
 use std::pin::Pin;
 use std::task::Context;
@@ -14,38 +13,38 @@ use tokio::time::{Sleep, sleep};
 
 use crate::wire::{ApiKey, RequestHeader};
 
-/// Far longer than offsets take to reach a coordinator that is there.
-const PATIENCE: Duration = Duration::from_millis(400);
+/// The time after which a producer counts as stalled. Committing offsets to a live coordinator is far quicker.
+const STALL_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Where the producer on a connection to its transaction coordinator is.
-pub enum StalledProducer {
-    No,
-    /// It has announced offsets.
-    Asking,
-    /// It has its answer, and has not ended the transaction yet.
-    Sending(Pin<Box<Sleep>>),
+/// The progress of a producer's offset commit, as observed on its connection to the transaction coordinator.
+pub enum StallDetector {
+    Idle,
+    /// The producer has sent AddOffsetsToTxn.
+    AddingOffsets,
+    /// The producer has received the AddOffsetsToTxn response, but has not ended the transaction yet.
+    CommittingOffsets(Pin<Box<Sleep>>),
 }
 
-impl StalledProducer {
+impl StallDetector {
     pub fn on_request(&mut self, header: &RequestHeader) {
         match header.api {
-            // Other clients speak later versions.
-            ApiKey::AddOffsetsToTxn if header.version == 0 => *self = Self::Asking,
-            ApiKey::EndTxn | ApiKey::InitProducerId => *self = Self::No,
+            // Clients other than librdkafka use later versions.
+            ApiKey::AddOffsetsToTxn if header.version == 0 => *self = Self::AddingOffsets,
+            ApiKey::EndTxn | ApiKey::InitProducerId => *self = Self::Idle,
             _ => {}
         }
     }
 
-    /// Whether it has just turned out to take too long. To be asked while all its requests are answered.
+    /// Returns true once when the producer becomes stalled. Call this only while no request is in flight.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> bool {
-        if matches!(self, Self::Asking) {
-            *self = Self::Sending(Box::pin(sleep(PATIENCE)));
+        if matches!(self, Self::AddingOffsets) {
+            *self = Self::CommittingOffsets(Box::pin(sleep(STALL_TIMEOUT)));
         }
-        let Self::Sending(patience) = self else { return false };
-        let is_over = patience.as_mut().poll(cx).is_ready();
-        if is_over {
-            *self = Self::No;
+        let Self::CommittingOffsets(timer) = self else { return false };
+        let is_expired = timer.as_mut().poll(cx).is_ready();
+        if is_expired {
+            *self = Self::Idle;
         }
-        is_over
+        is_expired
     }
 }

@@ -1,6 +1,6 @@
-//! Timeouts of a client's connection: when being idle or slow ends it.
+//! Closes client connections that are idle or too slow.
 //!
-//! One timer per connection, which is not reset by traffic: it fires every few seconds and checks what happened.
+//! Each connection has one timer, which traffic does not reset. It fires every few seconds and checks the timeouts.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,42 +12,42 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::disconnect::DisconnectReason;
 use crate::base::limits::{
-    KAFKA_FRAME_BYTES_PER_SECOND_MIN, KAFKA_FRAME_PATIENCE_MS, KAFKA_MEMORY_WAIT_MS_MAX, KAFKA_WATCH_MS,
+    CONNECTION_CHECK_INTERVAL_MS, KAFKA_FRAME_TIMEOUT_MS, MIN_REQUEST_BYTES_PER_SECOND, REQUEST_MEMORY_TIMEOUT_MS,
 };
 
-/// What a connection is waiting for.
+/// The event that a connection is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reading {
-    /// For our answers to be ready.
-    Busy,
-    /// For the client to read answers.
+pub enum ConnectionState {
+    /// Waiting for a handler to produce a response.
+    Handling,
+    /// Waiting for the client to read responses.
     Sending,
-    /// For memory from the shared budget.
-    Starved,
-    /// For the next request.
+    /// Waiting for memory from the shared budget.
+    AwaitingMemory,
+    /// Waiting for the next request.
     Idle,
-    /// For the rest of a request.
-    Frame { received: usize },
+    /// Waiting for the rest of a request.
+    Receiving { received: usize },
 }
 
-/// When a connection was last used, to the microsecond. Clones share the value.
+/// The time when a connection was last used, to the microsecond. Clones share the value.
 #[derive(Clone, Debug)]
 pub struct LastUse {
     opened: Instant,
     micros: Arc<AtomicU64>,
 }
 
-/// Watches one connection for timeouts.
+/// The timeout state of one connection.
 pub struct ConnectionTimeouts {
-    idle_max: Option<Duration>,
-    used: LastUse,
-    /// What the connection is waiting for, a frame or memory, and since when without a break.
-    since: Option<(Want, Instant)>,
-    next_look: Pin<Box<Sleep>>,
+    max_idle: Option<Duration>,
+    last_use: LastUse,
+    /// The current uninterrupted wait for a frame or for memory, and its start time.
+    wait: Option<(WaitKind, Instant)>,
+    timer: Pin<Box<Sleep>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Want {
+enum WaitKind {
     Memory,
     Frame,
 }
@@ -57,77 +57,77 @@ impl LastUse {
         Self { opened: Instant::now(), micros: Arc::default() }
     }
 
-    pub fn at(&self) -> Instant {
+    pub fn get(&self) -> Instant {
         self.opened + Duration::from_micros(self.micros.load(Ordering::Relaxed))
     }
 
-    pub fn note(&self) {
+    pub fn touch(&self) {
         let micros = u64::try_from(self.opened.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.micros.store(micros, Ordering::Relaxed);
     }
 }
 
 impl ConnectionTimeouts {
-    pub fn new(idle_max: Option<Duration>, used: LastUse) -> Self {
-        let next_look = Box::pin(sleep_until(Self::next_look(Instant::now(), used.at(), idle_max)));
-        Self { idle_max, used, since: None, next_look }
+    pub fn new(max_idle: Option<Duration>, last_use: LastUse) -> Self {
+        let timer = Box::pin(sleep_until(Self::next_check(Instant::now(), last_use.get(), max_idle)));
+        Self { max_idle, last_use, wait: None, timer }
     }
 
-    /// Notes that bytes were read or written.
-    pub fn moved(&self) {
-        self.used.note();
+    /// Records that bytes were read or written.
+    pub fn record_activity(&self) {
+        self.last_use.touch();
     }
 
-    /// Notes that a request is complete: the time it took does not count against the next one.
-    pub fn request_taken(&mut self) {
-        self.since = None;
+    /// Restarts the wait after a complete request, so that its time does not count against the next one.
+    pub fn on_request(&mut self) {
+        self.wait = None;
     }
 
-    /// Pending until a timeout has passed, then ready with the reason to disconnect.
-    pub fn poll(&mut self, cx: &mut Context<'_>, reading: Reading) -> Poll<Result<(), DisconnectReason>> {
+    /// Returns `Pending` until a timeout expires, and then the reason to disconnect.
+    pub fn poll(&mut self, cx: &mut Context<'_>, state: ConnectionState) -> Poll<Result<(), DisconnectReason>> {
         loop {
-            self.note(reading);
-            ready!(self.next_look.as_mut().poll(cx));
+            self.track_wait(state);
+            ready!(self.timer.as_mut().poll(cx));
             let now = Instant::now();
-            self.judge(reading, now)?;
-            self.next_look.as_mut().reset(Self::next_look(now, self.used.at(), self.idle_max));
+            self.check(state, now)?;
+            self.timer.as_mut().reset(Self::next_check(now, self.last_use.get(), self.max_idle));
         }
     }
 
-    fn note(&mut self, reading: Reading) {
-        let want = match reading {
-            Reading::Busy | Reading::Sending | Reading::Idle => return self.since = None,
-            Reading::Starved => Want::Memory,
-            Reading::Frame { .. } => Want::Frame,
+    fn track_wait(&mut self, state: ConnectionState) {
+        let kind = match state {
+            ConnectionState::Handling | ConnectionState::Sending | ConnectionState::Idle => return self.wait = None,
+            ConnectionState::AwaitingMemory => WaitKind::Memory,
+            ConnectionState::Receiving { .. } => WaitKind::Frame,
         };
-        if self.since.is_none_or(|(before, _)| before != want) {
-            self.since = Some((want, Instant::now()));
+        if self.wait.is_none_or(|(before, _)| before != kind) {
+            self.wait = Some((kind, Instant::now()));
         }
     }
 
-    fn judge(&self, reading: Reading, now: Instant) -> Result<(), DisconnectReason> {
-        let waited = self.since.map_or(Duration::ZERO, |(_, since)| now - since);
-        match reading {
-            Reading::Frame { received } => {
-                let for_bytes = Duration::from_secs((received / KAFKA_FRAME_BYTES_PER_SECOND_MIN) as u64);
-                if waited > Duration::from_millis(KAFKA_FRAME_PATIENCE_MS) + for_bytes {
-                    return Err(DisconnectReason::Slow { received });
+    fn check(&self, state: ConnectionState, now: Instant) -> Result<(), DisconnectReason> {
+        let waited = self.wait.map_or(Duration::ZERO, |(_, since)| now - since);
+        match state {
+            ConnectionState::Receiving { received } => {
+                let size_allowance = Duration::from_secs((received / MIN_REQUEST_BYTES_PER_SECOND) as u64);
+                if waited > Duration::from_millis(KAFKA_FRAME_TIMEOUT_MS) + size_allowance {
+                    return Err(DisconnectReason::SlowRequest { received });
                 }
             }
-            Reading::Starved if waited > Duration::from_millis(KAFKA_MEMORY_WAIT_MS_MAX) => {
+            ConnectionState::AwaitingMemory if waited > Duration::from_millis(REQUEST_MEMORY_TIMEOUT_MS) => {
                 return Err(DisconnectReason::NoMemory);
             }
-            Reading::Busy => return Ok(()),
-            Reading::Sending | Reading::Idle | Reading::Starved => {}
+            ConnectionState::Handling => return Ok(()),
+            ConnectionState::Sending | ConnectionState::Idle | ConnectionState::AwaitingMemory => {}
         }
-        match self.idle_max {
-            Some(idle_max) if now - self.used.at() >= idle_max => Err(DisconnectReason::Idle(idle_max)),
+        match self.max_idle {
+            Some(max_idle) if now - self.last_use.get() >= max_idle => Err(DisconnectReason::Idle(max_idle)),
             _ => Ok(()),
         }
     }
 
-    fn next_look(now: Instant, used_at: Instant, idle_max: Option<Duration>) -> Instant {
-        let regular = now + Duration::from_millis(KAFKA_WATCH_MS);
-        idle_max.map_or(regular, |idle_max| regular.min(used_at + idle_max))
+    fn next_check(now: Instant, used_at: Instant, max_idle: Option<Duration>) -> Instant {
+        let regular = now + Duration::from_millis(CONNECTION_CHECK_INTERVAL_MS);
+        max_idle.map_or(regular, |max_idle| regular.min(used_at + max_idle))
     }
 }

@@ -1,39 +1,42 @@
-//! How handlers reach the coordinator of a transactional id, which is here if the client has found it.
+//! Passes requests from API handlers to the transaction coordinator on this broker.
 //!
-//! As with groups, a request acts before its handler returns a future: an EndTxn must not be lost with its connection.
+//! A request is submitted before its handler returns a future, so that an EndTxn is not lost if its connection closes.
 
 use std::future::{Future, ready};
 use std::sync::Arc;
 
 use futures_util::TryFutureExt;
 
-use super::access::{Needs, Operation, Resource, ResourceType};
+use super::access::{Operation, Permission, Resource, ResourceType};
 use super::request_context::RequestContext;
 use crate::broker::Shard;
 use crate::coordinator::RequestId;
-use crate::coordinator::transaction::{Env, Response, Transactions};
+use crate::coordinator::transaction::{Env, Response, TxnCoordinatorShard};
 use crate::wire::ErrorCode;
 
-/// What producers need for their transactional id, whatever else a request is about.
-pub const TO_PRODUCE: Needs = Needs::To(Operation::Write, ResourceType::TransactionalId);
+/// The permission that a producer needs on its transactional id, in addition to any other that its request needs.
+pub const TXN_WRITE: Permission = Permission::Required(Operation::Write, ResourceType::TransactionalId);
 
 impl RequestContext {
-    /// Has the coordinator of a producer's transactional id answer; that may take as long as the end of its
-    /// transaction.
-    pub fn ask_transactions<F>(
+    /// Runs `act` on the coordinator of a transactional id. The response may be delayed until the transaction ends.
+    pub fn call_txn_coordinator<F>(
         &self,
         transactional_id: &str,
         act: F,
     ) -> impl Future<Output = Result<Response, ErrorCode>> + use<F>
     where
-        F: FnOnce(&mut Transactions, &mut Env<'_>, RequestId) + Send + 'static,
+        F: FnOnce(&mut TxnCoordinatorShard, &mut Env<'_>, RequestId) + Send + 'static,
     {
-        ready(self.coordinator_of(transactional_id, TO_PRODUCE).map(|shard| shard.ask_and_wait(act))).try_flatten()
+        ready(self.txn_coordinator(transactional_id, TXN_WRITE).map(|shard| shard.submit_deferred(act))).try_flatten()
     }
 
-    /// The coordinator of a transactional id, for whoever may do what is needed with that.
-    pub fn coordinator_of(&self, transactional_id: &str, needs: Needs) -> Result<Arc<Shard<Transactions>>, ErrorCode> {
-        self.authorize_one_by(needs, Resource::TransactionalId(transactional_id)).map_err(|declined| declined.code)?;
-        self.listener_context().unjudged_broker().coordinator(transactional_id)
+    /// Returns the coordinator of a transactional id, after checking that the client has `permission` on that id.
+    pub fn txn_coordinator(
+        &self,
+        transactional_id: &str,
+        permission: Permission,
+    ) -> Result<Arc<Shard<TxnCoordinatorShard>>, ErrorCode> {
+        self.authorize_one_with(permission, Resource::TransactionalId(transactional_id)).map_err(|error| error.code)?;
+        self.listener_context().raw_broker().coordinator(transactional_id)
     }
 }

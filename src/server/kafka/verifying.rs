@@ -1,90 +1,95 @@
-//! Has coordinators confirm transactions before the first batch of each is appended to a partition: why, says
-//! `broker/transactions/confirming.rs`.
+//! Verifies a transaction with its coordinator before its first batch is appended to a partition. See
+//! `broker/transactions/confirming.rs` for why this is needed.
 //!
-//! This comes before the appends and holds back all that follows on the connection, so a producer's batches keep their
-//! order. A partition remembers what was confirmed: only a transaction's first batch pays for this.
+//! Verification blocks all later requests on the connection, so a producer's batches stay in order. Partitions remember
+//! verified transactions, so only the first batch pays this cost.
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 
 use super::listener_context::ListenerContext;
-use crate::broker::{Broker, Claim};
+use crate::broker::{Broker, TransactionClaim};
 use crate::partition::Partition;
 use crate::record::BatchHeader;
 use crate::replica::producers::Sequence;
 use crate::wire::{ErrorCode, Text};
 
-/// The first version of Produce whose clients know TRANSACTION_ABORTABLE.
-const ABORTABLE_FIRST: i16 = 11;
+/// The first Produce version whose clients understand TRANSACTION_ABORTABLE.
+const MIN_ABORTABLE_VERSION: i16 = 11;
 
-/// The first version whose clients leave it to leaders to add partitions to transactions.
-const ADDS_FIRST: i16 = 12;
+/// The first Produce version in which the leader, not the client, adds partitions to the transaction.
+const MIN_AUTO_ADD_VERSION: i16 = 12;
 
-/// Appends whose transactions are still to be confirmed.
+/// The appends whose transactions have not been verified yet.
 #[derive(Default)]
-pub struct Unverified(Vec<Append>);
+pub struct UnverifiedAppends(Vec<UnverifiedAppend>);
 
-struct Append {
-    /// Its place among all appends.
-    place: usize,
+struct UnverifiedAppend {
+    /// The index of this append in its produce group.
+    index: usize,
     partition: Arc<Partition>,
-    claim: Claim,
-    /// Of the request.
+    claim: TransactionClaim,
+    /// The version of the Produce request.
     version: i16,
 }
 
-impl Unverified {
+impl UnverifiedAppends {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Notes a batch of a transaction, unless the partition knows that already.
-    pub fn add(&mut self, place: usize, partition: &Arc<Partition>, batch: &BatchHeader, (id, version): (&Text, i16)) {
+    /// Adds a transactional batch, unless the partition has already verified its transaction.
+    pub fn add(&mut self, index: usize, partition: &Arc<Partition>, batch: &BatchHeader, (id, version): (&Text, i16)) {
         let (producer, epoch) = (batch.producer_id, batch.producer_epoch);
-        if partition.verification_needed(producer, epoch, Some(Sequence(batch.base_sequence))).is_some() {
-            let claim = Claim { transactional_id: id.clone(), producer, epoch, adds: version >= ADDS_FIRST };
-            self.0.push(Append { place, partition: Arc::clone(partition), claim, version });
+        if partition.begin_verification(producer, epoch, Some(Sequence(batch.base_sequence))).is_some() {
+            let claim = TransactionClaim {
+                transactional_id: id.clone(),
+                producer,
+                epoch,
+                add_partitions: version >= MIN_AUTO_ADD_VERSION,
+            };
+            self.0.push(UnverifiedAppend { index, partition: Arc::clone(partition), claim, version });
         }
     }
 
-    /// Asks the coordinators. Returns the appends that must not be made, and why.
+    /// Verifies the transactions with their coordinators. Returns the index and error code of each rejected append.
     pub async fn verify(self, listener: &ListenerContext) -> Vec<(usize, ErrorCode)> {
-        let together = self.0.chunk_by(|one, next| one.claim == next.claim);
-        join_all(together.map(|appends| verify(listener.unjudged_broker(), appends))).await.concat()
+        let groups = self.0.chunk_by(|one, next| one.claim == next.claim);
+        join_all(groups.map(|appends| verify(listener.raw_broker(), appends))).await.concat()
     }
 }
 
-/// Asks about appends of one transaction.
-async fn verify(broker: &Broker, appends: &[Append]) -> Vec<(usize, ErrorCode)> {
-    let Some(Append { claim, .. }) = appends.first() else { return Vec::new() };
+/// Verifies the appends of one transaction, and returns those that were rejected.
+async fn verify(broker: &Broker, appends: &[UnverifiedAppend]) -> Vec<(usize, ErrorCode)> {
+    let Some(UnverifiedAppend { claim, .. }) = appends.first() else { return Vec::new() };
     let partitions: Vec<_> = appends.iter().map(|append| Arc::clone(&append.partition)).collect();
-    let codes = broker.confirm(claim, &partitions).await;
-    let refused = appends.iter().zip(codes).filter(|(_, code)| code.is_error());
-    refused.map(|(append, code)| (append.place, told(append.version, code))).collect()
+    let codes = broker.verify_transaction(claim, &partitions).await;
+    let rejected = appends.iter().zip(codes).filter(|(_, code)| code.is_error());
+    rejected.map(|(append, code)| (append.index, client_error(append.version, code))).collect()
 }
 
-/// What a client is told whose transaction was not confirmed. What passes by itself is NOT_ENOUGH_REPLICAS: every
-/// client knows that nothing was written then, and tries again.
-fn told(version: i16, code: ErrorCode) -> ErrorCode {
+/// Maps a verification error to the code for the client. Transient errors become NOT_ENOUGH_REPLICAS, which every
+/// client retries in the knowledge that nothing was written.
+fn client_error(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable => unknown_transaction(version),
         ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
-        ErrorCode::ConcurrentTransactions if version >= ADDS_FIRST => code,
+        ErrorCode::ConcurrentTransactions if version >= MIN_AUTO_ADD_VERSION => code,
         ErrorCode::ConcurrentTransactions
         | ErrorCode::CoordinatorLoadInProgress
         | ErrorCode::CoordinatorNotAvailable
         | ErrorCode::NotCoordinator
         | ErrorCode::UnknownTopicOrPartition
-        // Another partition of the request was refused: alone, this one may be added.
+        // Another partition in the request was rejected, so a retry of this one alone may succeed.
         | ErrorCode::OperationNotAttempted => ErrorCode::NotEnoughReplicas,
         code => code,
     }
 }
 
-/// What a client is told whose batch belongs to no open transaction.
+/// Returns the error code for a batch that does not belong to an open transaction.
 pub fn unknown_transaction(version: i16) -> ErrorCode {
-    if version >= ABORTABLE_FIRST { ErrorCode::TransactionAbortable } else { ErrorCode::InvalidTxnState }
+    if version >= MIN_ABORTABLE_VERSION { ErrorCode::TransactionAbortable } else { ErrorCode::InvalidTxnState }
 }
 
 #[cfg(test)]
@@ -92,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_are_told_what_their_version_knows() {
+    fn error_codes_match_the_request_version() {
         use ErrorCode::*;
         for (code, old, v11, v12) in [
             (TransactionAbortable, InvalidTxnState, TransactionAbortable, TransactionAbortable),
@@ -103,7 +108,7 @@ mod tests {
             (ProducerFenced, InvalidProducerEpoch, InvalidProducerEpoch, InvalidProducerEpoch),
             (InvalidProducerIdMapping, InvalidProducerIdMapping, InvalidProducerIdMapping, InvalidProducerIdMapping),
         ] {
-            assert_eq!([10, 11, 12].map(|version| told(version, code)), [old, v11, v12], "{code}");
+            assert_eq!([10, 11, 12].map(|version| client_error(version, code)), [old, v11, v12], "{code}");
         }
     }
 }

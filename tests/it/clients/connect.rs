@@ -1,4 +1,4 @@
-//! Kafka Connect, unmodified: workers that share connectors in a group whose protocol the broker does not understand.
+//! Tests with unmodified Kafka Connect, whose workers share connectors using a group protocol opaque to the broker.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -9,33 +9,33 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::tools::{fetched, is_missing};
+use super::tools::{install_client, is_missing};
 use crate::cluster::{Cluster, free_address};
 use crate::harness;
-use crate::process::{Server, http_get, http_put, look_until, wait_for_count};
+use crate::process::{Server, http_get, http_put, poll_until, wait_for_count};
 
-/// One worker copies a file to a topic and from there to another file. A second one takes a share of that, and all of
-/// it when the first one stops.
+/// One worker copies a file to a topic, and the topic to another file. A second worker takes over part of the work, and
+/// all of it when the first worker stops.
 #[test]
-fn connect_workers_copy_a_file_and_take_over_from_each_other() {
+fn connect_workers_copy_a_file_and_fail_over() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
     let cluster = Cluster::start(1, &[]);
-    let folder = TempDir::new().unwrap();
-    let (source, sink) = (folder.path().join("source.txt"), folder.path().join("sink.txt"));
+    let dir = TempDir::new().unwrap();
+    let (source, sink) = (dir.path().join("source.txt"), dir.path().join("sink.txt"));
     write_lines(&source, 0..100);
 
-    let mut first = Worker::start(&cluster, folder.path(), &[]);
-    let (of_source, of_sink) =
+    let mut first = ConnectWorker::start(&cluster, dir.path(), &[]);
+    let (source_config, sink_config) =
         (json!({ "file": source, "topic": "copied" }), json!({ "file": sink, "topics": "copied" }));
-    first.configure("source", "FileStreamSource", &of_source);
-    first.configure("sink", "FileStreamSink", &of_sink);
+    first.configure("source", "FileStreamSource", &source_config);
+    first.configure("sink", "FileStreamSink", &sink_config);
     assert_copied(&source, &sink);
 
-    let second = Worker::start(&cluster, folder.path(), &[]);
+    let second = ConnectWorker::start(&cluster, dir.path(), &[]);
     let workers = || ["source", "sink"].map(|name| second.status(name)["tasks"][0]["worker_id"].take());
-    look_until("the second worker has a share", workers, |workers| workers.iter().any(|it| *it == second.address));
+    poll_until("the second worker runs a task", workers, |workers| workers.iter().any(|it| *it == second.address));
     write_lines(&source, 100..200);
     assert_copied(&source, &sink);
 
@@ -50,16 +50,16 @@ fn write_lines(path: &Path, numbers: std::ops::Range<u32>) {
     file.write_all(lines.as_bytes()).unwrap();
 }
 
-pub(super) struct Worker {
+pub(super) struct ConnectWorker {
     address: String,
     pub process: Server,
 }
 
-impl Worker {
-    /// Returns when it answers.
-    pub fn start(cluster: &Cluster, folder: &Path, more: &[&str]) -> Self {
+impl ConnectWorker {
+    /// Starts a worker and waits until its REST API responds.
+    pub fn start(cluster: &Cluster, dir: &Path, overrides: &[&str]) -> Self {
         let address = free_address();
-        let settings = folder.join(format!("{address}.properties"));
+        let settings = dir.join(format!("{address}.properties"));
         let bootstrap = cluster.bootstrap();
         let text = format!(
             "bootstrap.servers={bootstrap}\nlisteners=http://{address}\ngroup.id=workers\n\
@@ -69,32 +69,32 @@ impl Worker {
              offset.storage.topic=offsets\noffset.storage.replication.factor=-1\noffset.storage.partitions=1\n\
              status.storage.topic=statuses\nstatus.storage.replication.factor=-1\nstatus.storage.partitions=1\n\
              scheduled.rebalance.max.delay.ms=0\nplugin.discovery=service_load\n{}\n",
-            more.join("\n")
+            overrides.join("\n")
         );
         std::fs::write(&settings, text).unwrap();
-        let mut command = Command::new(fetched("kafka-tools.sh"));
+        let mut command = Command::new(install_client("kafka-tools.sh"));
         command.arg("connect-distributed").arg(&settings);
         let mut process = Server::start(&format!("the worker at {address}"), &mut command);
         harness::setup("start a Connect worker", || {
-            process.until("the worker listens", || TcpStream::connect(&address).is_ok());
+            process.wait_until("the worker listens", || TcpStream::connect(&address).is_ok());
         });
         // From here on the worker depends on the cluster, so a failure is no longer a setup failure.
         let responds = || http_get(&address, "/connectors").is_ok_and(|(status, _)| status == 200);
-        process.until("the worker responds", responds);
+        process.wait_until("the worker responds", responds);
         Self { address, process }
     }
 
-    /// While the workers agree on who does what, a configuration is refused and has to be sent again.
+    /// Creates or updates a connector. Retries, because workers reject the request during a rebalance.
     pub fn configure(&mut self, name: &str, class: &str, settings: &Value) {
         let mut config = settings.clone();
         config["connector.class"] = class.into();
         let path = format!("/connectors/{name}/config");
-        self.process.until("the connector is configured", || {
+        self.process.wait_until("the connector is configured", || {
             http_put(&self.address, &path, &config).is_ok_and(|status| status == 200 || status == 201)
         });
     }
 
-    /// How a connector and its tasks are doing; null if that is not told.
+    /// Returns the status of a connector and its tasks, or null if the request fails.
     pub fn status(&self, connector: &str) -> Value {
         http_get(&self.address, &format!("/connectors/{connector}/status")).unwrap_or_default().1
     }

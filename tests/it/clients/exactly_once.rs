@@ -1,9 +1,10 @@
-//! Programs that read, process and write in transactions, each with another client and all at the same time on one
-//! cluster: Kafka Streams, the copier of Kafka's own tests, librdkafka, franz-go and kafkajs. Whichever node is killed,
-//! each input has its effect exactly once, and copies keep its order.
+//! Exactly-once tests with several transactional read-process-write programs running against one cluster.
 //!
-//! `DOHLE_KILLS=100 cargo test --test it exactly_once -- --nocapture --test-threads 1` goes on for so many kills, and
-//! tells the times.
+//! The programs use Kafka Streams, Kafka's `TransactionalMessageCopier`, librdkafka, franz-go and kafkajs. Whichever
+//! node is killed, each input must take effect exactly once, and copies must preserve the input order.
+//!
+//! `DOHLE_KILLS=100 cargo test --test it exactly_once -- --nocapture --test-threads 1` runs 100 kills and prints
+//! timings.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,25 +16,25 @@ use rdkafka::message::Message;
 use tempfile::TempDir;
 
 use super::checker::Record;
-use super::failover::{NODES, PARTITIONS, Reader, TOPIC, kills, next_record, spread, until_all_are_in_sync};
-use super::groups::committed;
-use super::languages::is_left_out;
+use super::failover::{NODES, PARTITIONS, Reader, TOPIC, kill_count, next_record, summarize, wait_for_full_isr};
+use super::groups::committed_total;
+use super::languages::lacks_toolchain;
 use super::load::Load;
-use super::tools::{fetched, is_missing, of_clients};
-use super::transactions::{fill, fill_and_abort, found};
-use super::{consumer, consumer_of_all, count, create_topic, numbered, observer};
+use super::tools::{client_path, install_client, is_missing};
+use super::transactions::{payload_counts, produce_and_abort, produce_numbers};
+use super::{consumer, consumer_of_all, count_records, create_topic, observer, to_record};
 use crate::cluster::Cluster;
 use crate::health::json_at;
-use crate::process::{Server, TIMEOUT, look_until, wait_for_count};
+use crate::process::{Server, TIMEOUT, poll_until, wait_for_count};
 
 const INPUT: &str = TOPIC;
 const OUTPUTS: [&str; 5] = ["counts", "kafka", "confluent-kafka", "franz-go", "kafkajs"];
 
-/// How many numbers come at once. Our programs take a millisecond for each, so that a kill is likely to find them busy.
-const PORTION: usize = 1_000;
+/// The number of inputs produced per kill. Our programs take 1 ms per input, so a kill is likely to find them busy.
+const INPUTS_PER_KILL: usize = 1_000;
 
-/// How many numbers show that all programs have started.
-const FIRST: usize = 100;
+/// The number of inputs used to check that all programs have started.
+const WARMUP: usize = 100;
 
 #[test]
 fn every_client_processes_every_input_once_while_every_node_is_killed() {
@@ -45,41 +46,46 @@ fn every_client_processes_every_input_once_while_every_node_is_killed() {
     for topic in [INPUT].into_iter().chain(OUTPUTS) {
         create_topic(&client, topic, (3, 3), &[]);
     }
-    // Nobody may process these. They also keep Kafka's copier running, which expects a record for every offset.
-    let all = FIRST + kills() * PORTION;
-    fill_and_abort(&client, INPUT, all..2 * all);
-    fill(&client, INPUT, 0..FIRST);
+    // No program may process these aborted records. They also keep Kafka's copier running, because it expects a record
+    // for every offset.
+    let all = WARMUP + kill_count() * INPUTS_PER_KILL;
+    produce_and_abort(&client, INPUT, all..2 * all);
+    produce_numbers(&client, INPUT, 0..WARMUP);
     let state = TempDir::new().unwrap();
     let mut programs = Programs::start(&cluster, &state.path().join("first"));
-    programs.until_all_have(FIRST);
-    for (id, done) in (1..=NODES).cycle().zip((FIRST..all).step_by(PORTION)) {
-        fill(&client, INPUT, done..done + PORTION);
-        programs.until_one_has(done + id * PORTION / 5);
+    programs.wait_for_all(WARMUP);
+    for (id, done) in (1..=NODES).cycle().zip((WARMUP..all).step_by(INPUTS_PER_KILL)) {
+        produce_numbers(&client, INPUT, done..done + INPUTS_PER_KILL);
+        programs.wait_for_any(done + id * INPUTS_PER_KILL / 5);
         cluster.kill(id);
-        println!("node {id} was killed at {:?} of {}", programs.counts, done + PORTION);
+        println!("node {id} was killed at {:?} of {}", programs.counts, done + INPUTS_PER_KILL);
         if id == 2 {
-            // Its successor has to restore what was counted from the changelog.
+            // The new Streams instance must restore its counts from the changelog.
             programs.running[0].process.kill();
-            programs.running[0] = streams(&cluster, &state.path().join(done.to_string()));
+            programs.running[0] = start_streams(&cluster, &state.path().join(done.to_string()));
         }
-        programs.until_all_have(done + PORTION);
+        programs.wait_for_all(done + INPUTS_PER_KILL);
         cluster.restart(id);
     }
     let expected: BTreeMap<_, _> = (0..all).map(|number| (number.to_string(), 1)).collect();
-    let end = i64::try_from(count(&observer(&client), INPUT)).unwrap();
+    let end = i64::try_from(count_records(&observer(&client), INPUT)).unwrap();
     for Program { output, .. } in &programs.running {
-        look_until(&format!("the group {output} is at the end"), || committed(&client, output), |now| *now == end);
-        let found = found(&client, output, "read_committed");
+        poll_until(
+            &format!("group {output} has committed the end offsets"),
+            || committed_total(&client, output),
+            |now| *now == end,
+        );
+        let found = payload_counts(&client, output, "read_committed");
         let wrong: Vec<_> = found.iter().filter(|(number, times)| expected.get(*number) != Some(times)).collect();
         assert_eq!((found.len(), wrong), (all, vec![]), "{output}");
     }
 }
 
-/// A command, for a machine that does nothing else.
+/// Runs only if `DOHLE_KILLS` is set, and needs an otherwise idle machine.
 #[test]
 fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_killed() {
     if std::env::var("DOHLE_KILLS").is_err() {
-        return println!("not run: DOHLE_KILLS says how many nodes are to be killed");
+        return println!("skipped: set DOHLE_KILLS to the number of nodes to kill");
     }
     if is_missing(&["java", "mvn", "python3"]) {
         return;
@@ -89,53 +95,53 @@ fn steady_input_is_copied_once_and_no_transaction_stays_open_while_nodes_are_kil
     for topic in [INPUT, "kafka", "confluent-kafka"] {
         create_topic(&client, topic, (PARTITIONS, 3), &[]);
     }
-    let of_librdkafka = copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py", "0"]);
-    let of_java = copier(&cluster, "kafka", &["kafka-tools.sh", &of_clients("java/Copy.java")]);
-    let programs = [of_java, of_librdkafka];
-    // librdkafka reads only what is committed, unless it is told otherwise.
+    let librdkafka = start_copier(&cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py", "0"]);
+    let java = start_copier(&cluster, "kafka", &["kafka-tools.sh", &client_path("java/Copy.java")]);
+    let programs = [java, librdkafka];
+    // librdkafka defaults to `read_committed`.
     let readers = programs.each_ref().map(|program| Reader::start(consumer(&client, program.output)));
-    let (load, observer) = (Load::of_librdkafka(&client), observer(&client));
+    let (load, observer) = (Load::librdkafka(&client), observer(&client));
     let mut times = [Vec::new(), Vec::new()];
-    for id in (1..=NODES).cycle().take(kills()) {
-        until_copied(&readers, load.sent() + 100);
+    for id in (1..=NODES).cycle().take(kill_count()) {
+        wait_until_copied(&readers, load.sent() + 100);
         cluster.kill(id);
-        let waited = until_copied(&readers, load.sent() + 1);
+        let waited = wait_until_copied(&readers, load.sent() + 1);
         times.iter_mut().zip(waited).for_each(|(times, ms)| times.push(ms));
         cluster.restart(id);
-        until_all_are_in_sync(&observer);
+        wait_for_full_isr(&observer);
     }
     let (sent, _) = load.finish();
-    until_copied(&readers, sent);
+    wait_until_copied(&readers, sent);
     let admin = cluster.admin(1).to_owned();
-    cluster.until("no transaction is open", || {
+    cluster.wait_until("no transaction is open", || {
         let listed = json_at(&admin, "transaction list");
         listed.as_array().is_some_and(|all| all.len() == 2 && all.iter().all(|it| it["state"] == "CompleteCommit"))
     });
     for (program, times) in programs.iter().zip(times) {
-        println!("{}: as much as was sent before a kill is read after: {}", program.output, spread(times));
-        let outputs = found(&client, program.output, "read_committed");
+        println!("{}: time from a kill until all earlier input is copied: {}", program.output, summarize(times));
+        let outputs = payload_counts(&client, program.output, "read_committed");
         assert_eq!([outputs.len(), outputs.values().sum()], [sent as usize; 2], "{}", program.output);
     }
 }
 
-/// Waits until both readers have found so many records; says how many milliseconds each has taken.
-fn until_copied(readers: &[Reader; 2], count: u64) -> [u128; 2] {
-    let (begun, mut waited, count) = (Instant::now(), [None; 2], count as usize);
+/// Waits until both readers have read `count` records. Returns the time that each one took, in milliseconds.
+fn wait_until_copied(readers: &[Reader; 2], count: u64) -> [u128; 2] {
+    let (started, mut waited, count) = (Instant::now(), [None; 2], count as usize);
     wait_for_count("the input is copied", 2 * count, || {
         let copied = readers.each_ref().map(|reader| reader.count().min(count));
         for (copied, waited) in copied.iter().zip(&mut waited) {
-            *waited = waited.or((*copied == count).then(|| begun.elapsed().as_millis()));
+            *waited = waited.or((*copied == count).then(|| started.elapsed().as_millis()));
         }
         copied.iter().sum()
     });
     waited.map(Option::unwrap)
 }
 
-/// All programs, and a reader of what they commit.
+/// The running programs and a consumer of their committed output.
 struct Programs {
     running: Vec<Program>,
     reader: BaseConsumer,
-    /// How many outputs were read, by topic.
+    /// The number of output records read, by topic.
     counts: BTreeMap<&'static str, usize>,
     /// The latest number by topic, partition and last digit.
     latest: BTreeMap<(String, i32, u64), u64>,
@@ -143,33 +149,33 @@ struct Programs {
 
 impl Programs {
     fn start(cluster: &Cluster, state: &Path) -> Self {
-        let mut running = vec![streams(cluster, state), copier_of_kafka(cluster)];
-        running.push(copier(cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]));
-        if !is_left_out(&["go"]) {
-            running.push(copier(cluster, "franz-go", &["go-client.sh", "copy"]));
+        let mut running = vec![start_streams(cluster, state), start_kafka_copier(cluster)];
+        running.push(start_copier(cluster, "confluent-kafka", &["python-client.sh", "confluent_kafka_copy.py"]));
+        if !lacks_toolchain(&["go"]) {
+            running.push(start_copier(cluster, "franz-go", &["go-client.sh", "copy"]));
         }
-        if !is_left_out(&["node", "npm"]) {
-            running.push(copier(cluster, "kafkajs", &["node-client.sh", "kafkajs_copy.js"]));
+        if !lacks_toolchain(&["node", "npm"]) {
+            running.push(start_copier(cluster, "kafkajs", &["node-client.sh", "kafkajs_copy.js"]));
         }
         let counts = running.iter().map(|program| (program.output, 0)).collect();
-        // librdkafka reads only what is committed, unless it is told otherwise.
+        // librdkafka defaults to `read_committed`.
         Self { running, reader: consumer_of_all(&cluster.client(), &OUTPUTS), counts, latest: BTreeMap::new() }
     }
 
-    fn until_all_have(&mut self, wanted: usize) {
-        while self.counts.values().any(|count| *count < wanted) {
-            self.read_one(wanted);
+    fn wait_for_all(&mut self, target: usize) {
+        while self.counts.values().any(|count| *count < target) {
+            self.read_one(target);
         }
     }
 
-    fn until_one_has(&mut self, wanted: usize) {
-        while self.counts.values().all(|count| *count < wanted) {
-            self.read_one(wanted);
+    fn wait_for_any(&mut self, target: usize) {
+        while self.counts.values().all(|count| *count < target) {
+            self.read_one(target);
         }
     }
 
-    /// Patience is for the next output, not for all of them: a slow machine is no failure, a standstill is one.
-    fn read_one(&mut self, wanted: usize) {
+    /// Reads one output record. The timeout applies per record, so a stall fails the test but a slow machine does not.
+    fn read_one(&mut self, target: usize) {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             let Some(record) = next_record(&self.reader, Duration::from_millis(200)) else {
@@ -177,16 +183,16 @@ impl Programs {
                 continue;
             };
             *self.counts.get_mut(record.topic()).unwrap() += 1;
-            // Numbers with the same last digit are in one partition of the input, and so keep their order.
-            let Record { number, partition, .. } = numbered(&record);
+            // Numbers with the same last digit share an input partition, so they must stay in order.
+            let Record { number, partition, .. } = to_record(&record);
             let before = self.latest.insert((record.topic().to_owned(), partition, number % 10), number);
-            return assert!(before < Some(number), "{number} comes behind {before:?}: {record:?}");
+            return assert!(before < Some(number), "{number} was read after {before:?}: {record:?}");
         }
-        panic!("nothing comes any more: {:?} of {wanted}", self.counts);
+        panic!("timed out waiting for output: {:?} of {target}", self.counts);
     }
 }
 
-/// A program that is running, and the topic that it writes to, which is also the name of its group.
+/// A running program and its output topic, whose name is also the program's group id.
 struct Program {
     output: &'static str,
     command: Command,
@@ -199,36 +205,37 @@ impl Program {
         Self { output, command, process }
     }
 
-    /// After a rebalance Kafka's copier counts anew what is left, and ends when that is copied. No other may end.
+    /// Restarts Kafka's copier if it has exited. After a rebalance, the copier recounts the remaining records and exits
+    /// once they are copied. No other program may exit.
     fn keep_running(&mut self) {
-        if let Some(status) = self.process.ended() {
-            assert!(self.output == "kafka" && status.success(), "{} has ended with {status}", self.output);
+        if let Some(status) = self.process.exit_status() {
+            assert!(self.output == "kafka" && status.success(), "{} exited with {status}", self.output);
             self.process = Server::start(self.output, &mut self.command);
         }
     }
 }
 
-/// Counts numbers by their last digit, and tells each number from its count alone.
-fn streams(cluster: &Cluster, state: &Path) -> Program {
-    let mut command = Command::new(fetched("kafka-tools.sh"));
-    command.arg(of_clients("java/Counting.java")).args([&cluster.bootstrap(), INPUT, "counts"]).arg(state);
+/// Starts a Kafka Streams program that counts numbers by last digit and derives each output from the count alone.
+fn start_streams(cluster: &Cluster, state: &Path) -> Program {
+    let mut command = Command::new(install_client("kafka-tools.sh"));
+    command.arg(client_path("java/Counting.java")).args([&cluster.bootstrap(), INPUT, "counts"]).arg(state);
     Program::start("counts", command)
 }
 
-/// It aborts every third transaction or so for no reason.
-fn copier_of_kafka(cluster: &Cluster) -> Program {
-    let mut command = Command::new(fetched("kafka-tools.sh"));
+/// Starts Kafka's `TransactionalMessageCopier`, which randomly aborts about a third of its transactions.
+fn start_kafka_copier(cluster: &Cluster) -> Program {
+    let mut command = Command::new(install_client("kafka-tools.sh"));
     command.args(["org.apache.kafka.tools.TransactionalMessageCopier", "--broker-list", &cluster.bootstrap()]);
-    // It subscribes, and yet wants to be told of a partition.
+    // The copier requires `--input-partition` even though it subscribes to the topic.
     command.args(["--group-mode", "--input-topic", INPUT, "--input-partition", "0", "--output-topic", "kafka"]);
     command.args(["--use-group-metadata", "--consumer-group", "kafka", "--transactional-id", "kafka"]);
     command.args(["--transaction-size", "25", "--enable-random-aborts"]);
     Program::start("kafka", command)
 }
 
-/// A program of ours that copies the input: what starts it, its name, and its last arguments.
-fn copier(cluster: &Cluster, output: &'static str, program: &[&str]) -> Program {
-    let mut command = Command::new(fetched(program[0]));
+/// Starts one of our copier programs. `program` holds the launcher script, the program name and any extra arguments.
+fn start_copier(cluster: &Cluster, output: &'static str, program: &[&str]) -> Program {
+    let mut command = Command::new(install_client(program[0]));
     command.args([program[1], &cluster.bootstrap(), INPUT, output]).args(&program[2..]);
     Program::start(output, command)
 }

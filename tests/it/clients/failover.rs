@@ -1,7 +1,8 @@
-//! Three nodes, each killed in turn under load: nothing that was acked is lost, doubled, reordered or moved.
+//! Kills each of three nodes in turn under load, and checks that no acked record is lost, duplicated, reordered or
+//! moved.
 //!
-//! `DOHLE_KILLS=60 cargo test --test it nothing_acked_by_librdkafka -- --nocapture` does it so many times, and leaves
-//! time between; `DOHLE_SEED` replays whom it kills and when. Afterwards Kafka's own reader of files says whether all
+//! `DOHLE_KILLS=60 cargo test --test it nothing_acked_by_librdkafka -- --nocapture` runs 60 kills with longer pauses.
+//! `DOHLE_SEED` replays the order and timing of the kills. Afterwards, `kafka-dump-log` is used to check that all
 //! replicas hold the same batches.
 
 use std::collections::BTreeMap;
@@ -16,11 +17,11 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::BorrowedMessage;
 
-use super::checker::{Record, faults};
-use super::languages::is_left_out;
-use super::load::{Load, Stop};
-use super::tools::{dump_log, fetched, files, is_missing, of_clients};
-use super::{consumer, count, create_topic, numbered, observer};
+use super::checker::{Record, find_violations};
+use super::languages::lacks_toolchain;
+use super::load::{Load, StopFlag};
+use super::tools::{client_path, dump_log, files, install_client, is_missing};
+use super::{consumer, count_records, create_topic, observer, to_record};
 use crate::cluster::Cluster;
 use crate::process::wait_for_count;
 
@@ -28,20 +29,20 @@ pub(super) const NODES: usize = 3;
 pub(super) const PARTITIONS: i32 = 12;
 pub(super) const TOPIC: &str = "survivor";
 
-/// A record is its number and so much more that segments are rolled during a long run.
+/// The size to which records are padded, so that a long run rolls segments.
 pub(super) const RECORD_BYTES: usize = 1_000;
 const SEGMENT_BYTES: &str = "1048576";
 
-/// How many records are acked at least before the first kill, and between a node's return and the next.
-const QUIET: usize = 500;
+/// The minimum number of acks before the first kill, and between a restart and the next kill.
+const ACKS_PER_KILL: usize = 500;
 
-/// The same where the gaps are to be measured: 10 s. librdkafka's reconnect back-off of a broker doubles with each
-/// attempt and is forgotten after 10 s without one, so that quicker kills measure that.
-const QUIET_WHEN_MEASURED: usize = 5_000;
+/// The number of acks between kills when gaps are measured, which takes 10 s. librdkafka's reconnect backoff doubles
+/// with each attempt and resets after 10 s without one, so faster kills would measure that backoff instead.
+const MEASURED_ACKS_PER_KILL: usize = 5_000;
 
 #[test]
 fn nothing_acked_by_librdkafka_is_lost_while_every_node_is_killed() {
-    survives(Cluster::kill, |cluster| Load::of_librdkafka(&cluster.client()));
+    run_failover(Cluster::kill, |cluster| Load::librdkafka(&cluster.client()));
 }
 
 #[test]
@@ -49,22 +50,22 @@ fn nothing_acked_by_the_java_client_is_lost_while_every_node_is_killed() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
-    survives(Cluster::kill, load_of_java);
+    run_failover(Cluster::kill, java_load);
 }
 
 #[test]
 fn nothing_acked_by_franz_go_is_lost_while_every_node_is_killed() {
-    if is_left_out(&["go"]) {
+    if lacks_toolchain(&["go"]) {
         return;
     }
-    let mut program = Command::new(fetched("go-client.sh"));
+    let mut program = Command::new(install_client("go-client.sh"));
     program.arg("load");
-    survives(Cluster::kill, |cluster| Load::of_program(&mut program, &cluster.bootstrap()));
+    run_failover(Cluster::kill, |cluster| Load::external(&mut program, &cluster.bootstrap()));
 }
 
 #[test]
 fn nothing_acked_by_librdkafka_is_lost_while_every_node_is_stopped() {
-    survives(Cluster::stop, |cluster| Load::of_librdkafka(&cluster.client()));
+    run_failover(Cluster::stop, |cluster| Load::librdkafka(&cluster.client()));
 }
 
 #[test]
@@ -72,96 +73,103 @@ fn nothing_acked_by_the_java_client_is_lost_while_every_node_is_stopped() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
-    survives(Cluster::stop, load_of_java);
+    run_failover(Cluster::stop, java_load);
 }
 
-pub(super) fn load_of_java(cluster: &Cluster) -> Load {
-    let mut program = Command::new(fetched("kafka-tools.sh"));
-    Load::of_program(program.arg(of_clients("java/Load.java")), &cluster.bootstrap())
+pub(super) fn java_load(cluster: &Cluster) -> Load {
+    let mut program = Command::new(install_client("kafka-tools.sh"));
+    Load::external(program.arg(client_path("java/Load.java")), &cluster.bootstrap())
 }
 
-/// Ends every node under a producer, and holds what it was acked against what is found.
-fn survives(end: fn(&mut Cluster, usize), producer: impl FnOnce(&Cluster) -> Load) {
+/// Shuts down each node in turn under load, then checks the acked records against the consumed records.
+fn run_failover(shut_down: fn(&mut Cluster, usize), producer: impl FnOnce(&Cluster) -> Load) {
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
     let client = cluster.client();
     let settings = [("min.insync.replicas", "2"), ("segment.bytes", SEGMENT_BYTES)];
     create_topic(&client, TOPIC, (PARTITIONS, 3), &settings);
     let observer = observer(&client);
-    until_all_are_in_sync(&observer);
+    wait_for_full_isr(&observer);
 
-    let quiet = if std::env::var("DOHLE_KILLS").is_ok() { QUIET_WHEN_MEASURED } else { QUIET };
-    let mut dice = Dice::thrown();
+    let min_acks = if std::env::var("DOHLE_KILLS").is_ok() { MEASURED_ACKS_PER_KILL } else { ACKS_PER_KILL };
+    let mut rng = Rng::from_env();
     let (mut longest, mut controllers) = (Vec::new(), 0);
     let load = producer(&cluster);
     let reader = Reader::start(consumer(&client, TOPIC));
-    for candidate in dice.victims() {
-        load.acks.wait_for(load.acks.count() + quiet + dice.below(QUIET));
-        // Killing a node that leads nothing proves nothing: then it is the next one's turn.
-        let id = (candidate..candidate + NODES).map(|id| (id - 1) % NODES + 1).find(|id| led_by(&observer, *id) > 0);
-        let id = id.expect("somebody leads");
-        controllers += usize::from(cluster.active() == id);
-        let (ended, sent) = (Instant::now(), load.sent());
-        end(&mut cluster, id);
+    for candidate in rng.victims() {
+        load.acks.wait_for(load.acks.count() + min_acks + rng.below(ACKS_PER_KILL));
+        // Killing a node that leads no partition proves nothing, so pick the next node that leads one.
+        let id =
+            (candidate..candidate + NODES).map(|id| (id - 1) % NODES + 1).find(|id| leader_count(&observer, *id) > 0);
+        let id = id.expect("at least one node leads a partition");
+        controllers += usize::from(cluster.active_controller() == id);
+        let (stopped_at, sent) = (Instant::now(), load.sent());
+        shut_down(&mut cluster, id);
         load.acks.wait_for_every_partition_past(sent);
-        let gaps = load.acks.gaps(ended, Instant::now());
-        println!("node {id} ended: gaps between acks by partition, in ms: {gaps:?}");
+        let gaps = load.acks.gaps(stopped_at, Instant::now());
+        println!("node {id} went down; gaps between acks by partition, in ms: {gaps:?}");
         longest.extend(gaps.into_iter().max());
         cluster.restart(id);
-        until_all_are_in_sync(&observer);
+        wait_for_full_isr(&observer);
     }
-    println!("{controllers} were the active controller; the worst partition of each end: {}", spread(longest));
-    judge(load, reader, &client);
+    println!("{controllers} shutdowns hit the active controller; longest gap per shutdown: {}", summarize(longest));
+    verify_load(load, reader, &client);
     (1..=NODES).for_each(|id| cluster.kill(id));
-    all_replicas_hold_the_same_batches(&cluster);
+    assert_replicas_match(&cluster);
 }
 
-/// How many nodes are ended, one after the other.
-pub(super) fn kills() -> usize {
-    std::env::var("DOHLE_KILLS").map_or(NODES, |kills| kills.parse().unwrap())
+/// Returns the number of node shutdowns to perform.
+pub(super) fn kill_count() -> usize {
+    std::env::var("DOHLE_KILLS").map_or(NODES, |count| count.parse().unwrap())
 }
 
-/// How times are spread.
-pub(super) fn spread(mut times: Vec<u128>) -> String {
+/// Formats the median, 99th percentile and maximum of `times`.
+pub(super) fn summarize(mut times: Vec<u128>) -> String {
     times.sort_unstable();
-    let part = |percent: usize| times.get((times.len() * percent).div_ceil(100).saturating_sub(1)).unwrap_or(&0);
-    format!("median {} ms, 99 % {} ms, maximum {} ms of {}", part(50), part(99), part(100), times.len())
+    let percentile = |percent: usize| times.get((times.len() * percent).div_ceil(100).saturating_sub(1)).unwrap_or(&0);
+    format!(
+        "median {} ms, 99 % {} ms, maximum {} ms of {}",
+        percentile(50),
+        percentile(99),
+        percentile(100),
+        times.len()
+    )
 }
 
-/// Holds what a producer was acked against what a reader found meanwhile, and what another one finds now.
-pub(super) fn judge(load: Load, reader: Reader, client: &ClientConfig) {
+/// Stops the load and checks its acks against the records read by `reader` and by a new consumer.
+pub(super) fn verify_load(load: Load, reader: Reader, client: &ClientConfig) {
     let (sent, acks) = load.finish();
     let observer = observer(client);
-    let live = reader.finish(count(&observer, TOPIC));
+    let live = reader.finish(count_records(&observer, TOPIC));
     let acked = acks.records();
-    let untold = acked.iter().filter(|record| record.offset == Record::UNTOLD).count();
-    println!("{sent} records sent, {} acked ({untold} without an offset), {} found", acked.len(), live.len());
-    assert_eq!(acks.failures(), [""; 0], "with a quorum alive at all times, every record is acked in the end");
-    assert_no_faults(&acked, &live, "a consumer that ran during the test");
-    let afterwards = Reader::start(consumer(client, TOPIC)).finish(count(&observer, TOPIC));
-    assert_no_faults(&acked, &afterwards, "a consumer that started after the test");
-    assert_eq!(afterwards.len(), live.len(), "a reader saw records that are gone, or did not see some that are there");
+    let without_offset = acked.iter().filter(|record| record.offset == Record::UNKNOWN_OFFSET).count();
+    println!("{sent} records sent, {} acked ({without_offset} without an offset), {} found", acked.len(), live.len());
+    assert_eq!(acks.failures(), [""; 0], "every record should be acked, because the quorum was never lost");
+    assert_no_violations(&acked, &live, "a consumer that ran during the test");
+    let afterwards = Reader::start(consumer(client, TOPIC)).finish(count_records(&observer, TOPIC));
+    assert_no_violations(&acked, &afterwards, "a consumer that started after the test");
+    assert_eq!(afterwards.len(), live.len(), "both consumers should read the same number of records");
 }
 
 #[track_caller]
-fn assert_no_faults(acked: &[Record], found: &[Record], reader: &str) {
-    let faults = faults(acked, found);
-    let first: Vec<_> = faults.iter().take(5).map(|fault| format!("{fault:?}")).collect();
-    let (count, first) = (faults.len(), first.join("\n"));
+fn assert_no_violations(acked: &[Record], found: &[Record], reader: &str) {
+    let violations = find_violations(acked, found);
+    let first: Vec<_> = violations.iter().take(5).map(|violation| format!("{violation:?}")).collect();
+    let (count, first) = (violations.len(), first.join("\n"));
     assert!(count == 0, "{reader} found {count} lost, duplicated, reordered or moved records; the first are:\n{first}");
 }
 
-/// Whom to kill and when, from one seed.
-struct Dice(u64);
+/// A seeded random number generator that picks which node to kill and when.
+struct Rng(u64);
 
-impl Dice {
-    fn thrown() -> Self {
+impl Rng {
+    fn from_env() -> Self {
         let now = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos() as u64;
         let seed = std::env::var("DOHLE_SEED").map_or_else(|_| now(), |seed| seed.parse().unwrap());
         println!("DOHLE_SEED={seed}");
         Self(seed | 1)
     }
 
-    /// A number from a generator that shifts and exclusive-ors (Marsaglia's).
+    /// Returns a number below `end`, using Marsaglia's xorshift.
     fn below(&mut self, end: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -169,37 +177,37 @@ impl Dice {
         (self.0 % end as u64) as usize
     }
 
-    /// Every node in turn, again and again in another order, until as many are dead as were asked for.
+    /// Returns the nodes to kill. Each round covers every node, in a randomly rotated order.
     fn victims(&mut self) -> Vec<usize> {
-        let kills = kills();
-        let mut turn: Vec<usize> = (1..=NODES).collect();
+        let count = kill_count();
+        let mut round: Vec<usize> = (1..=NODES).collect();
         let mut victims = Vec::new();
-        while victims.len() < kills {
-            victims.extend(&turn);
-            turn.rotate_left(self.below(NODES));
+        while victims.len() < count {
+            victims.extend(&round);
+            round.rotate_left(self.below(NODES));
         }
-        victims.truncate(kills);
+        victims.truncate(count);
         victims
     }
 }
 
-/// Kafka's reader of files finds the same batches in every replica of a partition, and fault with none.
-fn all_replicas_hold_the_same_batches(cluster: &Cluster) {
+/// Asserts that `kafka-dump-log` finds the same valid batches in every replica of each partition.
+fn assert_replicas_match(cluster: &Cluster) {
     if is_missing(&["java", "mvn"]) {
         return;
     }
-    let first = batches(cluster, 1);
-    assert_eq!(first.len(), PARTITIONS as usize, "there is something to compare in every partition");
+    let first = dump_batches(cluster, 1);
+    assert_eq!(first.len(), PARTITIONS as usize, "every partition should contain batches");
     for id in 2..=NODES {
-        assert!(first == batches(cluster, id), "node 1 and node {id} hold different batches");
+        assert!(first == dump_batches(cluster, id), "node 1 and node {id} hold different batches");
     }
 }
 
-/// The batches of each partition on a node, as Kafka's reader describes them, without their positions: replicas roll
-/// by themselves.
-fn batches(cluster: &Cluster, id: usize) -> BTreeMap<String, Vec<String>> {
-    let folders = (0..PARTITIONS).map(|partition| cluster.partition_folder(id, &format!("{TOPIC}-{partition}")));
-    let logs: Vec<_> = folders.flat_map(|folder| files(&folder)).filter(|file| file.ends_with(".log")).collect();
+/// Returns a node's batches by partition, as printed by `kafka-dump-log`. File positions are removed, because replicas
+/// roll their segments independently.
+fn dump_batches(cluster: &Cluster, id: usize) -> BTreeMap<String, Vec<String>> {
+    let dirs = (0..PARTITIONS).map(|partition| cluster.partition_dir(id, &format!("{TOPIC}-{partition}")));
+    let logs: Vec<_> = dirs.flat_map(|dir| files(&dir)).filter(|file| file.ends_with(".log")).collect();
     let dump = dump_log(&["--deep-iteration", "--files", &logs.join(",")]);
     assert!(!dump.contains("isvalid: false"), "{dump}");
     let mut found = BTreeMap::<String, Vec<String>>::new();
@@ -208,9 +216,9 @@ fn batches(cluster: &Cluster, id: usize) -> BTreeMap<String, Vec<String>> {
         if let Some(file) = line.strip_prefix("Dumping ") {
             partition = file.rsplit('/').nth(1).unwrap().to_owned();
         } else if line.starts_with("baseOffset:") {
-            let (before, behind) = line.split_once("position: ").unwrap();
-            let placeless = format!("{before}{}", behind.split_once(' ').unwrap().1);
-            found.entry(partition.clone()).or_default().push(placeless);
+            let (before, after) = line.split_once("position: ").unwrap();
+            let batch = format!("{before}{}", after.split_once(' ').unwrap().1);
+            found.entry(partition.clone()).or_default().push(batch);
         }
     }
     found
@@ -218,34 +226,34 @@ fn batches(cluster: &Cluster, id: usize) -> BTreeMap<String, Vec<String>> {
 
 /// Waits until every partition has all its replicas in sync again.
 #[track_caller]
-pub(super) fn until_all_are_in_sync(observer: &BaseConsumer) {
+pub(super) fn wait_for_full_isr(observer: &BaseConsumer) {
     wait_for_count("every replica is in sync", PARTITIONS as usize * NODES, || {
         let Ok(metadata) = observer.fetch_metadata(Some(TOPIC), Duration::from_secs(5)) else { return 0 };
         metadata.topics()[0].partitions().iter().map(|partition| partition.isr().len()).sum()
     });
 }
 
-pub(super) fn led_by(observer: &BaseConsumer, id: usize) -> usize {
+pub(super) fn leader_count(observer: &BaseConsumer, id: usize) -> usize {
     let metadata = super::metadata(observer, TOPIC);
     let partitions = metadata.topics()[0].partitions().iter();
     partitions.filter(|partition| usize::try_from(partition.leader()) == Ok(id)).count()
 }
 
-/// A consumer that notes what it finds, in a thread of its own.
+/// A consumer that collects records on a background thread.
 pub(super) struct Reader {
     found: Arc<Mutex<Vec<Record>>>,
-    stop: Stop,
+    stop: StopFlag,
     thread: JoinHandle<()>,
 }
 
 impl Reader {
     pub(super) fn start(consumer: BaseConsumer) -> Self {
-        let (found, stop) = (Arc::<Mutex<Vec<Record>>>::default(), Stop::default());
-        let (notes, told) = (Arc::clone(&found), Arc::clone(&stop.0));
+        let (found, stop) = (Arc::<Mutex<Vec<Record>>>::default(), StopFlag::default());
+        let (records, stopped) = (Arc::clone(&found), Arc::clone(&stop.0));
         let thread = std::thread::spawn(move || {
-            while !told.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 if let Some(message) = next_record(&consumer, Duration::from_millis(100)) {
-                    notes.lock().unwrap().push(numbered(&message));
+                    records.lock().unwrap().push(to_record(&message));
                 }
             }
         });
@@ -256,35 +264,35 @@ impl Reader {
         self.found.lock().unwrap().len()
     }
 
-    /// What was found once there are so many records.
+    /// Waits until `count` records have been read, then stops the thread and returns them.
     fn finish(self, count: usize) -> Vec<Record> {
         // If the reader has panicked, the join below reports it.
         wait_for_count("all records are read", count, || if self.thread.is_finished() { count } else { self.count() });
         let all = self.found.lock().unwrap().clone();
-        self.stop.now();
+        self.stop.set();
         self.thread.join().unwrap();
         assert!(all.len() >= count, "{} of {count} records were read", all.len());
         all
     }
 }
 
-/// The next record, if it comes so soon. A broker that is down is no failure: librdkafka goes on by itself.
-pub(super) fn next_record(consumer: &BaseConsumer, patience: Duration) -> Option<BorrowedMessage<'_>> {
-    match consumer.poll(patience)? {
+/// Polls for one record. Connection errors are ignored, because librdkafka reconnects automatically.
+pub(super) fn next_record(consumer: &BaseConsumer, timeout: Duration) -> Option<BorrowedMessage<'_>> {
+    match consumer.poll(timeout)? {
         Ok(record) => Some(record),
-        Err(KafkaError::MessageConsumption(error)) if is_passing(error) => None,
-        Err(error) => panic!("nothing can be read: {error}"),
+        Err(KafkaError::MessageConsumption(error)) if is_transient(error) => None,
+        Err(error) => panic!("failed to consume: {error}"),
     }
 }
 
-pub(super) fn is_passing(error: RDKafkaErrorCode) -> bool {
+pub(super) fn is_transient(error: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure, OperationTimedOut};
     matches!(error, AllBrokersDown | BrokerTransportFailure | OperationTimedOut)
 }
 
-/// Whether an error is expected while a broker restarts: a lost connection, or a coordinator that is moving.
+/// Returns whether an error is expected during a broker restart: a lost connection or a moving coordinator.
 pub(super) fn is_retriable(error: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator, WaitingForCoordinator};
-    is_passing(error)
+    is_transient(error)
         || matches!(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress | WaitingForCoordinator)
 }

@@ -1,43 +1,43 @@
-//! What nodes keep in files is served, and copied, from whatever file system people start them on: that of a disk, one
-//! in memory (`/tmp` on many machines), or that of a container without a volume.
+//! Tests that data on disk is served and replicated on tmpfs (`/tmp` on many machines) and on overlayfs (a container
+//! without a volume), just as on a regular file system.
 
-use super::failover::{NODES, PARTITIONS, Reader, TOPIC, judge, until_all_are_in_sync};
+use super::failover::{NODES, PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
 use super::load::Load;
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::mounts;
 
-const STORIES: &[&str] = &[
-    "clients::file_systems::what_is_only_in_files_is_copied_and_read_and_survives_a_leader",
-    "seams::disk::a_cached_read_gives_the_bytes_or_says_that_it_would_wait",
-    "seams::disk::a_file_is_cut_and_extended_by_zeros",
-    "seams::disk::folders_list_their_names_in_order_and_move_with_what_is_in_them_or_not_at_all",
-    "seams::disk::replacing_a_file_leaves_the_new_bytes_and_nothing_beside_them",
-    "seams::disk::the_machine_says_its_room_and_which_boot_this_is",
-    "seams::disk::what_cannot_be_told_to_be_in_memory_can_be_brought_there",
+const TESTS: &[&str] = &[
+    "clients::file_systems::uncached_records_are_replicated_and_survive_failover",
+    "storage::disk::a_cached_read_returns_the_bytes_or_would_block",
+    "storage::disk::set_len_truncates_and_extends_with_zeros",
+    "storage::disk::directories_are_listed_in_order_and_renamed_atomically",
+    "storage::disk::replacing_a_file_leaves_no_temporary_file",
+    "storage::disk::the_disk_reports_free_space_and_the_boot_id",
+    "storage::disk::a_range_can_be_loaded_even_if_its_cache_state_is_unknown",
 ];
 
 #[test]
-fn in_memory_all_is_as_on_a_disk() {
-    mounts::run_again_on("tmpfs", STORIES);
+fn disk_tests_pass_on_tmpfs() {
+    mounts::rerun_on("tmpfs", TESTS);
 }
 
 #[test]
-fn in_a_container_all_is_as_on_a_disk() {
-    mounts::run_again_on("overlay", STORIES);
+fn disk_tests_pass_on_overlayfs() {
+    mounts::rerun_on("overlay", TESTS);
 }
 
 #[test]
-fn what_is_only_in_files_is_copied_and_read_and_survives_a_leader() {
+fn uncached_records_are_replicated_and_survive_failover() {
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     let observer = observer(&client);
-    until_all_are_in_sync(&observer);
-    let load = Load::of_librdkafka(&client);
+    wait_for_full_isr(&observer);
+    let load = Load::librdkafka(&client);
     load.acks.wait_for(200);
 
-    // What node 3 missed, the others have to give it from files: they have forgotten it themselves.
+    // Restart nodes 1 and 2 to empty their caches, so that node 3 has to catch up from their files.
     cluster.kill(3);
     load.acks.wait_for_every_partition_past(load.sent());
     for id in [1, 2] {
@@ -45,10 +45,10 @@ fn what_is_only_in_files_is_copied_and_read_and_survives_a_leader() {
         cluster.restart(id);
     }
     cluster.restart(3);
-    until_all_are_in_sync(&observer);
+    wait_for_full_isr(&observer);
 
     let reader = Reader::start(consumer(&client, TOPIC));
     cluster.kill(1);
     load.acks.wait_for_every_partition_past(load.sent());
-    judge(load, reader, &client);
+    verify_load(load, reader, &client);
 }

@@ -1,4 +1,4 @@
-//! `dohle group` about a group of librdkafka's, asked of nodes that may neither coordinate it nor lead its partitions.
+//! Tests of `dohle group` on a librdkafka group, through nodes that need not be its coordinator or a partition leader.
 
 use std::time::Duration;
 
@@ -16,38 +16,38 @@ const TOPIC: &str = "orders";
 
 #[test]
 fn classic_group_is_listed_described_reset_and_deleted() {
-    is_listed_described_reset_and_deleted("classic");
+    check_group_commands("classic");
 }
 
 #[test]
 fn consumer_group_is_listed_described_reset_and_deleted() {
-    is_listed_described_reset_and_deleted("consumer");
+    check_group_commands("consumer");
 }
 
-fn is_listed_described_reset_and_deleted(protocol: &str) {
+fn check_group_commands(protocol: &str) {
     let mut cluster = Cluster::start(3, &[]);
     let client = cluster.client();
     create_topic(&client, TOPIC, (3, 1), &[]);
     assert_eq!(json(&cluster, 1, "group list"), json!([]));
     produce(&client, &[(0, 10), (1, 10)]);
-    let member = read(&mut cluster, protocol, 20);
+    let member = consume(&mut cluster, protocol, 20);
     produce(&client, &[(0, 5)]);
 
     let listed = json!([{"group": "billing", "type": protocol, "state": "Stable", "members": 1, "lag": 5}]);
-    (1..=3).for_each(|node| assert_eq!(json(&cluster, node, "group list"), listed, "as node {node} says"));
+    (1..=3).for_each(|node| assert_eq!(json(&cluster, node, "group list"), listed, "as reported by node {node}"));
     let described = json(&cluster, 1, "group describe billing");
     let partitions = described["partitions"].as_array().unwrap();
-    let offsets = partitions.iter().map(|it| json!([it["partition"], it["committed"], it["end"], it["lag"]]));
+    let offsets = partitions.iter().map(|it| json!([it["partition"], it["committed"], it["end_offset"], it["lag"]]));
     assert_eq!(offsets.collect::<Vec<_>>(), [json!([0, 10, 15, 5]), json!([1, 10, 10, 0]), json!([2, null, 0, null])]);
     assert!(partitions.iter().all(|partition| partition["member"]["client_id"] == "till"), "{described}");
-    let (code, said) = dohle(&cluster, 2, "group describe biling");
-    assert_eq!((code, said.as_str()), (Some(4), "dohle: there is no group biling; did you mean billing?\n"));
+    let (code, output) = dohle(&cluster, 2, "group describe biling");
+    assert_eq!((code, output.as_str()), (Some(4), "error: group biling does not exist\nhint: did you mean billing?\n"));
 
     let reset = "group reset billing --topic orders:0 --shift-by -2";
     for command in [reset, "group delete billing"] {
-        let (code, said) = dohle(&cluster, 3, command);
+        let (code, output) = dohle(&cluster, 3, command);
         assert_eq!(code, Some(5));
-        assert!(said.starts_with("dohle: group billing has members; stop them first: till on 127."), "{said}");
+        assert!(output.starts_with("error: group billing has active members: till on 127."), "{output}");
     }
     drop(member);
     let lag = |cluster: &Cluster| json(cluster, 1, "group list")[0]["lag"].clone();
@@ -63,7 +63,7 @@ fn is_listed_described_reset_and_deleted(protocol: &str) {
     assert_eq!(json(&cluster, 1, "group list"), json!([]));
 }
 
-/// Writes so many records to each of these partitions.
+/// Produces the given number of records to each partition.
 fn produce(client: &ClientConfig, counts: &[(i32, usize)]) {
     let producer: BaseProducer = client.create().unwrap();
     for (partition, count) in counts {
@@ -75,16 +75,16 @@ fn produce(client: &ClientConfig, counts: &[(i32, usize)]) {
     producer.flush(TIMEOUT).unwrap();
 }
 
-/// A member of the group that has read and committed so many records.
-fn read(cluster: &mut Cluster, protocol: &str, count: usize) -> BaseConsumer {
+/// Returns a group member that has consumed and committed `count` records.
+fn consume(cluster: &mut Cluster, protocol: &str, count: usize) -> BaseConsumer {
     let mut config = cluster.client();
     config.set("group.id", "billing").set("client.id", "till").set("auto.offset.reset", "earliest");
     let consumer: BaseConsumer =
         config.set("group.protocol", protocol).set("enable.auto.commit", "false").create().unwrap();
     consumer.subscribe(&[TOPIC]).unwrap();
     let mut read = 0;
-    cluster.until("the group has read all records", || {
-        // Nothing comes when the group has a new generation, too.
+    cluster.wait_until("the group has read all records", || {
+        // A poll also returns nothing when the group moves to a new generation.
         read += usize::from(consumer.poll(Duration::from_millis(100)).is_some_and(|record| record.is_ok()));
         read == count
     });

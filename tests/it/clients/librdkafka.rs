@@ -1,4 +1,4 @@
-//! librdkafka against one node: topics, records of every codec, and the errors that it tells its users.
+//! Tests with librdkafka against one node: topics, every compression codec, and the errors that applications see.
 
 use std::io::Read;
 use std::sync::Mutex;
@@ -10,44 +10,44 @@ use rdkafka::message::{DeliveryResult, Header, Headers, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext};
 use rdkafka::{ClientConfig, ClientContext, Offset, TopicPartitionList};
 
-use super::{ask_for_topic, consumer, create_topic, delete_topic};
+use super::{consumer, create_topic, delete_topic, try_create_topic};
 use crate::cluster::Cluster;
 use crate::process::TIMEOUT;
 
-/// The codecs with their numbers in a batch's attributes.
+/// Codec names and their ids in the batch attributes.
 const CODECS: [(&str, u8); 5] = [("none", 0), ("gzip", 1), ("snappy", 2), ("lz4", 3), ("zstd", 4)];
 
 const RECORDS: usize = 10_000;
 
-/// A topic springs into being only when it was asked for.
+/// Server settings that disable automatic topic creation.
 const SETTINGS: &[&str] = &["auto.create.topics.enable=false"];
 
-/// What a producer was told about its records: the offset, or why not.
+/// A producer context that collects the offset or error of each record.
 #[derive(Default)]
-struct Told(Mutex<Vec<Result<i64, RDKafkaErrorCode>>>);
+struct Deliveries(Mutex<Vec<Result<i64, RDKafkaErrorCode>>>);
 
-impl ClientContext for Told {}
+impl ClientContext for Deliveries {}
 
-impl ProducerContext for Told {
+impl ProducerContext for Deliveries {
     type DeliveryOpaque = ();
 
     fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {
-        let told = result.as_ref().map(Message::offset);
-        self.0.lock().unwrap().push(told.map_err(|(error, _)| error.rdkafka_error_code().unwrap()));
+        let offset = result.as_ref().map(Message::offset);
+        self.0.lock().unwrap().push(offset.map_err(|(error, _)| error.rdkafka_error_code().unwrap()));
     }
 }
 
-fn producer(client: &ClientConfig, settings: &[(&str, &str)]) -> BaseProducer<Told> {
+fn producer(client: &ClientConfig, settings: &[(&str, &str)]) -> BaseProducer<Deliveries> {
     let mut config = client.clone();
     config.set("enable.idempotence", "true").set("acks", "all");
     for (key, value) in settings {
         config.set(*key, *value);
     }
-    config.create_with_context(Told::default()).unwrap()
+    config.create_with_context(Deliveries::default()).unwrap()
 }
 
-/// Sends one record and returns what the producer is told about it.
-fn send(producer: &BaseProducer<Told>, topic: &str, payload: &[u8]) -> Result<i64, RDKafkaErrorCode> {
+/// Sends one record and returns its offset or error.
+fn send(producer: &BaseProducer<Deliveries>, topic: &str, payload: &[u8]) -> Result<i64, RDKafkaErrorCode> {
     producer.send(BaseRecord::<(), _>::to(topic).partition(0).payload(payload)).map_err(|(error, _)| error).unwrap();
     producer.flush(TIMEOUT).unwrap();
     producer.context().0.lock().unwrap().pop().expect("every record has an outcome")
@@ -61,8 +61,12 @@ fn every_codec_passes_through_and_records_stay_in_order() {
         let topic = format!("story-{codec}");
         create_topic(&client, &topic, (1, 1), &[]);
         produce(&producer(&client, &[("compression.type", codec)]), &topic);
-        check_what_is_read(&consumer(&client, &topic), &topic);
-        assert_eq!(codec_on_disk(&cluster, &topic), number, "{codec} is kept as the producer chose");
+        assert_consumed(&consumer(&client, &topic), &topic);
+        assert_eq!(
+            codec_on_disk(&cluster, &topic),
+            number,
+            "the batch should be stored with the producer's codec {codec}"
+        );
     }
 }
 
@@ -74,7 +78,7 @@ fn payload(number: usize) -> String {
     format!("record {number} of {RECORDS}, long enough and even enough that compressing it is worth while")
 }
 
-fn produce(producer: &BaseProducer<Told>, topic: &str) {
+fn produce(producer: &BaseProducer<Deliveries>, topic: &str) {
     for number in 0..RECORDS {
         let (key, payload, count) = (key(number), payload(number), number.to_string());
         let headers = OwnedHeaders::new().insert(Header { key: "number", value: Some(&count) });
@@ -82,12 +86,12 @@ fn produce(producer: &BaseProducer<Told>, topic: &str) {
         producer.send(record).map_err(|(error, _)| error).unwrap();
     }
     producer.flush(TIMEOUT).unwrap();
-    let told = std::mem::take(&mut *producer.context().0.lock().unwrap());
+    let acked = std::mem::take(&mut *producer.context().0.lock().unwrap());
     let offsets: Vec<_> = (0..RECORDS).map(|offset| Ok(i64::try_from(offset).unwrap())).collect();
-    assert!(told == offsets, "{topic}: each record is acked once, at the offset of its turn");
+    assert!(acked == offsets, "{topic}: each record should be acked once, in order");
 }
 
-fn check_what_is_read(consumer: &BaseConsumer, topic: &str) {
+fn assert_consumed(consumer: &BaseConsumer, topic: &str) {
     for number in 0..RECORDS {
         let record = consumer.poll(TIMEOUT).unwrap_or_else(|| panic!("{topic} ends before {number}")).unwrap();
         assert_eq!((record.partition(), record.offset()), (0, i64::try_from(number).unwrap()), "{topic}");
@@ -100,24 +104,24 @@ fn check_what_is_read(consumer: &BaseConsumer, topic: &str) {
     assert_eq!(ends, (0, i64::try_from(RECORDS).unwrap()), "{topic}");
 }
 
-/// The codec in the attributes of a partition's first batch.
+/// Returns the codec id of the partition's first batch on disk.
 fn codec_on_disk(cluster: &Cluster, topic: &str) -> u8 {
     const ATTRIBUTES_END: usize = 23;
-    let path = cluster.partition_folder(1, &format!("{topic}-0")).join("00000000000000000000.log");
+    let path = cluster.partition_dir(1, &format!("{topic}-0")).join("00000000000000000000.log");
     let mut head = [0; ATTRIBUTES_END];
     std::fs::File::open(path).unwrap().read_exact(&mut head).unwrap();
     head[ATTRIBUTES_END - 1] & 7
 }
 
 #[test]
-fn metadata_names_the_node_and_where_partitions_are() {
+fn metadata_lists_brokers_and_partition_replicas() {
     let cluster = Cluster::start(1, SETTINGS);
     let client = cluster.client();
     create_topic(&client, "seen", (3, 1), &[]);
     let consumer = consumer(&client, "seen");
     let metadata = consumer.fetch_metadata(Some("seen"), TIMEOUT).unwrap();
     let brokers: Vec<_> =
-        metadata.brokers().iter().map(|at| (at.id(), format!("{}:{}", at.host(), at.port()))).collect();
+        metadata.brokers().iter().map(|broker| (broker.id(), format!("{}:{}", broker.host(), broker.port()))).collect();
     assert_eq!(brokers, [(1, cluster.bootstrap())]);
     let mut partitions: Vec<_> = metadata.topics()[0].partitions().iter().collect();
     partitions.sort_by_key(|partition| partition.id());
@@ -134,41 +138,42 @@ fn metadata_names_the_node_and_where_partitions_are() {
 }
 
 #[test]
-fn topics_are_refused_and_deleted_with_the_right_words() {
+fn create_and_delete_topics_return_the_right_errors() {
     let cluster = Cluster::start(1, SETTINGS);
     let client = cluster.client();
     create_topic(&client, "once", (1, 1), &[]);
-    let refused = |topic, partitions, replicas| {
+    let create_error = |topic, partitions, replicas| {
         let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(replicas));
-        ask_for_topic(&client, &new).unwrap_err().1
+        try_create_topic(&client, &new).unwrap_err().1
     };
-    assert_eq!(refused("once", 1, 1), RDKafkaErrorCode::TopicAlreadyExists);
-    assert_eq!(refused("not/a/name", 1, 1), RDKafkaErrorCode::InvalidTopic);
-    assert_eq!(refused("copies", 1, 2), RDKafkaErrorCode::InvalidReplicationFactor);
+    assert_eq!(create_error("once", 1, 1), RDKafkaErrorCode::TopicAlreadyExists);
+    assert_eq!(create_error("not/a/name", 1, 1), RDKafkaErrorCode::InvalidTopic);
+    assert_eq!(create_error("copies", 1, 2), RDKafkaErrorCode::InvalidReplicationFactor);
     let new = NewTopic::new("odd", 1, TopicReplication::Fixed(1)).set("retention.ms", "for ever");
-    assert_eq!(ask_for_topic(&client, &new).unwrap_err().1, RDKafkaErrorCode::InvalidConfig);
+    assert_eq!(try_create_topic(&client, &new).unwrap_err().1, RDKafkaErrorCode::InvalidConfig);
     assert_eq!(delete_topic(&client, "once"), Ok("once".to_owned()));
     assert_eq!(delete_topic(&client, "once").unwrap_err().1, RDKafkaErrorCode::UnknownTopicOrPartition);
 }
 
 #[test]
-fn producers_and_consumers_are_told_what_is_wrong() {
+fn producers_and_consumers_receive_the_right_errors() {
     let cluster = Cluster::start(1, SETTINGS);
     let client = cluster.client();
     create_topic(&client, "small", (1, 1), &[("max.message.bytes", "10000")]);
-    let eager = [("topic.metadata.propagation.max.ms", "500"), ("message.max.bytes", "1000000")];
-    let producer = producer(&client, &eager);
+    let settings = [("topic.metadata.propagation.max.ms", "500"), ("message.max.bytes", "1000000")];
+    let producer = producer(&client, &settings);
     assert_eq!(send(&producer, "nowhere", b"x"), Err(RDKafkaErrorCode::UnknownTopicOrPartition));
     assert_eq!(send(&producer, "small", b"the first"), Ok(0));
     assert_eq!(send(&producer, "small", &[b'x'; 20_000]), Err(RDKafkaErrorCode::MessageSizeTooLarge));
     assert_eq!(send(&producer, "small", b"one more after the refusal"), Ok(1));
 
     let consumer = consumer(&client, "small");
-    let mut far = TopicPartitionList::new();
-    far.add_partition_offset("small", 0, Offset::Offset(1_000)).unwrap();
-    consumer.assign(&far).unwrap();
-    let result = consumer.poll(TIMEOUT).expect("an offset past the end is an error").map(|record| record.offset());
-    // librdkafka gives OFFSET_OUT_OF_RANGE this name when it was told not to jump by itself.
+    let mut past_end = TopicPartitionList::new();
+    past_end.add_partition_offset("small", 0, Offset::Offset(1_000)).unwrap();
+    consumer.assign(&past_end).unwrap();
+    let result =
+        consumer.poll(TIMEOUT).expect("an offset past the end should return an error").map(|record| record.offset());
+    // librdkafka reports `OFFSET_OUT_OF_RANGE` under this name when `auto.offset.reset=error`.
     assert_eq!(result, Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
     assert_eq!(consumer.fetch_watermarks("small", 0, TIMEOUT), Ok((0, 2)));
 }

@@ -1,8 +1,8 @@
-//! Open-loop producers: they send a numbered record when it is due, whether or not the ones before were acked, so that
-//! a pause of the cluster is not hidden by a client that politely waits.
+//! Open-loop producers, which send numbered records on a fixed schedule without waiting for acks, so that a stall of
+//! the cluster shows up in the measurements.
 //!
-//! librdkafka does so in this process, other clients in processes of their own, which write a line about each record:
-//! `sent 7`, `acked 7 3 42` (partition, offset), `failed 7 why`; they end when their input does.
+//! librdkafka runs in this process. Other clients run as child processes, which exit when stdin closes and print one
+//! line per event: `sent 7`, `acked 7 3 42` (number, partition, offset) or `failed 7 reason`.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -19,81 +19,81 @@ use rdkafka::{ClientConfig, ClientContext};
 
 use super::checker::Record;
 use super::failover::{PARTITIONS, RECORD_BYTES, TOPIC};
-use super::{flush, numbered};
+use super::{flush, to_record};
 use crate::harness::{self, print_log_line};
 use crate::process::{Log, TIMEOUT, wait_for_count};
 
 const INTERVAL: Duration = Duration::from_millis(2);
 
-/// A producer that sends a numbered record every [`INTERVAL`] until it is told to finish.
+/// A producer that sends a numbered record every [`INTERVAL`] until it is stopped.
 pub struct Load {
     pub acks: Acks,
     sent: Arc<AtomicU64>,
-    producer: Producing,
+    producer: LoadProducer,
 }
 
-enum Producing {
-    Here { stop: Stop, thread: JoinHandle<()> },
-    Elsewhere(Program),
+enum LoadProducer {
+    Thread { stop: StopFlag, thread: JoinHandle<()> },
+    External(ClientProgram),
 }
 
 impl Load {
-    /// librdkafka, idempotent and otherwise as it is by itself.
-    pub fn of_librdkafka(client: &ClientConfig) -> Self {
+    /// Starts an idempotent librdkafka producer with otherwise default settings.
+    pub fn librdkafka(client: &ClientConfig) -> Self {
         let mut config = client.clone();
         config.set("enable.idempotence", "true").set("acks", "all");
         let acks = Acks::default();
         let producer: ThreadedProducer<Acks> = config.create_with_context(acks.clone()).unwrap();
-        let (sent, stop) = (Arc::default(), Stop::default());
-        let (counter, told) = (Arc::clone(&sent), Arc::clone(&stop.0));
-        let thread = std::thread::spawn(move || send_until(&producer, &counter, &told));
-        Self { acks, sent, producer: Producing::Here { stop, thread } }
+        let (sent, stop) = (Arc::default(), StopFlag::default());
+        let (counter, stopped) = (Arc::clone(&sent), Arc::clone(&stop.0));
+        let thread = std::thread::spawn(move || send_until(&producer, &counter, &stopped));
+        Self { acks, sent, producer: LoadProducer::Thread { stop, thread } }
     }
 
-    /// Another client.
-    pub fn of_program(command: &mut Command, bootstrap: &str) -> Self {
+    /// Starts a producer in an external program.
+    pub fn external(command: &mut Command, bootstrap: &str) -> Self {
         command.args([bootstrap, TOPIC, &PARTITIONS.to_string()]);
         command.args([INTERVAL.as_millis().to_string(), RECORD_BYTES.to_string()]);
         let (acks, sent) = (Acks::default(), Arc::<AtomicU64>::default());
-        let (notes, counter) = (acks.clone(), Arc::clone(&sent));
-        let program = Program::start(command, move |line| take_down(line, &notes, &counter));
+        let (outcomes, counter) = (acks.clone(), Arc::clone(&sent));
+        let program = ClientProgram::start(command, move |line| record_line(line, &outcomes, &counter));
         // The program reports a record as sent before it passes the record to its client library.
         harness::setup("start a producer", || {
             wait_for_count("the producer has started", 1, || sent.load(Ordering::Relaxed) as usize);
         });
-        Self { acks, sent, producer: Producing::Elsewhere(program) }
+        Self { acks, sent, producer: LoadProducer::External(program) }
     }
 
-    /// How many records have been sent.
+    /// Returns the number of records sent.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Sends no more, waits until each record has its outcome, and says how many there were and which were acked.
+    /// Stops sending and waits for the outcome of every record. Returns the number of records sent and their acks.
     pub fn finish(self) -> (u64, Acks) {
         match self.producer {
-            Producing::Here { stop, thread } => {
-                stop.now();
+            LoadProducer::Thread { stop, thread } => {
+                stop.set();
                 thread.join().unwrap();
             }
-            Producing::Elsewhere(program) => program.finish(),
+            LoadProducer::External(program) => program.finish(),
         }
         (self.sent.load(Ordering::Relaxed), self.acks)
     }
 }
 
-/// A program that says line by line what it meets, until its input ends.
-pub struct Program {
+/// An external client program that prints one line per event and exits when stdin closes.
+pub struct ClientProgram {
     process: Child,
     reader: JoinHandle<()>,
 }
 
-impl Program {
-    pub fn start(command: &mut Command, mut take_down: impl FnMut(&str) + Send + 'static) -> Self {
+impl ClientProgram {
+    pub fn start(command: &mut Command, mut on_line: impl FnMut(&str) + Send + 'static) -> Self {
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         Log::capture(&format!("client {}", process.id()), false, process.stderr.take().unwrap());
         let output = BufReader::new(process.stdout.take().unwrap());
-        let reader = std::thread::spawn(move || output.lines().map_while(Result::ok).for_each(|line| take_down(&line)));
+        let reader = std::thread::spawn(move || output.lines().map_while(Result::ok).for_each(|line| on_line(&line)));
         Self { process, reader }
     }
 
@@ -105,24 +105,24 @@ impl Program {
             sleep(INTERVAL);
         }
         drop(self.process.kill());
-        assert!(self.process.wait().unwrap().success(), "the client failed, or did not finish");
+        assert!(self.process.wait().unwrap().success(), "the client failed or did not exit");
         self.reader.join().unwrap();
     }
 }
 
-/// Reads what a program says of its records.
-fn take_down(line: &str, acks: &Acks, sent: &AtomicU64) {
-    let (what, record) = line.split_once(' ').unwrap();
-    match what {
+/// Parses and records one output line of an external producer.
+fn record_line(line: &str, acks: &Acks, sent: &AtomicU64) {
+    let (kind, record) = line.split_once(' ').unwrap();
+    match kind {
         "sent" => sent.store(record.parse::<u64>().unwrap() + 1, Ordering::Relaxed),
-        "acked" => acks.note(Ok(Record::said(record))),
-        _ => acks.note(Err(line.to_owned())),
+        "acked" => acks.record(Ok(Record::parse(record))),
+        _ => acks.record(Err(line.to_owned())),
     }
 }
 
-fn send_until(producer: &ThreadedProducer<Acks>, sent: &AtomicU64, told: &AtomicBool) {
+fn send_until(producer: &ThreadedProducer<Acks>, sent: &AtomicU64, stopped: &AtomicBool) {
     let start = Instant::now();
-    while !told.load(Ordering::Relaxed) {
+    while !stopped.load(Ordering::Relaxed) {
         let number = sent.load(Ordering::Relaxed);
         let due = start + INTERVAL * u32::try_from(number).unwrap();
         sleep(due.saturating_duration_since(Instant::now()));
@@ -132,7 +132,7 @@ fn send_until(producer: &ThreadedProducer<Acks>, sent: &AtomicU64, told: &Atomic
             Ok(()) => sent.store(number + 1, Ordering::Relaxed),
             Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => sleep(INTERVAL),
             Err((error, _)) => match producer.client().fatal_error() {
-                // An idempotent producer fails for good if the broker lacks a record that it has acknowledged.
+                // An idempotent producer fails permanently if the broker has lost a record that it acknowledged.
                 Some((code, reason)) => panic!("the producer failed with {code}: {reason}"),
                 None => panic!("the producer failed: {error}"),
             },
@@ -141,19 +141,19 @@ fn send_until(producer: &ThreadedProducer<Acks>, sent: &AtomicU64, told: &Atomic
     flush(producer);
 }
 
-/// Ends a thread at its next look, also when the test has failed.
+/// A flag that stops a background thread. It is also set on drop, so that the thread stops if the test fails.
 #[derive(Default)]
-pub struct Stop(pub Arc<AtomicBool>);
+pub struct StopFlag(pub Arc<AtomicBool>);
 
-impl Stop {
-    pub fn now(&self) {
+impl StopFlag {
+    pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-impl Drop for Stop {
+impl Drop for StopFlag {
     fn drop(&mut self) {
-        self.now();
+        self.set();
     }
 }
 
@@ -173,12 +173,12 @@ impl ProducerContext for Acks {
     type DeliveryOpaque = ();
 
     fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {
-        self.note(result.as_ref().map(numbered).map_err(|(error, _)| error.to_string()));
+        self.record(result.as_ref().map(to_record).map_err(|(error, _)| error.to_string()));
     }
 }
 
 impl Acks {
-    fn note(&self, outcome: Result<Record, String>) {
+    fn record(&self, outcome: Result<Record, String>) {
         let mut outcomes = self.0.lock().unwrap();
         match outcome {
             Ok(record) => outcomes.acks.push((Instant::now(), record)),
@@ -221,7 +221,7 @@ impl Acks {
         self.0.lock().unwrap().failures.clone()
     }
 
-    /// The longest time without an ack in each partition, of those that reach into a span of time.
+    /// Returns each partition's longest gap between acks that overlaps `from..=to`, in milliseconds.
     pub fn gaps(&self, from: Instant, to: Instant) -> Vec<u128> {
         let mut before = BTreeMap::new();
         let mut gaps = BTreeMap::<i32, Duration>::new();

@@ -1,4 +1,4 @@
-//! What becomes of a log that is deleted from, rolled and compacted; Kafka's own programs are the judges.
+//! Tests of record deletion, retention and compaction, verified with Kafka's own tools.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -6,7 +6,7 @@ use std::io::Write;
 use tempfile::NamedTempFile;
 
 use super::create_topic;
-use super::tools::{dump_compacted_log, dump_log, files, is_missing, run, tool};
+use super::tools::{dump_compacted_log, dump_log, files, is_missing, run, run_tool};
 use crate::cluster::Cluster;
 use crate::process::with_timeout;
 
@@ -14,25 +14,31 @@ const RECORDS: usize = 30_000;
 const KEYS: usize = 300;
 
 #[test]
-fn kafkas_tools_agree_with_what_is_deleted_and_compacted() {
+fn kafka_tools_verify_deletion_retention_and_compaction() {
     if is_missing(&["java", "mvn", "kcat"]) {
         return;
     }
     let mut cluster = Cluster::start(1, &["log.retention.check.interval.ms=100", "log.cleaner.backoff.ms=100"]);
-    records_are_deleted_by_request(&mut cluster);
-    segments_are_deleted_by_size(&mut cluster);
-    let keys = keys_are_compacted(&mut cluster);
+    check_delete_records(&mut cluster);
+    check_size_retention(&mut cluster);
+    let keys = check_compaction(&mut cluster);
     cluster.kill(1);
     cluster.restart(1);
-    assert_eq!(consumed(&cluster, "keyed"), keys, "after kill -9");
+    assert_eq!(latest_values(&cluster, "keyed"), keys, "after kill -9");
     assert_eq!(offsets(&cluster, "asked", "-2"), "asked:0:1234\n");
     cluster.stop(1);
-    let [asked, large, _] = ["asked", "large", "keyed"].map(|topic| files_are_sound(&cluster, topic));
-    assert!(asked.contains("compresscodec: zstd") && !asked.contains("compresscodec: none"), "packed by the leader");
-    assert!(large.contains("LogAppendTime: ") && !large.contains("CreateTime: "), "stamped by the leader");
+    let [deleted, large, _] = ["asked", "large", "keyed"].map(|topic| verify_files(&cluster, topic));
+    assert!(
+        deleted.contains("compresscodec: zstd") && !deleted.contains("compresscodec: none"),
+        "the leader should have compressed the batches"
+    );
+    assert!(
+        large.contains("LogAppendTime: ") && !large.contains("CreateTime: "),
+        "the leader should have set the timestamps"
+    );
 }
 
-/// Lines that look alike, a key before each: 100 bytes or so.
+/// Returns `records` similar `key:value` lines of about 100 bytes each.
 fn lines(records: usize) -> String {
     let filler = "x".repeat(80);
     (0..records).map(|number| format!("key {}:value {number} {filler}\n", number % KEYS)).collect()
@@ -43,8 +49,8 @@ fn produce(cluster: &Cluster, topic: &str, codec: &str, input: &str) {
     run(with_timeout("kcat").args(["-b", &cluster.bootstrap()]).args(settings), input);
 }
 
-/// What a reader ends up with who reads all there is.
-fn consumed(cluster: &Cluster, topic: &str) -> BTreeMap<String, String> {
+/// Consumes the whole topic and returns the last value of each key.
+fn latest_values(cluster: &Cluster, topic: &str) -> BTreeMap<String, String> {
     let settings = ["-C", "-t", topic, "-p", "0", "-o", "beginning", "-e", "-q", "-K", ":"];
     let output = run(with_timeout("kcat").args(["-b", &cluster.bootstrap()]).args(settings), "").output;
     let pairs = output.lines().map(|line| line.split_once(':').unwrap());
@@ -52,30 +58,30 @@ fn consumed(cluster: &Cluster, topic: &str) -> BTreeMap<String, String> {
 }
 
 fn offsets(cluster: &Cluster, topic: &str, time: &str) -> String {
-    tool("kafka-get-offsets", &cluster.bootstrap(), &["--topic", topic, "--time", time], "").output
+    run_tool("kafka-get-offsets", &cluster.bootstrap(), &["--topic", topic, "--time", time], "").output
 }
 
 fn log_bytes(cluster: &Cluster, topic: &str) -> u64 {
-    let files = files(&cluster.partition_folder(1, &format!("{topic}-0")));
+    let files = files(&cluster.partition_dir(1, &format!("{topic}-0")));
     let logs = files.iter().filter(|path| path.ends_with(".log"));
     logs.filter_map(|path| std::fs::metadata(path).ok()).map(|file| file.len()).sum()
 }
 
-fn records_are_deleted_by_request(cluster: &mut Cluster) {
+fn check_delete_records(cluster: &mut Cluster) {
     create_topic(&cluster.client(), "asked", (1, 1), &[("compression.type", "zstd")]);
     produce(cluster, "asked", "none", &lines(2_000));
-    let mut wish = NamedTempFile::new().unwrap();
-    write!(wish, r#"{{"partitions":[{{"topic":"asked","partition":0,"offset":1234}}],"version":1}}"#).unwrap();
-    let wish = ["--offset-json-file", wish.path().to_str().unwrap()];
-    let said = tool("kafka-delete-records", &cluster.bootstrap(), &wish, "").output;
-    assert!(said.contains("partition: asked-0\tlow_watermark: 1234"), "{said}");
+    let mut file = NamedTempFile::new().unwrap();
+    write!(file, r#"{{"partitions":[{{"topic":"asked","partition":0,"offset":1234}}],"version":1}}"#).unwrap();
+    let arguments = ["--offset-json-file", file.path().to_str().unwrap()];
+    let output = run_tool("kafka-delete-records", &cluster.bootstrap(), &arguments, "").output;
+    assert!(output.contains("partition: asked-0\tlow_watermark: 1234"), "{output}");
     assert_eq!(offsets(cluster, "asked", "-2"), "asked:0:1234\n");
     assert_eq!(offsets(cluster, "asked", "-1"), "asked:0:2000\n");
-    assert_eq!(offsets(cluster, "asked", "-3"), "asked:0:1999\n".replace("1999", &last_of_largest_time(cluster)));
+    assert_eq!(offsets(cluster, "asked", "-3"), "asked:0:1999\n".replace("1999", &max_timestamp_offset(cluster)));
 }
 
-/// The first record that has the largest timestamp, as kcat sees it.
-fn last_of_largest_time(cluster: &Cluster) -> String {
+/// Returns the offset of the first record with the largest timestamp, according to kcat.
+fn max_timestamp_offset(cluster: &Cluster) -> String {
     let settings = ["-C", "-t", "asked", "-p", "0", "-o", "beginning", "-e", "-q", "-f", "%T %o\n"];
     let output = run(with_timeout("kcat").args(["-b", &cluster.bootstrap()]).args(settings), "").output;
     let rows = output.lines().map(|line| line.split_once(' ').unwrap());
@@ -84,7 +90,7 @@ fn last_of_largest_time(cluster: &Cluster) -> String {
     rows.iter().find(|(time, _)| *time == largest).unwrap().1.to_string()
 }
 
-fn segments_are_deleted_by_size(cluster: &mut Cluster) {
+fn check_size_retention(cluster: &mut Cluster) {
     let settings = [
         ("segment.bytes", "1048576"),
         ("retention.bytes", "1500000"),
@@ -96,12 +102,12 @@ fn segments_are_deleted_by_size(cluster: &mut Cluster) {
     let bootstrap = cluster.bootstrap();
     let described = || {
         let arguments = ["--describe", "--topic-list", "large"];
-        tool("kafka-log-dirs", &bootstrap, &arguments, "").output
+        run_tool("kafka-log-dirs", &bootstrap, &arguments, "").output
     };
     assert!(described().contains(r#""partition":"large-0""#), "{}", described());
-    let folder = cluster.partition_folder(1, "large-0");
-    cluster.until("old segments are deleted, and their files removed", || {
-        let files = files(&folder);
+    let dir = cluster.partition_dir(1, "large-0");
+    cluster.wait_until("old segments are deleted, and their files removed", || {
+        let files = files(&dir);
         let logs = files.iter().filter(|path| path.ends_with(".log")).count();
         logs <= 3 && !files.iter().any(|path| path.ends_with(".deleted"))
     });
@@ -110,7 +116,7 @@ fn segments_are_deleted_by_size(cluster: &mut Cluster) {
     assert_ne!(offsets(cluster, "large", "-2"), "large:0:0\n");
 }
 
-fn keys_are_compacted(cluster: &mut Cluster) -> BTreeMap<String, String> {
+fn check_compaction(cluster: &mut Cluster) -> BTreeMap<String, String> {
     let settings = [
         ("cleanup.policy", "compact"),
         ("segment.bytes", "1048576"),
@@ -121,17 +127,17 @@ fn keys_are_compacted(cluster: &mut Cluster) -> BTreeMap<String, String> {
     for codec in ["none", "lz4", "gzip"] {
         produce(cluster, "keyed", codec, &lines(RECORDS));
     }
-    // What comes last lies in the active segment, which is never compacted.
+    // The last records go into the active segment, which is never compacted.
     produce(cluster, "keyed", "none", &lines(RECORDS));
-    let folder = cluster.partition_folder(1, "keyed-0");
-    cluster.until("all closed segments are compacted", || {
+    let dir = cluster.partition_dir(1, "keyed-0");
+    cluster.wait_until("all closed segments are compacted", || {
         let sizes = |path: &String| std::fs::metadata(path).map_or(0, |file| file.len());
-        let files = files(&folder);
+        let files = files(&dir);
         let logs: Vec<u64> = files.iter().filter(|path| path.ends_with(".log")).map(sizes).collect();
-        // Each closed one on its own is at most a segment of 1 MiB, and there are ten.
+        // Before compaction, there are ten closed segments of up to 1 MiB each.
         logs.iter().rev().skip(1).sum::<u64>() < 100_000
     });
-    let keys = consumed(cluster, "keyed");
+    let keys = latest_values(cluster, "keyed");
     assert_eq!(keys.len(), KEYS);
     for (key, value) in &keys {
         let number: usize = key.trim_start_matches("key ").parse().unwrap();
@@ -141,18 +147,18 @@ fn keys_are_compacted(cluster: &mut Cluster) -> BTreeMap<String, String> {
     keys
 }
 
-/// Kafka's reader finds fault with nothing, not even where it compares an index with its log. What it says of the log.
-fn files_are_sound(cluster: &Cluster, topic: &str) -> String {
-    let files = files(&cluster.partition_folder(1, &format!("{topic}-0")));
-    let of_kind = |kind: &str| files.iter().filter(|path| path.ends_with(kind)).cloned().collect::<Vec<_>>();
-    let (logs, indexes) = (of_kind(".log"), [of_kind(".index"), of_kind(".timeindex")].concat());
+/// Asserts that `kafka-dump-log` finds no errors in the segments or their indexes. Returns the dump of the log.
+fn verify_files(cluster: &Cluster, topic: &str) -> String {
+    let files = files(&cluster.partition_dir(1, &format!("{topic}-0")));
+    let with_suffix = |kind: &str| files.iter().filter(|path| path.ends_with(kind)).cloned().collect::<Vec<_>>();
+    let (logs, indexes) = (with_suffix(".log"), [with_suffix(".index"), with_suffix(".timeindex")].concat());
     assert!(!logs.is_empty() && !indexes.is_empty(), "{files:?}");
     let dump_records = if topic == "keyed" { dump_compacted_log } else { dump_log };
     let dump = dump_records(&["--deep-iteration", "--print-data-log", "--files", &logs.join(",")]);
     assert!(dump.contains("isvalid: true") && !dump.contains("isvalid: false"), "{topic}");
-    let sane = dump_log(&["--index-sanity-check", "--files", &indexes.join(",")]);
-    let judged = ["passed sanity check", "is empty"].map(|verdict| sane.matches(verdict).count());
-    assert_eq!(judged.iter().sum::<usize>(), indexes.len(), "{sane}");
-    dump_log(&["--files", &[indexes, of_kind(".snapshot")].concat().join(",")]);
+    let report = dump_log(&["--index-sanity-check", "--files", &indexes.join(",")]);
+    let checked = ["passed sanity check", "is empty"].map(|verdict| report.matches(verdict).count());
+    assert_eq!(checked.iter().sum::<usize>(), indexes.len(), "{report}");
+    dump_log(&["--files", &[indexes, with_suffix(".snapshot")].concat().join(",")]);
     dump
 }

@@ -1,5 +1,6 @@
-//! A topic and its group move here from Apache Kafka. MirrorMaker's connectors bring them, in Kafka Connect, whose
-//! workers write what comes in transactions: each record arrives once, though a worker and every broker are killed.
+//! Migrates a topic and its consumer group from Apache Kafka, using the MirrorMaker connectors in Kafka Connect.
+//!
+//! The workers write in transactions, so each record must arrive once even though a worker and every broker are killed.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::connect::Worker;
+use super::connect::ConnectWorker;
 use super::failover::next_record;
-use super::tools::{fetched, is_missing, of_clients};
-use super::transactions::{fill, found};
-use super::{count_within, create_topic, partitions};
+use super::tools::{client_path, install_client, is_missing};
+use super::transactions::{payload_counts, produce_numbers};
+use super::{create_topic, partitions, try_count};
 use crate::cluster::Cluster;
 use crate::health::json_at;
 use crate::process::{TIMEOUT, eventually, wait_for_count};
@@ -22,70 +23,73 @@ use crate::process::{TIMEOUT, eventually, wait_for_count};
 const TOPIC: &str = "orders";
 const GROUP: &str = "readers";
 
-/// How many records there are before the move, how many of them arrive between a node's return and the end of the next,
-/// and how many are sent later.
+/// The number of records produced before the migration, mirrored between two kills, and produced afterwards.
 const RECORDS: usize = 5_000;
-const QUIET: usize = 500;
-const LATER: usize = 100;
+const RECORDS_PER_KILL: usize = 500;
+const LATE_RECORDS: usize = 100;
 
-/// Transactions, and an early end of the trust in a worker that says nothing.
-const WORKER: &[&str] =
+/// Worker settings that enable transactions and detect a dead worker quickly.
+const WORKER_SETTINGS: &[&str] =
     &["exactly.once.source.support=enabled", "session.timeout.ms=6000", "heartbeat.interval.ms=2000"];
 
 #[test]
-fn a_topic_moves_here_record_by_record_and_its_group_reads_on() {
+fn mirror_maker_migrates_a_topic_and_its_group_exactly_once() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
-    fetched("kafka-tools.sh");
-    let old = Cluster::of_program(of_clients("kafka-server.sh"));
+    install_client("kafka-tools.sh");
+    let old = Cluster::start_program(client_path("kafka-server.sh"));
     create_topic(&old.client(), TOPIC, (2, 1), &[]);
-    fill(&old.client(), TOPIC, 0..RECORDS);
+    produce_numbers(&old.client(), TOPIC, 0..RECORDS);
     let mut new = Cluster::start(3, &["default.replication.factor=3", "min.insync.replicas=2"]);
-    let folder = TempDir::new().unwrap();
-    let mut worker = Worker::start(&new, folder.path(), WORKER);
-    worker.configure("topics", "MirrorSourceConnector", &of_topics(&old, &new));
+    let dir = TempDir::new().unwrap();
+    let mut worker = ConnectWorker::start(&new, dir.path(), WORKER_SETTINGS);
+    worker.configure("topics", "MirrorSourceConnector", &source_settings(&old, &new));
     let observer = member(&new.client());
     for id in 1..=3 {
-        until_more_have_arrived(&observer);
+        wait_for_progress(&observer);
         new.kill(id);
         if id == 2 {
-            // The successor starts afterwards. Connect fails a task for good if the worker that leads the group dies
-            // while another one forwards a fencing request to it.
+            // Start the replacement after the kill. Connect fails a task permanently if the group leader dies while
+            // another worker forwards a fencing request to it.
             worker.process.kill();
-            worker = Worker::start(&new, folder.path(), WORKER);
+            worker = ConnectWorker::start(&new, dir.path(), WORKER_SETTINGS);
         }
         new.restart(id);
     }
-    let arrived = || found(&new.client(), TOPIC, "read_committed");
+    let arrived = || payload_counts(&new.client(), TOPIC, "read_committed");
     wait_for_count("every record is mirrored", RECORDS, || arrived().len());
-    assert_eq!(arrived().into_values().sum::<usize>(), RECORDS, "each of them once");
+    assert_eq!(arrived().into_values().sum::<usize>(), RECORDS, "each record should be mirrored exactly once");
 
-    commit_to_the_end(&member(&old.client()));
-    worker.configure("groups", "MirrorCheckpointConnector", &of_groups(&old, &new));
-    worker.process.until("the group is here", || is_at_the_end(&observer) == Ok(true));
-    fill(&old.client(), TOPIC, RECORDS..RECORDS + LATER);
-    let observer = member(&new.client()); // an application that moves here starts anew
+    commit_end_offsets(&member(&old.client()));
+    worker.configure("groups", "MirrorCheckpointConnector", &checkpoint_settings(&old, &new));
+    worker.process.wait_until("the group's offsets are mirrored", || is_caught_up(&observer) == Ok(true));
+    produce_numbers(&old.client(), TOPIC, RECORDS..RECORDS + LATE_RECORDS);
+    let observer = member(&new.client()); // a migrated application starts with a new consumer
     observer.subscribe(&[TOPIC]).unwrap();
     let mut read = Vec::new();
-    eventually("the group reads on", || {
-        read.extend(std::iter::from_fn(|| number(&observer)));
-        let why = || (read.len(), ends(&observer), worker.status("topics"), json_at(new.admin(1), "transaction list"));
-        if read.len() >= LATER { Ok(()) } else { Err(format!("{:?}", why())) }
+    eventually("the group resumes consuming", || {
+        read.extend(std::iter::from_fn(|| poll_number(&observer)));
+        let diagnostics =
+            || (read.len(), end_offsets(&observer), worker.status("topics"), json_at(new.admin(1), "transaction list"));
+        if read.len() >= LATE_RECORDS { Ok(()) } else { Err(format!("{:?}", diagnostics())) }
     });
     read.sort_unstable();
-    assert!(read.into_iter().eq(RECORDS..RECORDS + LATER), "the group reads what it had not read in the other cluster");
+    assert!(
+        read.into_iter().eq(RECORDS..RECORDS + LATE_RECORDS),
+        "the group should resume at its offsets from the old cluster"
+    );
 }
 
-/// Waits for a quiet stretch of the move, or for its end.
-fn until_more_have_arrived(observer: &BaseConsumer) {
-    let count = || count_within(Duration::from_secs(1), observer, TOPIC);
-    let goal = RECORDS.min(eventually("the topic is counted", count) + QUIET);
+/// Waits until `RECORDS_PER_KILL` more records have been mirrored, or until all have.
+fn wait_for_progress(observer: &BaseConsumer) {
+    let count = || try_count(Duration::from_secs(1), observer, TOPIC);
+    let goal = RECORDS.min(eventually("the topic is counted", count) + RECORDS_PER_KILL);
     wait_for_count("more records are mirrored", goal, || count().unwrap_or(0));
 }
 
-/// What both connectors are told, and what only one of them is.
-fn settings(old: &Cluster, new: &Cluster, own: &[(&str, &str)]) -> Value {
+/// Returns the settings shared by both connectors, plus `extra`.
+fn settings(old: &Cluster, new: &Cluster, extra: &[(&str, &str)]) -> Value {
     let mut settings = json!({
         "source.cluster.alias": "old", "source.cluster.bootstrap.servers": old.bootstrap(),
         "target.cluster.alias": "new", "target.cluster.bootstrap.servers": new.bootstrap(),
@@ -93,13 +97,13 @@ fn settings(old: &Cluster, new: &Cluster, own: &[(&str, &str)]) -> Value {
         "key.converter": "org.apache.kafka.connect.converters.ByteArrayConverter",
         "value.converter": "org.apache.kafka.connect.converters.ByteArrayConverter",
     });
-    own.iter().for_each(|(key, value)| settings[key] = (*value).into());
+    extra.iter().for_each(|(key, value)| settings[key] = (*value).into());
     settings
 }
 
-/// Few records at a time make many transactions.
-fn of_topics(old: &Cluster, new: &Cluster) -> Value {
-    let own = [
+/// Returns the settings of the source connector. Small polls force many transactions.
+fn source_settings(old: &Cluster, new: &Cluster) -> Value {
+    let extra = [
         ("topics", TOPIC),
         ("tasks.max", "2"),
         ("replication.factor", "-1"),
@@ -109,44 +113,44 @@ fn of_topics(old: &Cluster, new: &Cluster) -> Value {
         ("consumer.isolation.level", "read_committed"),
         ("consumer.max.poll.records", "10"),
     ];
-    settings(old, new, &own)
+    settings(old, new, &extra)
 }
 
-fn of_groups(old: &Cluster, new: &Cluster) -> Value {
-    let own = [
+fn checkpoint_settings(old: &Cluster, new: &Cluster) -> Value {
+    let extra = [
         ("groups", GROUP),
         ("checkpoints.topic.replication.factor", "-1"),
         ("sync.group.offsets.enabled", "true"),
         ("sync.group.offsets.interval.seconds", "1"),
         ("emit.checkpoints.interval.seconds", "1"),
     ];
-    settings(old, new, &own)
+    settings(old, new, &extra)
 }
 
-/// A consumer of the group, which begins anew if its place is lost.
+/// Returns a consumer of the group, which restarts from the beginning if its offsets were lost.
 fn member(client: &ClientConfig) -> BaseConsumer {
     let mut config = client.clone();
     config.set("group.id", GROUP).set("auto.offset.reset", "earliest").create().unwrap()
 }
 
-/// Where the partitions of the topic end.
-fn ends(observer: &BaseConsumer) -> KafkaResult<Vec<(i32, i64)>> {
+/// Returns the end offset of each partition.
+fn end_offsets(observer: &BaseConsumer) -> KafkaResult<Vec<(i32, i64)>> {
     let end = |partition| Ok((partition, observer.fetch_watermarks(TOPIC, partition, TIMEOUT)?.1));
     partitions(observer, TOPIC).into_iter().map(end).collect()
 }
 
-fn commit_to_the_end(member: &BaseConsumer) {
+fn commit_end_offsets(member: &BaseConsumer) {
     let mut offsets = TopicPartitionList::new();
-    for (partition, end) in ends(member).unwrap() {
+    for (partition, end) in end_offsets(member).unwrap() {
         offsets.add_partition_offset(TOPIC, partition, Offset::Offset(end)).unwrap();
     }
-    eventually("Kafka has loaded the coordinator of its first group", || member.commit(&offsets, CommitMode::Sync));
+    eventually("Kafka has loaded the group coordinator", || member.commit(&offsets, CommitMode::Sync));
 }
 
-/// Whether nothing is left to read for the group but the marker of the last transaction. Nobody knows while leaders and
-/// coordinators move back to a node that has returned.
-fn is_at_the_end(member: &BaseConsumer) -> KafkaResult<bool> {
-    let ends = ends(member)?;
+/// Returns whether the group has consumed everything except the last transaction marker. May fail while leaders and
+/// coordinators move back to a restarted node.
+fn is_caught_up(member: &BaseConsumer) -> KafkaResult<bool> {
+    let ends = end_offsets(member)?;
     let mut wanted = TopicPartitionList::new();
     ends.iter().for_each(|(partition, _)| {
         wanted.add_partition(TOPIC, *partition);
@@ -159,8 +163,8 @@ fn is_at_the_end(member: &BaseConsumer) -> KafkaResult<bool> {
     Ok(ends.iter().all(is_near))
 }
 
-/// The next number that the group reads, if it comes soon.
-fn number(member: &BaseConsumer) -> Option<usize> {
+/// Polls briefly for the next record and returns its number.
+fn poll_number(member: &BaseConsumer) -> Option<usize> {
     let record = next_record(member, Duration::from_millis(100))?;
     Some(std::str::from_utf8(record.payload().unwrap()).unwrap().parse().unwrap())
 }

@@ -1,13 +1,13 @@
-//! Real clients, unmodified: what they are told, what they read back, what they print.
+//! Tests with real, unmodified Kafka clients and tools, and helpers shared by those tests.
 //!
-//! `librdkafka.rs` talks to one node; in `failover.rs` the producers of `load.rs` talk to three that are killed by
-//! turns, and so do the consumers of `groups.rs` and the transactions of `transactions.rs`, those of other clients in
-//! `exactly_once.rs`; `group_commands.rs` asks our own commands about a group; `disks.rs` takes a disk from one or
-//! fills it, `file_systems.rs` has nodes keep their files elsewhere, and `recovery.rs` kills one that has much to
-//! recover; `reassignments.rs` moves partitions about; `tools.rs` runs the programs that come with Kafka, and kcat,
-//! `logs.rs` has them judge what is deleted and compacted; `connect.rs` runs Kafka Connect, and `migration.rs` has it
-//! move a topic here; `languages.rs` runs stories in other languages; `tour.rs` pastes what the README shows.
-//! `upgrades.rs` goes from one release to the next. `checker.rs` judges what was acked against what is found.
+//! - `librdkafka.rs`, `languages.rs`: basic client scenarios against one node.
+//! - `failover.rs`, `groups.rs`, `transactions.rs`, `exactly_once.rs`: clients while three nodes are killed in turn.
+//! - `disks.rs`, `file_systems.rs`, `recovery.rs`: failed and full disks, other file systems, and crash recovery.
+//! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
+//! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
+//! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
+//! - `tour.rs`: the commands shown in the README.
+//! - `load.rs`, `checker.rs`: the load generator, and the check of acked records against consumed records.
 
 mod checker;
 mod connect;
@@ -43,41 +43,41 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use crate::process::{TIMEOUT, eventually, wait_for_count};
 use checker::Record;
 
-/// Creates a topic as its owner would.
+/// Creates a topic with the admin client. `shape` is the partition count and the replication factor.
 fn create_topic(client: &ClientConfig, topic: &str, shape: (i32, i32), settings: &[(&'static str, &'static str)]) {
     let (partitions, replicas) = shape;
     let mut new = NewTopic::new(topic, partitions, TopicReplication::Fixed(replicas));
     for (key, value) in settings {
         new = new.set(key, value);
     }
-    assert_eq!(ask_for_topic(client, &new), Ok(topic.to_owned()));
+    assert_eq!(try_create_topic(client, &new), Ok(topic.to_owned()));
 }
 
-/// Asks for a topic and says what was answered.
-fn ask_for_topic(client: &ClientConfig, new: &NewTopic<'_>) -> TopicResult {
-    admin(|options| {
+/// Sends a CreateTopics request and returns the result.
+fn try_create_topic(client: &ClientConfig, new: &NewTopic<'_>) -> TopicResult {
+    run_admin(|options| {
         let client: AdminClient<DefaultClientContext> = client.create().unwrap();
         async move { client.create_topics([new], &options).await }
     })
 }
 
 fn delete_topic(client: &ClientConfig, topic: &str) -> TopicResult {
-    admin(|options| {
+    run_admin(|options| {
         let client: AdminClient<DefaultClientContext> = client.create().unwrap();
         async move { client.delete_topics(&[topic], &options).await }
     })
 }
 
-/// Runs one admin request that is about one topic.
-fn admin<F>(request: impl FnOnce(AdminOptions) -> F) -> TopicResult
+/// Runs an admin request for a single topic and returns its result.
+fn run_admin<F>(request: impl FnOnce(AdminOptions) -> F) -> TopicResult
 where
     F: Future<Output = KafkaResult<Vec<TopicResult>>>,
 {
     let options = AdminOptions::new().request_timeout(Some(TIMEOUT)).operation_timeout(Some(TIMEOUT));
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let mut answers = runtime.block_on(request(options)).unwrap();
-    assert_eq!(answers.len(), 1);
-    answers.remove(0)
+    let mut results = runtime.block_on(request(options)).unwrap();
+    assert_eq!(results.len(), 1);
+    results.remove(0)
 }
 
 /// Waits until the producer knows the outcome of every record.
@@ -91,20 +91,20 @@ fn flush<C: ProducerContext>(producer: &impl Producer<C>) {
     });
 }
 
-/// A client that only asks. A consumer's questions would each wait behind a fetch, for half a second.
+/// Returns a client for queries only. On a fetching consumer, each query would wait half a second behind a fetch.
 fn observer(client: &ClientConfig) -> BaseConsumer {
     let mut config = client.clone();
     config.set("enable.sparse.connections", "false").set("reconnect.backoff.max.ms", "200").create().unwrap()
 }
 
-/// A consumer of every partition of a topic from its beginning, without a group's help.
+/// Returns a consumer that is manually assigned all partitions of a topic, starting at the beginning.
 fn consumer(client: &ClientConfig, topic: &str) -> BaseConsumer {
     consumer_of_all(client, &[topic])
 }
 
 fn consumer_of_all(client: &ClientConfig, topics: &[&str]) -> BaseConsumer {
     let mut config = client.clone();
-    // librdkafka wants a group's name even from those who assign by hand.
+    // librdkafka requires a group id even for manual assignment.
     config.set("group.id", "by hand").set("enable.auto.commit", "false").set("auto.offset.reset", "error");
     let consumer: BaseConsumer = config.create().unwrap();
     let mut assigned = TopicPartitionList::new();
@@ -117,8 +117,8 @@ fn consumer_of_all(client: &ClientConfig, topics: &[&str]) -> BaseConsumer {
     consumer
 }
 
-/// What is told of a topic, once the broker that is asked has heard of it. Attempts are short: librdkafka keeps a
-/// request for a broker that has just died until that is back.
+/// Returns a topic's metadata, retrying until the broker knows the topic. Each attempt has a short timeout, because
+/// librdkafka holds a request for a dead broker until that broker returns.
 fn metadata(consumer: &BaseConsumer, topic: &str) -> Metadata {
     eventually(&format!("{topic} has partitions"), || {
         let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(2))?;
@@ -133,22 +133,22 @@ fn partitions(consumer: &BaseConsumer, topic: &str) -> Vec<i32> {
     metadata(consumer, topic).topics()[0].partitions().iter().map(|partition| partition.id()).collect()
 }
 
-/// How many records the brokers say there are in a topic.
-fn count(consumer: &BaseConsumer, topic: &str) -> usize {
-    eventually(&format!("{topic} is counted"), || count_within(Duration::from_secs(5), consumer, topic))
+/// Returns the number of records in a topic, computed from the partition watermarks.
+fn count_records(consumer: &BaseConsumer, topic: &str) -> usize {
+    eventually(&format!("{topic} is counted"), || try_count(Duration::from_secs(5), consumer, topic))
 }
 
-/// One attempt at that. librdkafka asks the leader that it knows, and hears nothing of one that has died.
-fn count_within(patience: Duration, consumer: &BaseConsumer, topic: &str) -> KafkaResult<usize> {
+/// Makes one attempt to count a topic's records. It times out if librdkafka's cached leader has died.
+fn try_count(timeout: Duration, consumer: &BaseConsumer, topic: &str) -> KafkaResult<usize> {
     let count = |partition| {
-        let (start, end) = consumer.fetch_watermarks(topic, partition, patience)?;
+        let (start, end) = consumer.fetch_watermarks(topic, partition, timeout)?;
         Ok(usize::try_from(end - start).unwrap())
     };
     partitions(consumer, topic).into_iter().map(count).sum()
 }
 
-/// What a record says of itself, and where it is.
-fn numbered(message: &BorrowedMessage<'_>) -> Record {
+/// Returns the number in a message's payload together with its partition and offset.
+fn to_record(message: &BorrowedMessage<'_>) -> Record {
     let number = std::str::from_utf8(message.payload().unwrap()).unwrap().trim_end().parse().unwrap();
     Record { number, partition: message.partition(), offset: message.offset() }
 }

@@ -1,4 +1,4 @@
-//! Partitions move to other nodes under load: nothing that was acked is lost, doubled, reordered or moved.
+//! Reassigns partitions under load, and checks that no acked record is lost, duplicated, reordered or moved.
 
 use std::process::Command;
 use std::time::Instant;
@@ -14,103 +14,103 @@ use dohle::wire::messages::incremental_alter_configs::{
 use dohle::wire::messages::list_partition_reassignments::ListPartitionReassignmentsRequest;
 use serde_json::{Value, json};
 
-use super::failover::{PARTITIONS, Reader, TOPIC, judge, led_by, load_of_java};
+use super::failover::{PARTITIONS, Reader, TOPIC, java_load, leader_count, verify_load};
 use super::load::Load;
-use super::tools::{is_missing, tool};
-use super::transactions::{fill, found};
+use super::tools::{is_missing, run_tool};
+use super::transactions::{payload_counts, produce_numbers};
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
-use crate::kafka_api::{Wire, create, topic, topic_on};
-use crate::process::{DOHLE, http_text, look_until, wait_for_count};
+use crate::kafka_api::{WireClient, create, topic, topic_on};
+use crate::process::{DOHLE, http_text, poll_until, wait_for_count};
 
 const NODES: usize = 4;
 
-/// How Kafka numbers brokers among what can be configured.
+/// Kafka's config resource type for brokers.
 const BROKER: i8 = 4;
 
-/// How many records are acked between two moves.
-const QUIET: usize = 500;
+/// The number of acks between two reassignments.
+const ACKS_PER_MOVE: usize = 500;
 
 #[test]
 fn partitions_move_from_node_to_node_under_load() {
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2"]);
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
-    let mut wire = Wire::to(cluster.bootstrap().split(',').next().unwrap());
+    let mut wire = WireClient::connect(cluster.bootstrap().split(',').next().unwrap());
     let observer = observer(&client);
-    let load = Load::of_librdkafka(&client);
+    let load = Load::librdkafka(&client);
     let reader = Reader::start(consumer(&client, TOPIC));
     for leaving in 1..=NODES {
-        load.acks.wait_for(load.acks.count() + QUIET);
+        load.acks.wait_for(load.acks.count() + ACKS_PER_MOVE);
         let staying: Vec<i32> = (1..=NODES).filter(|id| *id != leaving).map(|id| id as i32).collect();
-        let begun = Instant::now();
+        let started = Instant::now();
         reassign_all(&mut wire, &staying);
         wait_for_count("all partitions have moved", PARTITIONS as usize, || PARTITIONS as usize - ongoing(&mut wire));
-        let took = begun.elapsed().as_millis();
+        let elapsed_ms = started.elapsed().as_millis();
         load.acks.wait_for_every_partition_past(load.sent());
-        let gaps = load.acks.gaps(begun, Instant::now());
-        println!("node {leaving} emptied in {took} ms; gaps between acks by partition, in ms: {gaps:?}");
-        cluster.until("the node leads nothing", || led_by(&observer, leaving) == 0);
-        let folder = |partition| cluster.partition_folder(leaving, &format!("{TOPIC}-{partition}"));
-        let folders: Vec<_> = (0..PARTITIONS).map(folder).collect();
-        cluster.until("the node has deleted what it had", || folders.iter().all(|folder| !folder.exists()));
+        let gaps = load.acks.gaps(started, Instant::now());
+        println!("node {leaving} emptied in {elapsed_ms} ms; gaps between acks by partition, in ms: {gaps:?}");
+        cluster.wait_until("the node leads no partitions", || leader_count(&observer, leaving) == 0);
+        let dir = |partition| cluster.partition_dir(leaving, &format!("{TOPIC}-{partition}"));
+        let dirs: Vec<_> = (0..PARTITIONS).map(dir).collect();
+        cluster.wait_until("the node has deleted its replicas", || dirs.iter().all(|dir| !dir.exists()));
     }
-    judge(load, reader, &client);
+    verify_load(load, reader, &client);
 }
 
 #[test]
-fn a_cluster_moves_to_other_machines_under_librdkafka() {
-    moves_to_other_machines(|cluster| Load::of_librdkafka(&cluster.client()));
+fn all_nodes_are_replaced_under_librdkafka_load() {
+    replace_all_nodes(|cluster| Load::librdkafka(&cluster.client()));
 }
 
 #[test]
-fn a_cluster_moves_to_other_machines_under_the_java_client() {
+fn all_nodes_are_replaced_under_java_client_load() {
     if !is_missing(&["java", "mvn"]) {
-        moves_to_other_machines(load_of_java);
+        replace_all_nodes(java_load);
     }
 }
 
-fn moves_to_other_machines(producer: fn(&Cluster) -> Load) {
+fn replace_all_nodes(producer: fn(&Cluster) -> Load) {
     let mut cluster = Cluster::start(3, &["min.insync.replicas=2"]);
     let client = cluster.client();
     create_topic(&client, TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     let load = producer(&cluster);
     let reader = Reader::start(consumer(&client, TOPIC));
     for old in 1..=3 {
-        load.acks.wait_for(load.acks.count() + QUIET);
-        let begun = Instant::now();
+        load.acks.wait_for(load.acks.count() + ACKS_PER_MOVE);
+        let started = Instant::now();
         let new = cluster.join();
-        for words in [format!("node drain {old}"), format!("quorum replace {old} {new}")] {
-            let (code, said) = dohle(&cluster, new, &words);
-            assert_eq!(code, Some(0), "{words}: {said}");
+        for arguments in [format!("node drain {old}"), format!("quorum replace {old} {new}")] {
+            let (code, output) = dohle(&cluster, new, &arguments);
+            assert_eq!(code, Some(0), "{arguments}: {output}");
         }
         cluster.stop(old);
         let admin = cluster.admin(new).to_owned();
-        cluster.until("the old node is forgotten", || {
+        cluster.wait_until("the old node is removed", || {
             let mut command = Command::new(DOHLE);
             command.args(["node", "remove", &old.to_string(), "--admin", &admin]).output().unwrap().status.success()
         });
         load.acks.wait_for_every_partition_past(load.sent());
-        let gaps = load.acks.gaps(begun, Instant::now());
-        println!("node {new} came for node {old}; gaps between acks by partition, in ms: {gaps:?}");
+        let gaps = load.acks.gaps(started, Instant::now());
+        println!("node {new} replaced node {old}; gaps between acks by partition, in ms: {gaps:?}");
     }
     let quorum = json(&cluster, 6, "quorum status");
     let voters: Vec<_> = quorum["voters"].as_array().unwrap().iter().map(|voter| voter["node_id"].clone()).collect();
     assert_eq!(voters, [4, 5, 6]);
-    judge(load, reader, &cluster.client());
+    verify_load(load, reader, &cluster.client());
 }
 
-fn reassign_all(wire: &mut Wire, replicas: &[i32]) {
-    let of_partition = |index: i32| {
-        let (behind, first) = replicas.split_at(index as usize % replicas.len());
-        [first, behind].concat()
+fn reassign_all(wire: &mut WireClient, replicas: &[i32]) {
+    let rotated = |index: i32| {
+        let (tail, first) = replicas.split_at(index as usize % replicas.len());
+        [first, tail].concat()
     };
-    reassign(wire, TOPIC, (0..PARTITIONS).map(of_partition).collect());
+    reassign(wire, TOPIC, (0..PARTITIONS).map(rotated).collect());
 }
 
-/// Gives the partitions of a topic these replicas.
-fn reassign(wire: &mut Wire, topic: &'static str, partitions: Vec<Vec<i32>>) {
+/// Starts reassigning each partition of a topic to the given replicas.
+fn reassign(wire: &mut WireClient, topic: &'static str, partitions: Vec<Vec<i32>>) {
     let partition = |(partition_index, replicas)| ReassignablePartition {
         partition_index,
         replicas: Some(replicas),
@@ -118,35 +118,35 @@ fn reassign(wire: &mut Wire, topic: &'static str, partitions: Vec<Vec<i32>>) {
     };
     let partitions = (0..).zip(partitions).map(partition).collect();
     let topics = vec![ReassignableTopic { name: topic.into(), partitions, ..Default::default() }];
-    let answer = wire.ask_newest(&AlterPartitionReassignmentsRequest {
+    let response = wire.call_latest(&AlterPartitionReassignmentsRequest {
         topics,
         timeout_ms: 30_000,
         allow_replication_factor_change: true,
         ..Default::default()
     });
-    let refused = answer.responses.iter().flat_map(|topic| &topic.partitions).find(|it| it.error_code.is_error());
-    assert!(refused.is_none() && !answer.error_code.is_error(), "{answer:?}");
+    let rejected = response.responses.iter().flat_map(|topic| &topic.partitions).find(|it| it.error_code.is_error());
+    assert!(rejected.is_none() && !response.error_code.is_error(), "{response:?}");
 }
 
-/// How many partitions are being reassigned.
-fn ongoing(wire: &mut Wire) -> usize {
-    let answer = wire.ask_newest(&ListPartitionReassignmentsRequest { timeout_ms: 30_000, ..Default::default() });
-    answer.topics.iter().map(|topic| topic.partitions.len()).sum()
-}
-
-#[test]
-fn a_move_is_as_slow_as_its_leader_is_told_to_be() {
-    moves_slowly(&[1], "leader.replication.throttled.rate", "1");
+/// Returns the number of partitions that are being reassigned.
+fn ongoing(wire: &mut WireClient) -> usize {
+    let response = wire.call_latest(&ListPartitionReassignmentsRequest { timeout_ms: 30_000, ..Default::default() });
+    response.topics.iter().map(|topic| topic.partitions.len()).sum()
 }
 
 #[test]
-fn moves_from_two_leaders_are_together_as_slow_as_their_follower_is_told_to_be() {
-    moves_slowly(&[1, 2], "follower.replication.throttled.rate", "3");
+fn leader_throttle_limits_a_reassignment() {
+    assert_throttled(&[1], "leader.replication.throttled.rate", "1");
+}
+
+#[test]
+fn follower_throttle_limits_the_total_rate_from_two_leaders() {
+    assert_throttled(&[1, 2], "follower.replication.throttled.rate", "3");
 }
 
 /// At 4 MB/s, moving 8 MB to node 3 takes at least 2 s. A slow machine cannot break this lower bound. The unit tests of
-/// `CopyThrottle` check the upper bound with a paused clock.
-fn moves_slowly(leaders: &[i32], key: &'static str, node: &'static str) {
+/// `ReassignmentThrottle` check the upper bound with a paused clock.
+fn assert_throttled(leaders: &[i32], key: &'static str, node: &'static str) {
     let seconds = seconds_to_move(leaders, key, node);
     // Each leader sends its first megabyte at once.
     assert!(seconds >= 1.85 - 0.25 * leaders.len() as f64, "8 MB took {seconds} s");
@@ -155,21 +155,21 @@ fn moves_slowly(leaders: &[i32], key: &'static str, node: &'static str) {
 fn seconds_to_move(leaders: &[i32], key: &'static str, node: &'static str) -> f64 {
     const RATE: usize = 4_000_000;
     let mut cluster = Cluster::start(3, &[]);
-    let mut wire = Wire::to(cluster.kafka(1));
+    let mut wire = WireClient::connect(cluster.kafka(1));
     let mut topic = topic("slow", -1, -1);
-    let led = |(partition_index, leader): (i32, &i32)| CreatableReplicaAssignment {
+    let assignment = |(partition_index, leader): (i32, &i32)| CreatableReplicaAssignment {
         partition_index,
         broker_ids: vec![*leader],
         ..Default::default()
     };
-    topic.assignments = (0..).zip(leaders).map(led).collect();
+    topic.assignments = (0..).zip(leaders).map(assignment).collect();
     create(&mut wire, vec![topic], false);
     let topic_id = wire.topic_id("slow");
     let value = vec![7; 500_000];
     for (index, leader) in (0..).zip(leaders) {
         let admin = cluster.admin(*leader as usize).to_owned();
-        cluster.until("the leader knows the topic", || !json_at(&admin, "topic describe slow").is_null());
-        let mut wire = Wire::to(cluster.kafka(*leader as usize));
+        cluster.wait_until("the leader knows the topic", || !json_at(&admin, "topic describe slow").is_null());
+        let mut wire = WireClient::connect(cluster.kafka(*leader as usize));
         (0..2 * RATE / value.len() / leaders.len()).for_each(|_| wire.produce(topic_id, index, &value));
     }
     let limit = AlterableConfig { name: key.into(), value: Some(RATE.to_string().into()), ..Default::default() };
@@ -179,90 +179,94 @@ fn seconds_to_move(leaders: &[i32], key: &'static str, node: &'static str) -> f6
         configs: vec![limit],
         ..Default::default()
     }];
-    let altered = wire.ask_newest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
+    let altered = wire.call_latest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
     assert!(!altered.responses[0].error_code.is_error(), "{altered:?}");
-    let begun = Instant::now();
+    let started = Instant::now();
     reassign(&mut wire, "slow", vec![vec![3]; leaders.len()]);
-    cluster.until("the partition has moved", || ongoing(&mut wire) == 0);
-    let seconds = begun.elapsed().as_secs_f64();
-    let mut lanes = std::iter::repeat_with(|| cluster.event(3, "replication.connected"));
+    cluster.wait_until("the partition has moved", || ongoing(&mut wire) == 0);
+    let seconds = started.elapsed().as_secs_f64();
+    let mut lanes = std::iter::repeat_with(|| cluster.wait_for_event(3, "replication.connected"));
     assert!(lanes.any(|connected| connected["lane"] == "CatchUp"));
     seconds
 }
 
 #[test]
-fn a_broker_gets_its_share_and_gives_it_back() {
+fn rebalance_fills_a_broker_and_drain_empties_it() {
     let mut cluster = Cluster::start(NODES, &[]);
-    let mut wire = Wire::to(cluster.bootstrap().split(',').next().unwrap());
+    let mut wire = WireClient::connect(cluster.bootstrap().split(',').next().unwrap());
     create_topic(&cluster.client(), "shared", (12, 2), &[]);
     reassign(&mut wire, "shared", (0..12).map(|index| vec![1 + index % 2, 3]).collect());
-    cluster.until("node 4 has nothing", || ongoing(&mut wire) == 0);
-    let held = |cluster: &Cluster| {
+    cluster.wait_until("node 4 has no replicas", || ongoing(&mut wire) == 0);
+    let replica_counts = |cluster: &Cluster| {
         let nodes = json(cluster, 1, "node list");
         nodes.as_array().unwrap().iter().map(|node| node["replicas"].as_u64().unwrap()).collect::<Vec<_>>()
     };
-    assert_eq!(held(&cluster), [6, 6, 12, 0]);
+    assert_eq!(replica_counts(&cluster), [6, 6, 12, 0]);
 
     let plan = json(&cluster, 1, "rebalance plan");
     assert!(plan["moves"].as_array().is_some_and(|moves| moves.len() >= 6), "{plan}");
     json(&cluster, 1, "rebalance apply --at-once 4");
-    assert_eq!(held(&cluster), [6; NODES]);
+    assert_eq!(replica_counts(&cluster), [6; NODES]);
     assert_eq!(json(&cluster, 1, "rebalance plan")["moves"], json!([]));
 
-    let said = "node 2 can stop; then the quorum can lose 0 more\n";
-    look_until("all voters are heard", || dohle(&cluster, 1, "node can-stop 2"), |it| *it == (Some(0), said.into()));
+    let expected = "node 2 can be stopped safely; the quorum would tolerate 0 more failure(s)\n";
+    poll_until(
+        "all voters are reachable",
+        || dohle(&cluster, 1, "node can-stop 2"),
+        |it| *it == (Some(0), expected.into()),
+    );
     json(&cluster, 1, "node drain 4");
-    assert_eq!(held(&cluster), [8, 8, 8, 0]);
+    assert_eq!(replica_counts(&cluster), [8, 8, 8, 0]);
     json(&cluster, 1, "node drain 3");
-    let (code, said) = dohle(&cluster, 1, "node drain 2");
-    assert!(code == Some(5) && said.contains("12 partitions stay on node 2"), "{said}");
+    let (code, output) = dohle(&cluster, 1, "node drain 2");
+    assert!(code == Some(5) && output.contains("failed to move 12 replica(s) off node 2"), "{output}");
     (2..=4).for_each(|node| drop(json(&cluster, 1, &format!("node undrain {node}"))));
 }
 
 #[test]
-fn a_dead_node_is_decommissioned_from_what_others_have() {
+fn dead_node_is_decommissioned_using_the_remaining_replicas() {
     let mut cluster = Cluster::start(NODES, &[]);
-    let mut wire = Wire::to(cluster.kafka(1));
+    let mut wire = WireClient::connect(cluster.kafka(1));
     create(&mut wire, vec![topic_on("shared", &[4, 1])], false);
-    fill(&cluster.client(), "shared", 0..1_000);
+    produce_numbers(&cluster.client(), "shared", 0..1_000);
     cluster.kill(4);
     let address = cluster.admin(1).to_owned();
-    cluster.until("node 4 is found dead", || {
+    cluster.wait_until("node 4 is fenced", || {
         http_text(&address, "/metrics")
             .is_ok_and(|(_, text)| text.contains("kafka_controller_kafkacontroller_fencedbrokercount 1"))
     });
-    assert_eq!(dohle(&cluster, 1, "node can-stop 1").0, Some(5), "it has the last replica of a partition");
+    assert_eq!(dohle(&cluster, 1, "node can-stop 1").0, Some(5), "node 1 has the last replica of a partition");
     json(&cluster, 1, "node decommission 4");
     assert_eq!(json(&cluster, 1, "node list").as_array().unwrap().len(), 3);
     json(&cluster, 1, "node drain 1 --leaders-only");
-    assert_ne!(wire.partition("shared").leader_id, 1, "the new replica is read");
+    assert_ne!(wire.partition("shared").leader_id, 1, "the new replica should serve the read below");
     assert_eq!(
-        found(cluster.client().set("bootstrap.servers", cluster.kafka(1)), "shared", "read_committed").len(),
+        payload_counts(cluster.client().set("bootstrap.servers", cluster.kafka(1)), "shared", "read_committed").len(),
         1_000
     );
 }
 
 #[test]
-fn a_broker_that_joins_is_offered_its_share_or_gets_it_by_itself() {
+fn new_broker_triggers_a_rebalance_hint_or_an_automatic_rebalance() {
     let mut cluster = Cluster::start(1, &[]);
     create_topic(&cluster.client(), "shared", (120, 1), &[]);
     cluster.join();
     let (_, status) = dohle(&cluster, 2, "cluster status");
-    assert!(status.contains("node 2 has no partitions yet"), "{status}");
+    assert!(status.contains("node 2 has no replicas"), "{status}");
     cluster.stop(1);
     cluster.configure(1, &["dohle.auto.rebalance.enable=true"]);
     cluster.restart(1);
     let admin = cluster.admin(1).to_owned();
     let replicas = |index: usize| json_at(&admin, "node list")[index]["replicas"].as_u64();
     wait_for_count("the new broker has half of the replicas", 60, || replicas(1).unwrap_or(0) as usize);
-    cluster.until("both brokers have half", || [0, 1].map(replicas) == [Some(60); 2]);
+    cluster.wait_until("both brokers have half", || [0, 1].map(replicas) == [Some(60); 2]);
 }
 
-/// Groups that were there when the cluster was one node outlive that node.
+/// Groups created while the cluster had one node must survive the loss of that node.
 #[test]
-fn internal_topics_get_their_replicas_as_brokers_come() {
+fn internal_topics_gain_replicas_as_brokers_become_available() {
     let mut cluster = Cluster::start(3, &["offsets.topic.num.partitions=3"]);
-    let mut wire = Wire::to(cluster.bootstrap().split(',').next().unwrap());
+    let mut wire = WireClient::connect(cluster.bootstrap().split(',').next().unwrap());
     (2..=3).for_each(|node| drop(json(&cluster, 1, &format!("node drain {node} --leaders-only"))));
     let topic = topic("__consumer_offsets", 3, 1);
     assert_eq!(create(&mut wire, vec![topic], false)[0].1, ErrorCode::None);
@@ -273,7 +277,7 @@ fn internal_topics_get_their_replicas_as_brokers_come() {
     (2..=3).for_each(|node| drop(json(&cluster, 1, &format!("node undrain {node}"))));
     let address = cluster.admin(1).to_owned();
     let metric = "kafka_cluster_partition_insyncreplicascount{topic=\"__consumer_offsets\"";
-    cluster.until("it has three replicas", || {
+    cluster.wait_until("the offsets topic has three in-sync replicas", || {
         let (_, text) = http_text(&address, "/metrics").unwrap();
         let mut rows = text.lines().filter(|line| line.starts_with(metric)).peekable();
         rows.peek().is_some() && rows.all(|line| line.ends_with(" 3"))
@@ -282,40 +286,43 @@ fn internal_topics_get_their_replicas_as_brokers_come() {
 }
 
 #[test]
-fn kafkas_tool_moves_partitions() {
+fn kafka_reassign_partitions_moves_and_cancels() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
     let mut cluster = Cluster::start(NODES, &[]);
     let bootstrap = cluster.kafka(3).to_owned();
     create_topic(&cluster.client(), "moved", (4, 2), &[]);
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, content: &Value| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::write(&path, content.to_string()).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let use_tool = |arguments: &[&str]| tool("kafka-reassign-partitions", &bootstrap, arguments, "").output;
+    let run = |arguments: &[&str]| run_tool("kafka-reassign-partitions", &bootstrap, arguments, "").output;
 
     let topics = file("topics", &json!({"version": 1, "topics": [{"topic": "moved"}]}));
-    let generated = use_tool(&["--generate", "--topics-to-move-json-file", &topics, "--broker-list", "3,4"]);
+    let generated = run(&["--generate", "--topics-to-move-json-file", &topics, "--broker-list", "3,4"]);
     let proposed = generated.lines().last().unwrap();
     let plan = file("plan", &serde_json::from_str(proposed).unwrap());
-    let of_plan = ["--reassignment-json-file", &plan];
-    let executed = use_tool(&[&["--execute", "--throttle", "50000000"], &of_plan[..]].concat());
+    let plan_args = ["--reassignment-json-file", &plan];
+    let executed = run(&[&["--execute", "--throttle", "50000000"], &plan_args[..]].concat());
     assert!(executed.contains("Successfully started partition reassignments"), "{executed}");
-    let verify = || use_tool(&[&["--verify"], &of_plan[..]].concat());
-    let verified = look_until("all have moved", verify, |said| said.matches("is completed.").count() == 4);
+    let verify = || run(&[&["--verify"], &plan_args[..]].concat());
+    let verified =
+        poll_until("all partitions have moved", verify, |output| output.matches("is completed.").count() == 4);
     assert!(verified.contains("Clearing topic-level throttles on topic moved"), "{verified}");
-    assert_eq!(use_tool(&["--list"]).trim(), "No partition reassignments found.");
-    let described = tool("kafka-topics", &cluster.bootstrap(), &["--describe", "--topic", "moved"], "").output;
+    assert_eq!(run(&["--list"]).trim(), "No partition reassignments found.");
+    let described = run_tool("kafka-topics", &cluster.bootstrap(), &["--describe", "--topic", "moved"], "").output;
     let on_new_nodes = |line: &&str| line.contains("Replicas: 3,4") || line.contains("Replicas: 4,3");
     assert_eq!(described.lines().filter(on_new_nodes).count(), 4, "{described}");
 
     cluster.stop(1);
-    let mut wire = Wire::to(&bootstrap);
+    let mut wire = WireClient::connect(&bootstrap);
     reassign(&mut wire, "moved", vec![vec![1, 3]]);
-    let cancelled = use_tool(&[&["--cancel", "--preserve-throttles"], &of_plan[..]].concat());
+    let cancelled = run(&[&["--cancel", "--preserve-throttles"], &plan_args[..]].concat());
     assert!(cancelled.contains("Successfully cancelled partition reassignment for: moved-0"), "{cancelled}");
-    cluster.until("it stays where it was", || matches!(wire.partition("moved").replica_nodes[..], [3, 4] | [4, 3]));
+    cluster.wait_until("the partition keeps its replicas", || {
+        matches!(wire.partition("moved").replica_nodes[..], [3, 4] | [4, 3])
+    });
 }

@@ -1,8 +1,7 @@
-//! A node that dies with much in its logs that nobody has flushed: how soon it serves again, and that all is there; and
-//! nodes that come back elsewhere.
+//! Tests of recovery after a crash with unflushed data, and after all nodes move to new peer addresses.
 //!
 //! To measure the recovery of 4 GiB, which needs as much disk space and twice as much memory:
-//! `DOHLE_RECOVERY_MIB=4096 cargo test --release --test it all_that_was_never_flushed -- --nocapture`.
+//! `DOHLE_RECOVERY_MIB=4096 cargo test --release --test it killed_node_recovers_unflushed_records -- --nocapture`.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord};
 
-use super::{count, create_topic, flush, observer};
+use super::{count_records, create_topic, flush, observer};
 use crate::cluster::Cluster;
 
 const TOPIC: &str = "unflushed";
@@ -19,54 +18,54 @@ const PARTITIONS: i32 = 6;
 const VALUE_BYTES: usize = 4_000;
 const MIB: usize = 1 << 20;
 
-/// How much there is when nobody says: a few entries of every index.
+/// The default amount of data, which is enough for a few entries in every index.
 const DEFAULT_MIB: usize = 24;
 
 #[test]
-fn a_node_that_was_killed_serves_all_that_was_never_flushed() {
-    let asked = std::env::var("DOHLE_RECOVERY_MIB").ok().map(|mib| mib.parse::<usize>().unwrap());
+fn killed_node_recovers_unflushed_records() {
+    let requested_mib = std::env::var("DOHLE_RECOVERY_MIB").ok().map(|mib| mib.parse::<usize>().unwrap());
     let mut cluster = Cluster::start(1, &[]);
     create_topic(&cluster.client(), TOPIC, (PARTITIONS, 1), &[]);
     let producer = producer(&cluster);
-    let per_partition = asked.unwrap_or(DEFAULT_MIB) * MIB / VALUE_BYTES / PARTITIONS as usize;
+    let per_partition = requested_mib.unwrap_or(DEFAULT_MIB) * MIB / VALUE_BYTES / PARTITIONS as usize;
     fill(&producer, per_partition);
 
-    let folder = cluster.partition_folder(1, "");
-    let (bytes, segments) = log_files(&folder);
-    assert_eq!(segments, PARTITIONS as usize, "every segment is active");
-    assert_eq!(flushed(&folder), 0, "the node has flushed nothing");
+    let dir = cluster.partition_dir(1, "");
+    let (bytes, segments) = log_files(&dir);
+    assert_eq!(segments, PARTITIONS as usize, "each partition should have only its active segment");
+    assert_eq!(recovery_point(&dir), 0, "the node should not have flushed yet");
     let unwritten = unwritten_mib();
     cluster.kill(1);
-    let began = Instant::now();
+    let started = Instant::now();
     cluster.restart(1);
-    let listening = began.elapsed();
+    let listening = started.elapsed();
     fill(&producer, 1);
-    let serving = began.elapsed();
+    let serving = started.elapsed();
 
-    println!("{} MiB in {segments} active segments, of which the kernel had {unwritten} MiB to write", bytes / MIB);
+    println!("{} MiB in {segments} active segments, with {unwritten} MiB dirty in the page cache", bytes / MIB);
     println!(
-        "ready {} ms after the start, every partition took a record after {} ms",
+        "ready {} ms after the restart; every partition accepted a record after {} ms",
         listening.as_millis(),
         serving.as_millis()
     );
-    let found = count(&observer(&cluster.client()), TOPIC);
-    assert_eq!(found, (per_partition + 1) * PARTITIONS as usize, "what was acknowledged is there");
+    let found = count_records(&observer(&cluster.client()), TOPIC);
+    assert_eq!(found, (per_partition + 1) * PARTITIONS as usize, "all acked records should survive the crash");
 }
 
 #[test]
-fn a_cluster_that_has_moved_as_a_whole_finds_itself_by_its_seeds_and_has_what_it_had() {
+fn cluster_recovers_through_seeds_after_all_peer_addresses_change() {
     let mut cluster = Cluster::start(3, &[]);
     create_topic(&cluster.client(), TOPIC, (PARTITIONS, 3), &[]);
     fill(&producer(&cluster), 1);
     (1..=3).for_each(|id| cluster.stop(id));
     (1..=3).for_each(|id| cluster.move_peer_port(id));
     (1..=3).for_each(|id| cluster.launch(id));
-    (1..=3).for_each(|id| cluster.until_ready(id));
-    let found = count(&observer(&cluster.client()), TOPIC);
-    assert_eq!(found, PARTITIONS as usize, "what was written before the move");
+    (1..=3).for_each(|id| cluster.wait_ready(id));
+    let found = count_records(&observer(&cluster.client()), TOPIC);
+    assert_eq!(found, PARTITIONS as usize, "records written before the move should survive");
 }
 
-/// librdkafka with batches as small as they often are, which finds a node that is back at once.
+/// Returns a librdkafka producer with typically small batches and a short reconnect backoff.
 fn producer(cluster: &Cluster) -> BaseProducer {
     let mut config: ClientConfig = cluster.client();
     config.set("acks", "all").set("batch.size", "16384").set("linger.ms", "5").set("log_level", "0");
@@ -74,7 +73,7 @@ fn producer(cluster: &Cluster) -> BaseProducer {
     config.create().unwrap()
 }
 
-/// So many records for every partition, each of which is acknowledged when this returns.
+/// Produces `per_partition` records to every partition and waits for their acks.
 fn fill(producer: &BaseProducer, per_partition: usize) {
     let value = vec![b'x'; VALUE_BYTES];
     for _ in 0..per_partition {
@@ -91,22 +90,22 @@ fn fill(producer: &BaseProducer, per_partition: usize) {
     flush(producer);
 }
 
-/// What the topic's segments weigh, and how many there are.
-fn log_files(folder: &Path) -> (usize, usize) {
-    let partitions = (0..PARTITIONS).map(|partition| folder.join(format!("{TOPIC}-{partition}")));
-    let files = partitions.flat_map(|folder| std::fs::read_dir(folder).unwrap()).map(Result::unwrap);
+/// Returns the total size and the number of the topic's segments.
+fn log_files(dir: &Path) -> (usize, usize) {
+    let partitions = (0..PARTITIONS).map(|partition| dir.join(format!("{TOPIC}-{partition}")));
+    let files = partitions.flat_map(|dir| std::fs::read_dir(dir).unwrap()).map(Result::unwrap);
     let logs = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "log"));
     logs.fold((0, 0), |(bytes, count), log| (bytes + log.metadata().unwrap().len() as usize, count + 1))
 }
 
-/// The furthest recovery point of the topic.
-fn flushed(folder: &Path) -> i64 {
-    let text = std::fs::read_to_string(folder.join("recovery-point-offset-checkpoint")).unwrap_or_default();
+/// Returns the highest recovery point among the topic's partitions.
+fn recovery_point(dir: &Path) -> i64 {
+    let text = std::fs::read_to_string(dir.join("recovery-point-offset-checkpoint")).unwrap_or_default();
     let points = text.lines().filter(|line| line.starts_with(TOPIC)).map(|line| line.rsplit(' ').next().unwrap());
     points.map(|point| point.parse().unwrap()).max().unwrap_or(0)
 }
 
-/// What the kernel of this machine has yet to write to its disks.
+/// Returns the amount of dirty and writeback data in the kernel's page cache.
 fn unwritten_mib() -> usize {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap();
     let fields = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());

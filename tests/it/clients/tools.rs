@@ -1,7 +1,7 @@
-//! Kafka's own programs and kcat, as their users run them, against one node; and Kafka's reader of files on its disk.
+//! Tests with Kafka's command-line tools and kcat against one node, and helpers for running external programs.
 //!
-//! What they need (java, mvn, kcat) may be missing on a laptop: then the test says so and is skipped. With `CI=true` it
-//! fails, because a judge who did not come has not acquitted anybody.
+//! A test is skipped if a program that it needs (java, mvn, kcat) is missing. With `CI=true` it fails instead, so that
+//! CI cannot pass without running it.
 
 use std::io::Write;
 use std::path::Path;
@@ -13,30 +13,30 @@ use tempfile::NamedTempFile;
 use super::create_topic;
 use crate::cluster::Cluster;
 use crate::harness::{self, print_log_line};
-use crate::process::{look_until, with_timeout};
+use crate::process::{poll_until, with_timeout};
 
-/// What a program said that did what it was asked for.
-pub(super) struct Said {
+/// The output of a program that exited successfully.
+pub(super) struct ToolOutput {
     pub output: String,
     pub errors: String,
 }
 
 #[test]
-fn kafkas_own_tools_do_their_work() {
+fn kafka_tools_manage_topics_records_and_groups() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
     let mut cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
-    topics_come_and_go(&cluster);
-    console_programs_pass_lines_on(&cluster);
-    a_verifiable_producer_is_acked_in_order(&cluster);
-    groups_read_and_are_tended(&cluster);
+    check_create_and_delete_topic(&cluster);
+    check_console_clients(&cluster);
+    check_verifiable_producer(&cluster);
+    check_consumer_groups(&cluster);
     cluster.stop(1);
-    log_files_are_sound(&cluster);
+    check_log_files(&cluster);
 }
 
-fn topics_come_and_go(cluster: &Cluster) {
-    let topics = |arguments: &[&str]| tool("kafka-topics", &cluster.bootstrap(), arguments, "").output;
+fn check_create_and_delete_topic(cluster: &Cluster) {
+    let topics = |arguments: &[&str]| run_tool("kafka-topics", &cluster.bootstrap(), arguments, "").output;
     let shape = ["--partitions", "3", "--replication-factor", "1", "--config", "retention.ms=86400000"];
     let created = topics(&[&["--create", "--topic", "visitor"], &shape[..]].concat());
     assert!(created.contains("Created topic visitor."), "{created}");
@@ -53,101 +53,105 @@ fn topics_come_and_go(cluster: &Cluster) {
     assert_eq!(topics(&["--list"]).trim(), "");
 }
 
-fn console_programs_pass_lines_on(cluster: &Cluster) {
+fn check_console_clients(cluster: &Cluster) {
     create_topic(&cluster.client(), "lines", (1, 1), &[]);
     let lines: String = (0..1_000).map(|number| format!("line {number}\n")).collect();
     let codec = ["--topic", "lines", "--compression-codec", "lz4"];
-    tool("kafka-console-producer", &cluster.bootstrap(), &codec, &lines);
+    run_tool("kafka-console-producer", &cluster.bootstrap(), &codec, &lines);
     let from = |offset, count| {
-        let place = ["--topic", "lines", "--partition", "0", "--offset", offset, "--max-messages", count];
-        tool("kafka-console-consumer", &cluster.bootstrap(), &place, "").output
+        let position = ["--topic", "lines", "--partition", "0", "--offset", offset, "--max-messages", count];
+        run_tool("kafka-console-consumer", &cluster.bootstrap(), &position, "").output
     };
     assert_eq!(from("earliest", "1000"), lines);
     assert_eq!(from("998", "2"), "line 998\nline 999\n");
 }
 
-fn a_verifiable_producer_is_acked_in_order(cluster: &Cluster) {
+fn check_verifiable_producer(cluster: &Cluster) {
     create_topic(&cluster.client(), "verified", (1, 1), &[]);
     let mut settings = NamedTempFile::new().unwrap();
     writeln!(settings, "enable.idempotence=true\nretries=2147483647\nmax.in.flight.requests.per.connection=5").unwrap();
     let settings = settings.path().to_str().unwrap();
     let arguments = ["--topic", "verified", "--max-messages", "5000", "--acks", "-1", "--command-config", settings];
-    let said = tool("kafka-verifiable-producer", &cluster.bootstrap(), &arguments, "").output;
-    let events: Vec<Value> = said.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let output = run_tool("kafka-verifiable-producer", &cluster.bootstrap(), &arguments, "").output;
+    let events: Vec<Value> = output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let is_success = |event: &&Value| event["name"] == "producer_send_success";
     let acked: Vec<_> = events.iter().filter(is_success).map(|event| (&event["value"], &event["offset"])).collect();
-    assert_eq!(acked.len(), 5_000, "{said}");
+    assert_eq!(acked.len(), 5_000, "{output}");
     for (number, (value, offset)) in acked.into_iter().enumerate() {
         assert_eq!((value.as_str(), offset.as_u64()), (Some(number.to_string().as_str()), Some(number as u64)));
     }
-    let place = ["--topic", "verified", "--partition", "0", "--offset", "earliest", "--max-messages", "5000"];
-    let found = tool("kafka-console-consumer", &cluster.bootstrap(), &place, "").output;
-    assert!(found.lines().eq((0..5_000).map(|number| number.to_string())), "what was acked is what is read");
+    let position = ["--topic", "verified", "--partition", "0", "--offset", "earliest", "--max-messages", "5000"];
+    let found = run_tool("kafka-console-consumer", &cluster.bootstrap(), &position, "").output;
+    assert!(
+        found.lines().eq((0..5_000).map(|number| number.to_string())),
+        "the consumer should read exactly the acked records"
+    );
 }
 
-/// A group reads by itself, is looked at, moved and deleted; Kafka's readers understand what is kept of it.
-fn groups_read_and_are_tended(cluster: &Cluster) {
-    let use_tool = |name, arguments: &[&str]| tool(name, &cluster.bootstrap(), arguments, "").output;
+/// Consumes with a group, then describes, resets and deletes it. Kafka's formatter must be able to parse its commits.
+fn check_consumer_groups(cluster: &Cluster) {
+    let use_tool = |name, arguments: &[&str]| run_tool(name, &cluster.bootstrap(), arguments, "").output;
     for protocol in ["classic", "consumer"] {
-        let of_group = ["--group", protocol];
-        let how = format!("group.protocol={protocol}");
-        let read = ["--topic", "lines", "--from-beginning", "--max-messages", "1000", "--command-property", &how];
-        let found = use_tool("kafka-console-consumer", &[&read[..], &of_group].concat());
+        let group_args = ["--group", protocol];
+        let property = format!("group.protocol={protocol}");
+        let read = ["--topic", "lines", "--from-beginning", "--max-messages", "1000", "--command-property", &property];
+        let found = use_tool("kafka-console-consumer", &[&read[..], &group_args].concat());
         assert_eq!(found.lines().count(), 1_000, "{found}");
-        let groups = |arguments: &[&str]| use_tool("kafka-consumer-groups", &[arguments, &of_group].concat());
-        let place = || {
+        let groups = |arguments: &[&str]| use_tool("kafka-consumer-groups", &[arguments, &group_args].concat());
+        let position = || {
             let described = groups(&["--describe"]);
             let row = described.lines().find(|line| line.contains("lines")).unwrap_or_default();
             row.split_whitespace().skip(2).take(4).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(place(), "0 1000 1000 0", "partition, offset, end and lag");
+        assert_eq!(position(), "0 1000 1000 0", "partition, offset, end and lag");
         groups(&["--reset-offsets", "--to-offset", "7", "--topic", "lines", "--execute"]);
-        assert_eq!(place(), "0 7 1000 993");
-        let kept = ["--topic", "__consumer_offsets", "--from-beginning", "--timeout-ms", "2000", "--formatter"];
+        assert_eq!(position(), "0 7 1000 993");
+        let offsets_args = ["--topic", "__consumer_offsets", "--from-beginning", "--timeout-ms", "2000", "--formatter"];
         let formatter = "org.apache.kafka.tools.consumer.OffsetsMessageFormatter";
         let commit = format!(r#""group":"{protocol}","topic":"lines","partition":0"#);
-        let show = || use_tool("kafka-console-consumer", &[&kept[..], &[formatter]].concat());
-        look_until("the commit is read before the tool's time is up", show, |shown| shown.contains(&commit));
+        let show = || use_tool("kafka-console-consumer", &[&offsets_args[..], &[formatter]].concat());
+        poll_until("the tool reads the commit before its timeout", show, |shown| shown.contains(&commit));
         let deleted = groups(&["--delete"]);
         assert!(deleted.contains("was successful"), "{deleted}");
     }
 }
 
 #[test]
-fn kafkas_tools_for_administrators_do_their_work() {
+fn kafka_admin_tools_work() {
     if is_missing(&["java", "mvn"]) {
         return;
     }
     let cluster = Cluster::start(1, &[]);
     create_topic(&cluster.client(), "tended", (1, 1), &[]);
-    a_topic_grows_and_is_configured(&cluster);
-    brokers_are_configured(&cluster);
-    the_log_level_is_changed(&cluster);
-    groups_are_configured(&cluster);
-    the_quorum_is_described(&cluster);
-    features_are_lowered_and_raised(&cluster);
-    a_performance_test_is_counted(&cluster);
+    check_alter_topic(&cluster);
+    check_broker_configs(&cluster);
+    check_log_level(&cluster);
+    check_group_configs(&cluster);
+    check_describe_quorum(&cluster);
+    check_feature_levels(&cluster);
+    check_producer_perf_test(&cluster);
 }
 
-fn a_topic_grows_and_is_configured(cluster: &Cluster) {
-    tool("kafka-topics", &cluster.bootstrap(), &["--alter", "--topic", "tended", "--partitions", "3"], "");
-    let ends = tool("kafka-get-offsets", &cluster.bootstrap(), &["--topic", "tended"], "").output;
+fn check_alter_topic(cluster: &Cluster) {
+    run_tool("kafka-topics", &cluster.bootstrap(), &["--alter", "--topic", "tended", "--partitions", "3"], "");
+    let ends = run_tool("kafka-get-offsets", &cluster.bootstrap(), &["--topic", "tended"], "").output;
     assert_eq!(ends, "tended:0:0\ntended:1:0\ntended:2:0\n");
-    let of_topic = ["--entity-type", "topics", "--entity-name", "tended"];
-    let configs =
-        |arguments: &[&str]| tool("kafka-configs", &cluster.bootstrap(), &[arguments, &of_topic].concat(), "").output;
+    let topic_args = ["--entity-type", "topics", "--entity-name", "tended"];
+    let configs = |arguments: &[&str]| {
+        run_tool("kafka-configs", &cluster.bootstrap(), &[arguments, &topic_args].concat(), "").output
+    };
     configs(&["--alter", "--add-config", "retention.ms=123456,cleanup.policy=[compact,delete]"]);
     let described = configs(&["--describe"]);
     assert!(described.contains("retention.ms=123456 sensitive=false"), "{described}");
     assert!(described.contains("DYNAMIC_TOPIC_CONFIG:cleanup.policy=compact,delete"), "{described}");
     configs(&["--alter", "--delete-config", "retention.ms,cleanup.policy"]);
-    assert_eq!(configs(&["--describe"]).lines().count(), 1, "only the headline is left");
+    assert_eq!(configs(&["--describe"]).lines().count(), 1, "only the heading should remain");
 }
 
-fn brokers_are_configured(cluster: &Cluster) {
+fn check_broker_configs(cluster: &Cluster) {
     let configs = |arguments: &[&str]| {
         let brokers = [&["--entity-type", "brokers"], arguments].concat();
-        tool("kafka-configs", &cluster.bootstrap(), &brokers, "").output
+        run_tool("kafka-configs", &cluster.bootstrap(), &brokers, "").output
     };
     configs(&["--entity-default", "--alter", "--add-config", "log.retention.ms=9000000"]);
     let described = configs(&["--entity-default", "--describe"]);
@@ -155,35 +159,35 @@ fn brokers_are_configured(cluster: &Cluster) {
     let all = configs(&["--entity-name", "1", "--describe", "--all"]);
     assert!(all.contains("log.retention.ms=9000000") && all.contains("num.partitions=1"), "{all}");
     assert!(all.lines().count() > 150, "{all}");
-    let at_listener = "listener.name.plaintext.max.connections";
-    configs(&["--entity-name", "1", "--alter", "--add-config", &format!("{at_listener}=900,max.connections=1000")]);
+    let listener_key = "listener.name.plaintext.max.connections";
+    configs(&["--entity-name", "1", "--alter", "--add-config", &format!("{listener_key}=900,max.connections=1000")]);
     let described = configs(&["--entity-name", "1", "--describe"]);
-    let places = format!("DYNAMIC_BROKER_CONFIG:{at_listener}=900, DYNAMIC_BROKER_CONFIG:max.connections=1000");
-    assert!(described.contains(&places), "{described}");
-    // The tool deletes only what it is told of.
-    configs(&["--entity-name", "1", "--alter", "--delete-config", &format!("{at_listener},max.connections")]);
+    let synonyms = format!("DYNAMIC_BROKER_CONFIG:{listener_key}=900, DYNAMIC_BROKER_CONFIG:max.connections=1000");
+    assert!(described.contains(&synonyms), "{described}");
+    // The tool deletes only configs that DescribeConfigs returns.
+    configs(&["--entity-name", "1", "--alter", "--delete-config", &format!("{listener_key},max.connections")]);
     assert!(!configs(&["--entity-name", "1", "--describe"]).contains("max.connections"));
 }
 
-fn the_log_level_is_changed(cluster: &Cluster) {
+fn check_log_level(cluster: &Cluster) {
     let logger = ["--entity-type", "broker-loggers", "--entity-name", "1", "--alter", "--add-config", "root=WARN"];
-    let done = tool("kafka-configs", &cluster.bootstrap(), &logger, "").output;
+    let done = run_tool("kafka-configs", &cluster.bootstrap(), &logger, "").output;
     assert!(done.contains("Completed updating config for broker-logger 1."), "{done}");
 }
 
-/// A group has its configuration before anybody is in it; to delete it the tool has it described first.
-fn groups_are_configured(cluster: &Cluster) {
+/// A group can be configured before it has members. The tool describes the group's config before deleting a key.
+fn check_group_configs(cluster: &Cluster) {
     for change in
         [["--add-config", "consumer.session.timeout.ms=50000"], ["--delete-config", "consumer.session.timeout.ms"]]
     {
         let readers = ["--entity-type", "groups", "--entity-name", "readers", "--alter"];
-        let done = tool("kafka-configs", &cluster.bootstrap(), &[&readers[..], &change].concat(), "").output;
+        let done = run_tool("kafka-configs", &cluster.bootstrap(), &[&readers[..], &change].concat(), "").output;
         assert!(done.contains("Completed updating config for group readers."), "{done}");
     }
 }
 
-fn the_quorum_is_described(cluster: &Cluster) {
-    let described = |how| tool("kafka-metadata-quorum", &cluster.bootstrap(), &["describe", how], "").output;
+fn check_describe_quorum(cluster: &Cluster) {
+    let described = |flag| run_tool("kafka-metadata-quorum", &cluster.bootstrap(), &["describe", flag], "").output;
     let status = described("--status");
     let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(words.contains("LeaderId: 1 LeaderEpoch: ") && words.contains("MaxFollowerLag: 0 "), "{status}");
@@ -192,12 +196,15 @@ fn the_quorum_is_described(cluster: &Cluster) {
     assert_eq!((row.first(), row.get(3), row.last()), (Some(&"1"), Some(&"0"), Some(&"Leader")), "{replication}");
 }
 
-fn features_are_lowered_and_raised(cluster: &Cluster) {
-    let features = |arguments: &[&str]| tool("kafka-features", &cluster.bootstrap(), arguments, "").output;
+fn check_feature_levels(cluster: &Cluster) {
+    let features = |arguments: &[&str]| run_tool("kafka-features", &cluster.bootstrap(), arguments, "").output;
     let level = || {
         let described = features(&["describe"]);
         let line = described.lines().find(|line| line.contains("transaction.version")).unwrap_or_default();
-        line.split("FinalizedVersionLevel: ").nth(1).and_then(|rest| rest.chars().next()).expect("it has a level")
+        line.split("FinalizedVersionLevel: ")
+            .nth(1)
+            .and_then(|rest| rest.chars().next())
+            .expect("the feature should have a finalized level")
     };
     assert_eq!(level(), '2');
     let lowered = features(&["downgrade", "--feature", "transaction.version=1"]);
@@ -206,56 +213,56 @@ fn features_are_lowered_and_raised(cluster: &Cluster) {
     assert_eq!((raised.trim(), level()), ("transaction.version was upgraded to 2.", '2'));
 }
 
-fn a_performance_test_is_counted(cluster: &Cluster) {
+fn check_producer_perf_test(cluster: &Cluster) {
     create_topic(&cluster.client(), "fast", (1, 1), &[]);
     let bootstrap = format!("bootstrap.servers={}", cluster.bootstrap());
     let size = ["--num-records", "5000", "--record-size", "100", "--throughput", "-1"];
     let arguments = [&["--topic", "fast"], &size[..], &["--command-property", &bootstrap, "acks=all"]].concat();
-    let said = run(kafka_tools().arg("kafka-producer-perf-test").args(arguments), "").output;
-    assert!(said.contains("5000 records sent"), "{said}");
-    let ends = tool("kafka-get-offsets", &cluster.bootstrap(), &["--topic", "fast"], "").output;
+    let output = run(kafka_tools().arg("kafka-producer-perf-test").args(arguments), "").output;
+    assert!(output.contains("5000 records sent"), "{output}");
+    let ends = run_tool("kafka-get-offsets", &cluster.bootstrap(), &["--topic", "fast"], "").output;
     assert_eq!(ends, "fast:0:5000\n");
     let partition = ["describe-producers", "--topic", "fast", "--partition", "0"];
-    let producers = tool("kafka-transactions", &cluster.bootstrap(), &partition, "").output;
+    let producers = run_tool("kafka-transactions", &cluster.bootstrap(), &partition, "").output;
     let last = producers.lines().nth(1).unwrap_or_default().split_whitespace().nth(3);
-    assert_eq!(last, Some("4999"), "the last sequence: {producers}");
+    assert_eq!(last, Some("4999"), "wrong last sequence number: {producers}");
 }
 
-/// Kafka's reader goes through all that lies in the folders of partitions and finds fault with nothing.
-fn log_files_are_sound(cluster: &Cluster) {
+/// Asserts that `kafka-dump-log` finds no errors in any file of the test partitions.
+fn check_log_files(cluster: &Cluster) {
     for (topic, records) in [("lines", 1_000), ("verified", 5_000)] {
-        let files = files(&cluster.partition_folder(1, &format!("{topic}-0")));
-        let of_kind = |kind: &str| files.iter().filter(|path| path.ends_with(kind)).cloned().collect::<Vec<_>>();
-        let logs = of_kind(".log");
+        let files = files(&cluster.partition_dir(1, &format!("{topic}-0")));
+        let with_suffix = |kind: &str| files.iter().filter(|path| path.ends_with(kind)).cloned().collect::<Vec<_>>();
+        let logs = with_suffix(".log");
         assert_ne!(logs.len(), 0, "{files:?}");
         let dump = dump_log(&[&["--deep-iteration", "--print-data-log"], &["--files", &logs.join(",")][..]].concat());
         assert_eq!(dump.matches("| offset: ").count(), records, "{dump}");
         assert!(dump.contains("isvalid: true") && !dump.contains("isvalid: false"), "{dump}");
-        dump_log(&["--files", &[".index", ".timeindex", ".snapshot"].map(of_kind).concat().join(",")]);
+        dump_log(&["--files", &[".index", ".timeindex", ".snapshot"].map(with_suffix).concat().join(",")]);
     }
 }
 
-/// Runs Kafka's reader of files, which writes to standard error what it finds fault with. It takes the first offset of
-/// every file but the oldest for a gap.
+/// Runs `kafka-dump-log` and fails on any error that it writes to stderr. The tool wrongly reports a gap at the start
+/// of every file except the oldest, which is ignored.
 pub(super) fn dump_log(arguments: &[&str]) -> String {
     dump(arguments, |line| line.starts_with("  -1 is followed by "))
 }
 
-/// The same where compaction has left gaps.
+/// Runs `kafka-dump-log` like `dump_log`, but allows the offset gaps that compaction leaves.
 pub(super) fn dump_compacted_log(arguments: &[&str]) -> String {
     dump(arguments, |line| line.contains(" is followed by "))
 }
 
-fn dump(arguments: &[&str], is_no_fault: impl Fn(&str) -> bool) -> String {
-    let said = run(kafka_tools().arg("kafka-dump-log").args(arguments), "");
-    let is_fault = |line: &&str| !line.starts_with("Non-consecutive offsets in ") && !is_no_fault(line);
-    let faults: Vec<_> = said.errors.lines().filter(is_fault).collect();
-    assert_eq!(faults, [""; 0], "{arguments:?}");
-    said.output
+fn dump(arguments: &[&str], is_ignored: impl Fn(&str) -> bool) -> String {
+    let result = run(kafka_tools().arg("kafka-dump-log").args(arguments), "");
+    let is_error = |line: &&str| !line.starts_with("Non-consecutive offsets in ") && !is_ignored(line);
+    let errors: Vec<_> = result.errors.lines().filter(is_error).collect();
+    assert_eq!(errors, [""; 0], "{arguments:?}");
+    result.output
 }
 
-pub(super) fn files(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).unwrap();
+pub(super) fn files(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path().to_str().unwrap().to_owned()).collect();
     paths.sort();
     paths
@@ -289,13 +296,14 @@ fn kcat_lists_produces_and_consumes() {
 }
 
 #[test]
-fn a_generic_grpc_client_finds_what_there_is_and_calls_it() {
+fn grpcurl_discovers_and_calls_the_admin_services() {
     if is_missing(&["go"]) {
         return;
     }
     let cluster = Cluster::start(1, &[]);
-    let grpcurl =
-        |arguments: &[&str]| run(with_timeout(&fetched("grpcurl.sh")).arg("-plaintext").args(arguments), "").output;
+    let grpcurl = |arguments: &[&str]| {
+        run(with_timeout(&install_client("grpcurl.sh")).arg("-plaintext").args(arguments), "").output
+    };
     let services = grpcurl(&[cluster.admin(1), "list"]);
     assert!(services.contains("dohle.admin.v1.Topics\n"), "{services}");
     let described = grpcurl(&[cluster.admin(1), "describe", "dohle.admin.v1.Topics.Create"]);
@@ -314,7 +322,7 @@ pub(super) fn is_missing(programs: &[&str]) -> bool {
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
     assert!(missing.is_empty() || !is_ci, "CI needs {missing:?}; deploy/test.sh installs them");
     if !missing.is_empty() {
-        println!("skipped for want of {missing:?}; deploy/test.sh installs them");
+        println!("skipped: {missing:?} not installed; deploy/test.sh installs them");
     } else if programs.contains(&"java") {
         harness::acquire_jvm_permit();
     }
@@ -323,43 +331,43 @@ pub(super) fn is_missing(programs: &[&str]) -> bool {
 
 pub(super) fn on_path(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
+    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
-/// A program of Kafka's, told where the cluster is.
-pub(super) fn tool(program: &str, bootstrap: &str, arguments: &[&str], input: &str) -> Said {
+/// Runs one of Kafka's tools against the cluster at `bootstrap`.
+pub(super) fn run_tool(program: &str, bootstrap: &str, arguments: &[&str], input: &str) -> ToolOutput {
     run(kafka_tools().args([program, "--bootstrap-server", bootstrap]).args(arguments), input)
 }
 
-/// The script that runs Kafka's programs.
+/// Returns a command for the script that launches Kafka's tools.
 fn kafka_tools() -> Command {
-    with_timeout(&fetched("kafka-tools.sh"))
+    with_timeout(&install_client("kafka-tools.sh"))
 }
 
-/// A script that runs clients, once it has fetched what it needs.
-pub(super) fn fetched(script: &str) -> String {
-    let script = of_clients(script);
+/// Downloads the dependencies of a client script and returns the script's path.
+pub(super) fn install_client(script: &str) -> String {
+    let script = client_path(script);
     harness::setup("install a client", || run(with_timeout(&script).arg("fetch"), ""));
     script
 }
 
-/// A file of the folder of clients.
-pub(super) fn of_clients(name: &str) -> String {
+/// Returns the path of a file in `tests/clients`.
+pub(super) fn client_path(name: &str) -> String {
     format!("{}/tests/clients/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Runs a program to its end, which must be a good one.
-pub(super) fn run(command: &mut Command, input: &str) -> Said {
+/// Runs a program to completion and panics if it fails.
+pub(super) fn run(command: &mut Command, input: &str) -> ToolOutput {
     let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stdin = process.stdin.take().unwrap();
-    // A program that does not want its input closes the pipe, and says why when it ends.
+    // Ignore a closed pipe. A program that does not read its input reports the reason when it exits.
     drop(stdin.write_all(input.as_bytes()));
     drop(stdin);
     let Output { status, stdout, stderr } = process.wait_with_output().unwrap();
     let [output, errors] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     if !status.success() {
         output.lines().chain(errors.lines()).for_each(|line| print_log_line("the client", line));
-        panic!("{command:?} ended with {status}");
+        panic!("{command:?} exited with {status}");
     }
-    Said { output, errors }
+    ToolOutput { output, errors }
 }

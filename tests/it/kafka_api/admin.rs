@@ -1,4 +1,4 @@
-//! What administrators ask for, and what they are told when it cannot be.
+//! Tests of the admin APIs and their error codes, and request helpers shared with other tests.
 
 use dohle::base::ids::Uuid;
 use dohle::wire::messages::alter_configs::{self, AlterConfigsRequest};
@@ -25,8 +25,8 @@ use dohle::wire::messages::offset_for_leader_epoch::{
 };
 use dohle::wire::{ErrorCode, Text};
 
-use super::coordinators::coordinator;
-use super::wire::{Wire, batch, produce_request};
+use super::coordinators::group_coordinator;
+use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
 
 pub const TOPIC: i8 = 2;
@@ -37,27 +37,27 @@ pub fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> Creata
     CreatableTopic { name: name.into(), num_partitions, replication_factor, ..Default::default() }
 }
 
-/// A topic of one partition on these nodes.
+/// Returns a single-partition topic with replicas on `nodes`.
 pub fn topic_on(name: &str, nodes: &[i32]) -> CreatableTopic {
     let assignments = vec![CreatableReplicaAssignment { broker_ids: nodes.to_vec(), ..Default::default() }];
     CreatableTopic { assignments, ..topic(name, -1, -1) }
 }
 
-/// What becomes of some new topics, by name.
-pub fn create(wire: &mut Wire, topics: Vec<CreatableTopic>, validate_only: bool) -> Vec<(String, ErrorCode)> {
+/// Sends a CreateTopics request and returns the error code for each topic name.
+pub fn create(wire: &mut WireClient, topics: Vec<CreatableTopic>, validate_only: bool) -> Vec<(String, ErrorCode)> {
     let request = CreateTopicsRequest { topics, validate_only, timeout_ms: 30_000, ..Default::default() };
-    let created = wire.ask_newest(&request).topics;
-    let is_told = |name: &Option<Text>| name.as_ref().is_some_and(|name| !name.is_empty());
-    assert!(created.iter().all(|it| it.error_code.is_error() == is_told(&it.error_message)), "{created:?}");
+    let created = wire.call_latest(&request).topics;
+    let has_message = |name: &Option<Text>| name.as_ref().is_some_and(|name| !name.is_empty());
+    assert!(created.iter().all(|it| it.error_code.is_error() == has_message(&it.error_message)), "{created:?}");
     created.iter().map(|it| (it.name.to_string(), it.error_code)).collect()
 }
 
 #[test]
-fn a_topic_is_refused_for_what_is_wrong_with_it() {
+fn invalid_topics_are_rejected_with_the_right_error() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
-    let assigned = |name, places: &[(i32, i32)]| CreatableTopic {
-        assignments: places
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let assigned = |name, replicas: &[(i32, i32)]| CreatableTopic {
+        assignments: replicas
             .iter()
             .map(|(partition_index, broker)| CreatableReplicaAssignment {
                 partition_index: *partition_index,
@@ -98,26 +98,26 @@ fn a_topic_is_refused_for_what_is_wrong_with_it() {
     ];
     let expected: Vec<_> = outcomes.iter().map(|(topic, code)| (topic.name.to_string(), *code)).collect();
     let all: Vec<_> = outcomes.into_iter().map(|(topic, _)| topic).collect();
-    assert_eq!(create(&mut wire, all.clone(), true), expected, "only asked");
-    assert_eq!(create(&mut wire, all, false), expected, "so nothing of it had been done");
+    assert_eq!(create(&mut wire, all.clone(), true), expected, "validate_only should return the same errors");
+    assert_eq!(create(&mut wire, all, false), expected, "validate_only should not have created any topic");
 
     let twice = vec![topic("twice", 1, 1), topic("once", 1, 1), topic("twice", 2, 1)];
-    let told = [("twice".to_owned(), ErrorCode::InvalidRequest), ("once".to_owned(), ErrorCode::None)];
-    assert_eq!(create(&mut wire, twice, false), told);
+    let expected = [("twice".to_owned(), ErrorCode::InvalidRequest), ("once".to_owned(), ErrorCode::None)];
+    assert_eq!(create(&mut wire, twice, false), expected);
 }
 
 #[test]
 fn topics_are_deleted_by_name_or_by_id_once() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, ["a", "b", "c"].map(|name| topic(name, 1, 1)).to_vec(), false);
     let b = wire.topic_id("b");
     let named = |name: &str| DeleteTopicState { name: Some(name.into()), ..Default::default() };
     let by_id = |topic_id| DeleteTopicState { topic_id, ..Default::default() };
     let both = DeleteTopicState { topic_id: b, ..named("b") };
     let topics = vec![named("a"), by_id(b), named("c"), named("c"), named("d"), by_id(Uuid([7; 16])), both];
-    let deleted = wire.ask_newest(&DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() });
-    let told: Vec<_> = deleted.responses.iter().map(|it| (it.name.as_deref(), it.error_code)).collect();
+    let deleted = wire.call_latest(&DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() });
+    let results: Vec<_> = deleted.responses.iter().map(|it| (it.name.as_deref(), it.error_code)).collect();
     let expected = [
         (Some("a"), ErrorCode::None),
         (Some("b"), ErrorCode::None),
@@ -127,14 +127,14 @@ fn topics_are_deleted_by_name_or_by_id_once() {
         (None, ErrorCode::UnknownTopicId),
         (Some("b"), ErrorCode::InvalidRequest),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(results, expected);
     wire.topic_id("c");
 }
 
 #[test]
-fn a_topic_grows_and_never_shrinks() {
+fn partition_count_can_only_increase() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("tall", 2, 1), topic("twin", 1, 1)], false);
     let more = |name: &str, count, brokers: Option<&[i32]>| CreatePartitionsTopic {
         name: name.into(),
@@ -147,11 +147,11 @@ fn a_topic_grows_and_never_shrinks() {
     };
     let mut grow = |topics: Vec<CreatePartitionsTopic>, validate_only| -> Vec<(String, ErrorCode)> {
         let request = CreatePartitionsRequest { topics, validate_only, timeout_ms: 30_000, ..Default::default() };
-        wire.ask_newest(&request).results.iter().map(|it| (it.name.to_string(), it.error_code)).collect()
+        wire.call_latest(&request).results.iter().map(|it| (it.name.to_string(), it.error_code)).collect()
     };
     let mut one = |topic, validate_only| grow(vec![topic], validate_only)[0].1;
     assert_eq!(one(more("tall", 5, None), true), ErrorCode::None);
-    assert_eq!(one(more("tall", 3, None), false), ErrorCode::None, "the rehearsal had done nothing");
+    assert_eq!(one(more("tall", 3, None), false), ErrorCode::None, "validate_only should not have added partitions");
     assert_eq!(one(more("tall", 3, None), false), ErrorCode::InvalidPartitions);
     assert_eq!(one(more("tall", 2, None), false), ErrorCode::InvalidPartitions);
     assert_eq!(one(more("short", 2, None), false), ErrorCode::UnknownTopicOrPartition);
@@ -159,21 +159,21 @@ fn a_topic_grows_and_never_shrinks() {
     assert_eq!(one(more("tall", 4, Some(&[9])), false), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(one(more("tall", 4, Some(&[1])), false), ErrorCode::None);
     let twins = vec![more("twin", 2, None), more("tall", 6, None), more("twin", 3, None)];
-    let told = [("twin".to_owned(), ErrorCode::InvalidRequest), ("tall".to_owned(), ErrorCode::None)];
-    assert_eq!(grow(twins, false), told);
+    let expected = [("twin".to_owned(), ErrorCode::InvalidRequest), ("tall".to_owned(), ErrorCode::None)];
+    assert_eq!(grow(twins, false), expected);
     assert_eq!(pages(&mut wire, 100), [vec![("tall".to_owned(), 6), ("twin".to_owned(), 1)]]);
-    // Topics come in the order of their names, and a cursor tells where the next page begins.
+    // Topics are sorted by name, and the cursor marks the start of the next page.
     let pages = pages(&mut wire, 4);
     assert_eq!(pages, [vec![("tall".to_owned(), 4)], vec![("tall".to_owned(), 2), ("twin".to_owned(), 1)]]);
 }
 
-/// All topics with how many partitions each has on a page, page by page.
-fn pages(wire: &mut Wire, response_partition_limit: i32) -> Vec<Vec<(String, usize)>> {
+/// Pages through DescribeTopicPartitions and returns the topic names and partition counts on each page.
+fn pages(wire: &mut WireClient, response_partition_limit: i32) -> Vec<Vec<(String, usize)>> {
     let mut pages = Vec::new();
     let mut cursor = None;
     loop {
         let request = DescribeTopicPartitionsRequest { response_partition_limit, cursor, ..Default::default() };
-        let page = wire.ask_newest(&request);
+        let page = wire.call_latest(&request);
         let described = |topic: &describe_topic_partitions::DescribeTopicPartitionsResponseTopic| {
             (topic.name.as_ref().unwrap().to_string(), topic.partitions.len())
         };
@@ -185,7 +185,7 @@ fn pages(wire: &mut Wire, response_partition_limit: i32) -> Vec<Vec<(String, usi
     }
 }
 
-/// A change of one resource: keys with Kafka's number of the operation and a value.
+/// Builds a config change for one resource from (key, operation code, value) tuples.
 pub fn change(resource_type: i8, name: &str, configs: &[(&str, i8, Option<&str>)]) -> AlterConfigsResource {
     let config = |(name, config_operation, value): &(&str, i8, Option<&str>)| AlterableConfig {
         name: (*name).into(),
@@ -197,12 +197,12 @@ pub fn change(resource_type: i8, name: &str, configs: &[(&str, i8, Option<&str>)
     AlterConfigsResource { resource_type, resource_name: name.into(), configs, ..Default::default() }
 }
 
-pub fn alter(wire: &mut Wire, resources: Vec<AlterConfigsResource>) -> Vec<ErrorCode> {
+pub fn alter(wire: &mut WireClient, resources: Vec<AlterConfigsResource>) -> Vec<ErrorCode> {
     let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
-    wire.ask_newest(&request).responses.iter().map(|it| it.error_code).collect()
+    wire.call_latest(&request).responses.iter().map(|it| it.error_code).collect()
 }
 
-pub fn describe(wire: &mut Wire, resource_type: i8, name: &str) -> DescribeConfigsResult {
+pub fn describe(wire: &mut WireClient, resource_type: i8, name: &str) -> DescribeConfigsResult {
     let resource = DescribeConfigsResource {
         resource_type,
         resource_name: name.into(),
@@ -216,10 +216,10 @@ pub fn describe(wire: &mut Wire, resource_type: i8, name: &str) -> DescribeConfi
         include_documentation,
         ..Default::default()
     };
-    wire.ask_newest(&request).results.remove(0)
+    wire.call_latest(&request).results.remove(0)
 }
 
-/// A key's value, and the number of where it comes from.
+/// Returns a key's value and its config source code.
 pub fn value<'a>(described: &'a DescribeConfigsResult, key: &str) -> (Option<&'a str>, i8) {
     let found: &DescribeConfigsResourceResult = described.configs.iter().find(|it| *it.name == *key).unwrap();
     assert!(found.documentation.is_some(), "{found:?}");
@@ -230,40 +230,40 @@ pub const SET: i8 = 0;
 pub const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
-const OF_TOPIC: i8 = 1;
-const OF_ALL_BROKERS: i8 = 3;
-pub const DEFAULT: i8 = 5;
+const TOPIC_SOURCE: i8 = 1;
+const CLUSTER_SOURCE: i8 = 3;
+pub const DEFAULT_SOURCE: i8 = 5;
 
 #[test]
 fn configuration_is_changed_key_by_key() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("tuned", 1, 1)], false);
     let keys = [("retention.ms", SET, Some("5000")), ("cleanup.policy", APPEND, Some("compact"))];
     assert_eq!(alter(&mut wire, vec![change(TOPIC, "tuned", &keys)]), [ErrorCode::None]);
     let described = describe(&mut wire, TOPIC, "tuned");
-    assert_eq!(value(&described, "retention.ms"), (Some("5000"), OF_TOPIC));
-    assert_eq!(value(&described, "cleanup.policy"), (Some("delete,compact"), OF_TOPIC));
-    assert_eq!(value(&described, "max.message.bytes"), (Some("1048588"), DEFAULT));
+    assert_eq!(value(&described, "retention.ms"), (Some("5000"), TOPIC_SOURCE));
+    assert_eq!(value(&described, "cleanup.policy"), (Some("delete,compact"), TOPIC_SOURCE));
+    assert_eq!(value(&described, "max.message.bytes"), (Some("1048588"), DEFAULT_SOURCE));
 
     let keys = [("retention.ms", DELETE, None), ("cleanup.policy", SUBTRACT, Some("delete"))];
     let cluster_wide = [("log.retention.ms", SET, Some("7000"))];
     let resources = vec![change(TOPIC, "tuned", &keys), change(BROKER, "", &cluster_wide)];
     assert_eq!(alter(&mut wire, resources), [ErrorCode::None; 2]);
     let described = describe(&mut wire, TOPIC, "tuned");
-    assert_eq!(value(&described, "retention.ms"), (Some("7000"), OF_ALL_BROKERS));
-    assert_eq!(value(&described, "cleanup.policy"), (Some("compact"), OF_TOPIC));
-    assert_eq!(value(&describe(&mut wire, BROKER, ""), "log.retention.ms"), (Some("7000"), OF_ALL_BROKERS));
-    assert_eq!(value(&describe(&mut wire, BROKER, "1"), "log.retention.ms"), (Some("7000"), OF_ALL_BROKERS));
+    assert_eq!(value(&described, "retention.ms"), (Some("7000"), CLUSTER_SOURCE));
+    assert_eq!(value(&described, "cleanup.policy"), (Some("compact"), TOPIC_SOURCE));
+    assert_eq!(value(&describe(&mut wire, BROKER, ""), "log.retention.ms"), (Some("7000"), CLUSTER_SOURCE));
+    assert_eq!(value(&describe(&mut wire, BROKER, "1"), "log.retention.ms"), (Some("7000"), CLUSTER_SOURCE));
 }
 
 #[test]
-fn a_change_that_cannot_be_is_refused_as_kafka_refuses_it() {
+fn invalid_config_changes_return_the_same_errors_as_kafka() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("stiff", 1, 1)], false);
     let set = |name, key, value| change(TOPIC, name, &[(key, SET, Some(value))]);
-    let of_broker = |name, key, value| change(BROKER, name, &[(key, SET, Some(value))]);
+    let set_broker = |name, key, value| change(BROKER, name, &[(key, SET, Some(value))]);
     let outcomes = [
         (set("stiff", "retention.ms", "x"), ErrorCode::InvalidConfig),
         (set("stiff", "colour", "blue"), ErrorCode::InvalidConfig),
@@ -272,10 +272,10 @@ fn a_change_that_cannot_be_is_refused_as_kafka_refuses_it() {
         (change(TOPIC, "stiff", &[("retention.ms", 9, Some("1"))]), ErrorCode::InvalidRequest),
         (set("nowhere", "retention.ms", "1"), ErrorCode::UnknownTopicOrPartition),
         (set("", "retention.ms", "1"), ErrorCode::InvalidRequest),
-        (of_broker("", "log.retention.ms", "x"), ErrorCode::InvalidRequest),
-        (of_broker("", "node.id", "7"), ErrorCode::InvalidRequest),
-        (of_broker("one", "log.retention.ms", "1"), ErrorCode::InvalidRequest),
-        (of_broker("9", "log.retention.ms", "1"), ErrorCode::BrokerIdNotRegistered),
+        (set_broker("", "log.retention.ms", "x"), ErrorCode::InvalidRequest),
+        (set_broker("", "node.id", "7"), ErrorCode::InvalidRequest),
+        (set_broker("one", "log.retention.ms", "1"), ErrorCode::InvalidRequest),
+        (set_broker("9", "log.retention.ms", "1"), ErrorCode::BrokerIdNotRegistered),
         (change(BROKER, "", &[("min.insync.replicas", DELETE, None)]), ErrorCode::InvalidConfig),
         (change(BROKER_LOGGER, "1", &[("kafka", SET, Some("DEBUG"))]), ErrorCode::InvalidConfig),
         (change(BROKER_LOGGER, "1", &[("root", SET, Some("LOUD"))]), ErrorCode::InvalidConfig),
@@ -288,7 +288,11 @@ fn a_change_that_cannot_be_is_refused_as_kafka_refuses_it() {
     }
     let twice = vec![set("stiff", "retention.ms", "1"), set("stiff", "retention.bytes", "1")];
     assert_eq!(alter(&mut wire, twice), [ErrorCode::InvalidRequest; 2]);
-    assert_eq!(value(&describe(&mut wire, TOPIC, "stiff"), "retention.ms").1, DEFAULT, "nothing has been changed");
+    assert_eq!(
+        value(&describe(&mut wire, TOPIC, "stiff"), "retention.ms").1,
+        DEFAULT_SOURCE,
+        "rejected changes should have no effect"
+    );
     for (resource_type, name, code) in [
         (TOPIC, "nowhere", ErrorCode::UnknownTopicOrPartition),
         (TOPIC, "not/a/name", ErrorCode::InvalidTopicException),
@@ -301,51 +305,54 @@ fn a_change_that_cannot_be_is_refused_as_kafka_refuses_it() {
 }
 
 #[test]
-fn log_level_is_changed_while_the_node_runs_and_then_refusals_are_explained() {
+fn debug_level_set_at_runtime_logs_partition_errors() {
     let mut cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("watched", 1, 1)], false);
     let topic = wire.topic_id("watched");
     let set = |level| change(BROKER_LOGGER, "1", &[("root", SET, Some(level))]);
-    let beside = change(TOPIC, "nowhere", &[("retention.ms", SET, Some("1"))]);
+    let invalid = change(TOPIC, "nowhere", &[("retention.ms", SET, Some("1"))]);
     for (partition, level) in [(7, "INFO"), (8, "DEBUG"), (9, "WARN"), (10, "DEBUG")] {
-        let outcomes = alter(&mut wire, vec![set(level), beside.clone()]);
+        let outcomes = alter(&mut wire, vec![set(level), invalid.clone()]);
         assert_eq!(outcomes, [ErrorCode::None, ErrorCode::UnknownTopicOrPartition]);
         let resources = vec![set("ERROR")];
-        wire.ask_newest(&IncrementalAlterConfigsRequest { resources, validate_only: true, ..Default::default() });
+        wire.call_latest(&IncrementalAlterConfigsRequest { resources, validate_only: true, ..Default::default() });
         assert_eq!(describe(&mut wire, BROKER_LOGGER, "1").configs[0].value.as_deref(), Some(level));
-        wire.ask_newest(&produce_request(topic, partition, batch(b"to no partition")));
+        wire.call_latest(&produce_request(topic, partition, batch(b"to no partition")));
     }
-    assert_eq!([(); 2].map(|()| cluster.event(1, "partition.refused")["partition"].take()), [8, 10]);
-    coordinator(cluster.kafka(1), "a group, for which the topic is made");
+    assert_eq!([(); 2].map(|()| cluster.wait_for_event(1, "partition.request_rejected")["partition"].take()), [8, 10]);
+    group_coordinator(cluster.kafka(1), "a group, for which the topic is made");
     wire.try_produce("__consumer_offsets", batch(b"forged"));
-    assert_eq!(cluster.event(1, "partition.refused")["error"], "only coordinators write to an internal topic");
+    assert_eq!(
+        cluster.wait_for_event(1, "partition.request_rejected")["error"],
+        "only coordinators write to an internal topic"
+    );
 }
 
 #[test]
-fn log_tells_little_of_a_request_that_is_refused_much() {
+fn logging_is_bounded_for_a_request_with_many_partition_errors() {
     let mut cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let set = |level| vec![change(BROKER_LOGGER, "1", &[("root", SET, Some(level))])];
     alter(&mut wire, set("DEBUG"));
-    cluster.event(1, "log.level_changed");
-    alter(&mut wire, set("DEBUG")); // which is no change
+    cluster.wait_for_event(1, "log.level_changed");
+    alter(&mut wire, set("DEBUG")); // does not change the level
     let partitions = (0..1000).map(|partition| OffsetForLeaderPartition { partition, ..Default::default() }).collect();
     let topics = vec![OffsetForLeaderTopic { topic: "long".repeat(8000).into(), partitions, ..Default::default() }];
-    wire.ask_newest(&OffsetForLeaderEpochRequest { replica_id: -1, topics, ..Default::default() });
+    wire.call_latest(&OffsetForLeaderEpochRequest { replica_id: -1, topics, ..Default::default() });
     alter(&mut wire, set("INFO"));
     let events = cluster.events_until(1, "log.level_changed");
-    let refusals = events.iter().filter(|event| event["event"] == "partition.refused");
-    let bytes: usize = refusals.map(|event| event.to_string().len()).sum();
+    let rejections = events.iter().filter(|event| event["event"] == "partition.request_rejected");
+    let bytes: usize = rejections.map(|event| event.to_string().len()).sum();
     assert!((1..10_000).contains(&bytes), "{bytes} bytes");
 }
 
 #[test]
-fn the_older_request_replaces_everything() {
+fn legacy_alter_configs_replaces_all_keys() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("whole", 1, 1)], false);
-    let replace = |wire: &mut Wire, configs: &[(&str, Option<&str>)]| {
+    let replace = |wire: &mut WireClient, configs: &[(&str, Option<&str>)]| {
         let config = |(name, value): &(&str, Option<&str>)| alter_configs::AlterableConfig {
             name: (*name).into(),
             value: value.map(Text::from),
@@ -357,91 +364,97 @@ fn the_older_request_replaces_everything() {
             configs: configs.iter().map(config).collect(),
             ..Default::default()
         };
-        let response = wire.ask_newest(&AlterConfigsRequest { resources: vec![resource], ..Default::default() });
+        let response = wire.call_latest(&AlterConfigsRequest { resources: vec![resource], ..Default::default() });
         response.responses[0].error_code
     };
     assert_eq!(replace(&mut wire, &[("retention.ms", Some("1")), ("retention.bytes", Some("2"))]), ErrorCode::None);
     assert_eq!(replace(&mut wire, &[("retention.ms", None)]), ErrorCode::InvalidRequest);
     assert_eq!(replace(&mut wire, &[("retention.ms", Some("3"))]), ErrorCode::None);
     let described = describe(&mut wire, TOPIC, "whole");
-    assert_eq!(value(&described, "retention.ms"), (Some("3"), OF_TOPIC));
-    assert_eq!(value(&described, "retention.bytes").1, DEFAULT);
+    assert_eq!(value(&described, "retention.ms"), (Some("3"), TOPIC_SOURCE));
+    assert_eq!(value(&described, "retention.bytes").1, DEFAULT_SOURCE);
 }
 
 #[test]
-fn a_topic_is_made_for_who_asks_for_it_where_that_is_allowed() {
-    for (setting, is_made) in [("auto.create.topics.enable=true", true), ("auto.create.topics.enable=false", false)] {
+fn metadata_auto_creates_a_topic_only_if_allowed() {
+    for (setting, is_created) in [("auto.create.topics.enable=true", true), ("auto.create.topics.enable=false", false)]
+    {
         let cluster = Cluster::start(1, &[setting, "num.partitions=3"]);
-        let mut wire = Wire::to(&cluster.bootstrap());
-        let mut ask = |name: &str, allow_auto_topic_creation| {
+        let mut wire = WireClient::connect(&cluster.bootstrap());
+        let mut lookup = |name: &str, allow_auto_topic_creation| {
             let topics = Some(vec![MetadataRequestTopic { name: Some(name.into()), ..Default::default() }]);
             let request = MetadataRequest { topics, allow_auto_topic_creation, ..Default::default() };
-            let topic = wire.ask_newest(&request).topics.remove(0);
+            let topic = wire.call_latest(&request).topics.remove(0);
             (topic.error_code, topic.partitions.len())
         };
         let unknown = (ErrorCode::UnknownTopicOrPartition, 0);
-        assert_eq!(ask("wanted", false), unknown);
-        assert_eq!(ask("wanted", false), unknown, "nobody has allowed it");
-        assert_eq!(ask("wanted", true), unknown);
-        assert_eq!(ask("wanted", true), if is_made { (ErrorCode::None, 3) } else { unknown }, "{setting}");
-        assert_eq!(ask("not/a/name", true), (ErrorCode::InvalidTopicException, 0));
+        assert_eq!(lookup("wanted", false), unknown);
+        assert_eq!(lookup("wanted", false), unknown, "the request did not allow auto-creation");
+        assert_eq!(lookup("wanted", true), unknown);
+        assert_eq!(lookup("wanted", true), if is_created { (ErrorCode::None, 3) } else { unknown }, "{setting}");
+        assert_eq!(lookup("not/a/name", true), (ErrorCode::InvalidTopicException, 0));
     }
 }
 
 #[test]
-fn a_leader_that_is_the_right_one_stays() {
+fn election_is_not_needed_for_the_preferred_leader() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("led", 2, 1)], false);
-    let of = |topic: &str, partitions: &[i32]| {
+    let select = |topic: &str, partitions: &[i32]| {
         let (topic, partitions) = (topic.into(), partitions.to_vec());
         Some(vec![TopicPartitions { topic, partitions, ..Default::default() }])
     };
     let mut elect = |election_type, topic_partitions| {
         let request = ElectLeadersRequest { election_type, topic_partitions, timeout_ms: 30_000, ..Default::default() };
-        let response = wire.ask_newest(&request);
+        let response = wire.call_latest(&request);
         let results = response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
         (response.error_code, results.map(|it| (it.partition_id, it.error_code)).collect::<Vec<_>>())
     };
-    assert_eq!(elect(0, None), (ErrorCode::None, Vec::new()), "of all, only those are told that changed");
+    assert_eq!(
+        elect(0, None),
+        (ErrorCode::None, Vec::new()),
+        "an election for all partitions should list only those that changed"
+    );
     let unneeded = vec![(0, ErrorCode::ElectionNotNeeded), (1, ErrorCode::ElectionNotNeeded)];
-    assert_eq!(elect(0, of("led", &[0, 1])), (ErrorCode::None, unneeded));
+    assert_eq!(elect(0, select("led", &[0, 1])), (ErrorCode::None, unneeded));
     let unknown = vec![(2, ErrorCode::UnknownTopicOrPartition)];
-    assert_eq!(elect(1, of("led", &[2])), (ErrorCode::None, unknown));
+    assert_eq!(elect(1, select("led", &[2])), (ErrorCode::None, unknown));
     assert_eq!(elect(7, None), (ErrorCode::InvalidRequest, Vec::new()));
 }
 
 #[test]
-fn every_replica_tells_who_has_written_to_it() {
+fn every_replica_serves_describe_producers() {
     let mut cluster = Cluster::start(2, &[]);
     let brokers = cluster.bootstrap();
     let brokers: Vec<_> = brokers.split(',').collect();
-    create(&mut Wire::to(brokers[0]), vec![topic("written", 1, 2)], false);
+    create(&mut WireClient::connect(brokers[0]), vec![topic("written", 1, 2)], false);
     let topics = vec![TopicRequest { name: "written".into(), partition_indexes: vec![0], ..Default::default() }];
     let request = DescribeProducersRequest { topics, ..Default::default() };
-    let told = |broker: &&str| Wire::to(broker).ask_newest(&request).topics[0].partitions[0].error_code;
-    cluster.until("both replicas answer", || brokers.iter().all(|broker| told(broker) == ErrorCode::None));
+    let error_code =
+        |broker: &&str| WireClient::connect(broker).call_latest(&request).topics[0].partitions[0].error_code;
+    cluster.wait_until("both replicas respond", || brokers.iter().all(|broker| error_code(broker) == ErrorCode::None));
 }
 
 #[test]
-fn who_has_written_to_a_partition_is_told_and_of_users_there_are_none() {
+fn describe_producers_and_scram_credentials_return_empty_results() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("written", 1, 1)], false);
     let topic_id = wire.topic_id("written");
     wire.produce(topic_id, 0, b"without an id");
     let topics = vec![TopicRequest { name: "written".into(), partition_indexes: vec![0, 1], ..Default::default() }];
-    let response = wire.ask_newest(&DescribeProducersRequest { topics, ..Default::default() });
-    let told = |at: usize| {
-        let partition = &response.topics[0].partitions[at];
+    let response = wire.call_latest(&DescribeProducersRequest { topics, ..Default::default() });
+    let result = |index: usize| {
+        let partition = &response.topics[0].partitions[index];
         (partition.error_code, partition.active_producers.len())
     };
-    assert_eq!(told(0), (ErrorCode::None, 0));
-    assert_eq!(told(1), (ErrorCode::UnknownTopicOrPartition, 0));
+    assert_eq!(result(0), (ErrorCode::None, 0));
+    assert_eq!(result(1), (ErrorCode::UnknownTopicOrPartition, 0));
 
-    let all = wire.ask_newest(&DescribeUserScramCredentialsRequest::default());
+    let all = wire.call_latest(&DescribeUserScramCredentialsRequest::default());
     assert_eq!((all.error_code, all.results.len()), (ErrorCode::None, 0));
     let users = Some(vec![UserName { name: "u".into(), ..Default::default() }]);
-    let one = wire.ask_newest(&DescribeUserScramCredentialsRequest { users, ..Default::default() });
+    let one = wire.call_latest(&DescribeUserScramCredentialsRequest { users, ..Default::default() });
     assert_eq!(one.results[0].error_code, ErrorCode::ResourceNotFound);
 }

@@ -1,71 +1,73 @@
-//! What can be configured: every key that Kafka has, and groups that nobody has seen yet.
+//! Tests that all of Kafka's configuration keys are described, and tests of group and per-broker configuration.
 
 use std::io::BufRead;
 use std::process::Command;
 
-use dohle::config::{Key, reason_to_ignore, table, why_unserved};
+use dohle::config::{Key, ignore_reason, table, unsupported_reason};
 use dohle::wire::messages::describe_configs::DescribeConfigsResourceResult;
 use dohle::wire::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
 use dohle::wire::messages::list_config_resources::ListConfigResourcesRequest;
 use dohle::wire::{ErrorCode, Text};
 
-use super::admin::{BROKER, DEFAULT, DELETE, SET, TOPIC, alter, change, create, describe, topic, topic_on, value};
-use super::wire::{Wire, batch};
+use super::admin::{
+    BROKER, DEFAULT_SOURCE, DELETE, SET, TOPIC, alter, change, create, describe, topic, topic_on, value,
+};
+use super::wire::{WireClient, batch};
 use crate::cluster::Cluster;
 
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
-const OF_GROUP: i8 = 8;
+const GROUP_SOURCE: i8 = 8;
 
-/// As DescribeConfigs numbers them.
+/// Config type names, indexed by their DescribeConfigs code.
 const TYPES: [&str; 10] =
     ["unknown", "boolean", "string", "int", "short", "long", "double", "list", "class", "password"];
 
 #[test]
-fn whatever_kafka_describes_is_described() {
+fn describe_configs_returns_every_kafka_key() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("t", 1, 1)], false);
     let described = [("broker", BROKER, "1"), ("topic", TOPIC, "t"), ("group", GROUP, "g")]
-        .map(|(word, resource_type, name)| (word, describe(&mut wire, resource_type, name).configs));
-    let mut faults = Vec::new();
+        .map(|(kind, resource_type, name)| (kind, describe(&mut wire, resource_type, name).configs));
+    let mut mismatches = Vec::new();
     for line in include_str!("configs.tsv").lines().filter(|line| !line.starts_with('#')) {
         let [resource, key, config_type, default] = line.split('\t').collect::<Vec<_>>()[..] else {
-            panic!("{line:?} has four columns");
+            panic!("{line:?} should have four columns");
         };
-        let configs = &described.iter().find(|(word, _)| *word == resource).unwrap().1;
+        let configs = &described.iter().find(|(kind, _)| *kind == resource).unwrap().1;
         let Some(ours) = configs.iter().find(|ours| ours.name == *key) else {
-            faults.push(format!("{resource} has no {key}"));
+            mismatches.push(format!("{resource} has no {key}"));
             continue;
         };
         let DescribeConfigsResourceResult { value, config_source, .. } = ours;
-        // Where a default is not Kafka's the table says so.
-        let is_known_to_differ = table::server_key(key).is_some_and(|ours| ours.kafka_preset == Some(default));
-        let is_default = *config_source == DEFAULT && default != "*";
+        // The key table records Kafka's default wherever ours differs.
+        let is_known_to_differ = table::server_key(key).is_some_and(|ours| ours.kafka_default == Some(default));
+        let is_default = *config_source == DEFAULT_SOURCE && default != "*";
         if is_default && !is_known_to_differ && value.as_deref().unwrap_or("null") != default {
-            faults.push(format!("{resource} has {key}={value:?} and not {default}"));
+            mismatches.push(format!("{resource} has {key}={value:?}, expected {default}"));
         }
         if TYPES[ours.config_type as usize] != config_type {
-            faults.push(format!("{resource}: {key} is of type {} and not {config_type}", ours.config_type));
+            mismatches.push(format!("{resource}: {key} has type {}, expected {config_type}", ours.config_type));
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
-    let number = described[0].1.iter().find(|ours| ours.name == *"node.id").unwrap();
-    assert_eq!(number.value.as_deref(), Some("1"), "a node that was not told its number knows it");
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+    let node_id = described[0].1.iter().find(|ours| ours.name == *"node.id").unwrap();
+    assert_eq!(node_id.value.as_deref(), Some("1"), "an automatically assigned node id should be described");
 }
 
-/// The groups that have a configuration of their own.
-fn groups(wire: &mut Wire) -> Vec<String> {
+/// Returns the groups that have their own configuration.
+fn groups(wire: &mut WireClient) -> Vec<String> {
     let request = ListConfigResourcesRequest { resource_types: vec![GROUP], ..Default::default() };
-    let listed = wire.ask_newest(&request).config_resources;
+    let listed = wire.call_latest(&request).config_resources;
     assert!(listed.iter().all(|it| it.resource_type == GROUP), "{listed:?}");
     listed.iter().map(|it| it.resource_name.to_string()).collect()
 }
 
 #[test]
-fn a_group_is_configured_before_it_is_there() {
+fn group_can_be_configured_before_it_exists() {
     let mut cluster = Cluster::start(1, &["group.share.max.delivery.count.limit=20"]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let set = |key, value| change(GROUP, "readers", &[(key, SET, Some(value))]);
     assert_eq!(alter(&mut wire, vec![set("consumer.session.timeout.ms", "50000")]), [ErrorCode::None]);
     assert_eq!(alter(&mut wire, vec![set("share.delivery.count.limit", "20")]), [ErrorCode::None]);
@@ -84,16 +86,20 @@ fn a_group_is_configured_before_it_is_there() {
     drop(wire);
     cluster.kill(1);
     cluster.restart(1);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let described = describe(&mut wire, GROUP, "readers");
-    assert_eq!(value(&described, "consumer.session.timeout.ms"), (Some("50000"), OF_GROUP));
-    assert_eq!(value(&described, "share.delivery.count.limit"), (Some("20"), OF_GROUP));
-    assert_eq!(value(&described, "streams.num.standby.replicas"), (Some("0"), DEFAULT));
+    assert_eq!(value(&described, "consumer.session.timeout.ms"), (Some("50000"), GROUP_SOURCE));
+    assert_eq!(value(&described, "share.delivery.count.limit"), (Some("20"), GROUP_SOURCE));
+    assert_eq!(value(&described, "streams.num.standby.replicas"), (Some("0"), DEFAULT_SOURCE));
     let session = described.configs.iter().find(|it| it.name == *"consumer.session.timeout.ms").unwrap();
     let synonyms: Vec<_> = session.synonyms.iter().map(|it| (it.name.as_str(), it.value.as_deref())).collect();
     let server = ("group.consumer.session.timeout.ms", Some("45000"));
     assert_eq!(synonyms, [("consumer.session.timeout.ms", Some("50000")), server]);
-    assert_eq!(describe(&mut wire, GROUP, "others").configs.len(), described.configs.len(), "everybody has the keys");
+    assert_eq!(
+        describe(&mut wire, GROUP, "others").configs.len(),
+        described.configs.len(),
+        "every group should have all keys"
+    );
 
     assert_eq!(groups(&mut wire), ["readers"]);
     let keys = ["consumer.session.timeout.ms", "share.delivery.count.limit"].map(|key| (key, DELETE, None));
@@ -102,50 +108,52 @@ fn a_group_is_configured_before_it_is_there() {
 }
 
 #[test]
-fn what_has_no_configuration_is_called_by_its_name() {
+fn error_names_a_resource_that_cannot_be_configured() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let resources = vec![change(CLIENT_METRICS, "all", &[("interval.ms", SET, Some("1000"))])];
-    let refused = wire.ask_newest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
-    let told = refused.responses[0].error_message.as_ref().map(Text::as_str);
-    assert_eq!(told, Some("client metrics \"all\" has no configuration that can be changed"));
+    let response = wire.call_latest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
+    let message = response.responses[0].error_message.as_ref().map(Text::as_str);
+    assert_eq!(message, Some("client metrics \"all\" has no configuration that can be changed"));
 }
 
 #[test]
-fn what_is_set_for_one_broker_counts_for_its_partitions() {
+fn per_broker_config_applies_to_its_partitions() {
     let cluster = Cluster::start(1, &[]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("t", 1, 1)], false);
     let mut set = |key, value| alter(&mut wire, vec![change(BROKER, "1", &[(key, SET, Some(value))])]);
     assert_eq!(set("message.max.bytes", "100"), [ErrorCode::None]);
-    assert_eq!(set("dohle.durability", "fsync"), [ErrorCode::InvalidConfig], "its followers would not know");
+    assert_eq!(set("dohle.durability", "fsync"), [ErrorCode::InvalidConfig], "durability cannot be set per broker");
     assert_eq!(wire.try_produce("t", batch(&[0; 200])), ErrorCode::MessageTooLarge);
 }
 
 #[test]
-fn min_isr_that_comes_into_the_files_later_counts_once_all_have_restarted() {
+fn min_isr_added_to_config_files_applies_after_a_rolling_restart() {
     let mut cluster = Cluster::start(3, &[]);
-    create(&mut Wire::to(cluster.kafka(1)), vec![topic_on("t", &[1, 2])], false);
+    create(&mut WireClient::connect(cluster.kafka(1)), vec![topic_on("t", &[1, 2])], false);
     for id in 1..=3 {
         cluster.stop(id);
         cluster.configure(id, &["min.insync.replicas=2"]);
         cluster.restart(id);
     }
-    let mut wire = Wire::to(cluster.kafka(1));
-    cluster.until("both are in sync", || wire.partition("t").isr_nodes.len() == 2);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    cluster.wait_until("both are in sync", || wire.partition("t").isr_nodes.len() == 2);
     cluster.stop(2);
-    cluster.until("one is not enough", || wire.try_produce("t", batch(b"alone")) == ErrorCode::NotEnoughReplicas);
+    cluster.wait_until("one replica is below min.insync.replicas", || {
+        wire.try_produce("t", batch(b"alone")) == ErrorCode::NotEnoughReplicas
+    });
 }
 
-/// A key that is declared and then forgotten promises something, and nobody is told that it does nothing.
+/// A key that is declared but never read would be accepted and silently have no effect.
 #[test]
-fn every_key_is_read_somewhere_or_said_to_have_no_effect() {
+fn every_key_is_read_or_documented_as_ignored() {
     let is_read = |key: &&Key| {
         let mut search = Command::new("grep");
         search.args(["-rF", "--exclude=tests.rs", "--exclude-dir=tests", &format!("{:?}", key.name), "src"]);
         search.current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap().stdout.lines().count() > 1
     };
-    let has_effect = |key: &&Key| reason_to_ignore(key.name).or_else(|| why_unserved(key)).is_none();
-    let forgotten = table::server().filter(has_effect).filter(|key| !is_read(key)).map(|key| key.name);
-    assert_eq!(forgotten.collect::<Vec<_>>(), [""; 0], "these belong into src/config/unread.rs");
+    let has_effect = |key: &&Key| ignore_reason(key.name).or_else(|| unsupported_reason(key)).is_none();
+    let unread = table::server().filter(has_effect).filter(|key| !is_read(key)).map(|key| key.name);
+    assert_eq!(unread.collect::<Vec<_>>(), [""; 0], "add these keys to src/config/unread.rs");
 }

@@ -1,6 +1,6 @@
-//! The first requests after a start, sent as soon as the port answers: none of them fails.
+//! Tests that requests succeed when they are sent as soon as a starting node accepts connections.
 //!
-//! `DOHLE_STARTS=200 cargo test --test it first_requests` does it so many times.
+//! `DOHLE_STARTS=200 cargo test --test it first_requests` starts a node 200 times.
 
 use std::net::TcpStream;
 
@@ -11,51 +11,55 @@ use dohle::wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::wire::messages::metadata::MetadataRequest;
 
 use super::admin::{create, topic};
-use super::wire::Wire;
+use super::wire::WireClient;
 use crate::cluster::Cluster;
 
-/// Half of them on a new disk, half after a kill.
+/// The default number of starts. Half use an empty data directory, and half follow a kill.
 const STARTS: usize = 24;
 
 #[test]
-fn the_first_requests_after_a_start_do_not_fail() {
+fn first_requests_after_startup_succeed() {
     let starts = std::env::var("DOHLE_STARTS").map_or(STARTS, |starts| starts.parse().unwrap());
     for start in 0..starts.div_ceil(2) {
-        let mut cluster = Cluster::launched(1, &[]);
-        let first = served_at_once(&mut cluster, &format!("first-{start}"));
+        let mut cluster = Cluster::spawn(1, &[]);
+        let first = send_first_requests(&mut cluster, &format!("first-{start}"));
         cluster.kill(1);
         cluster.launch(1);
-        served_at_once(&mut cluster, &format!("second-{start}"));
-        let mut wire = Wire::to(&cluster.bootstrap());
-        assert_eq!(read(&mut wire, first), 1, "what was written before the kill");
+        send_first_requests(&mut cluster, &format!("second-{start}"));
+        let mut wire = WireClient::connect(&cluster.bootstrap());
+        assert_eq!(high_watermark(&mut wire, first), 1, "the record written before the kill should survive");
     }
 }
 
-/// Creates a topic, writes to it and reads from it, beginning at the first moment in which anybody could.
-fn served_at_once(cluster: &mut Cluster, name: &str) -> Uuid {
+/// Creates a topic, produces to it and fetches from it as soon as the port accepts connections.
+fn send_first_requests(cluster: &mut Cluster, name: &str) -> Uuid {
     let address = cluster.bootstrap();
-    cluster.until("the port answers", || TcpStream::connect(&address).is_ok());
-    let mut curious = Wire::to(&address);
-    curious.send(13, &MetadataRequest::default());
-    let mut producer = Wire::to(&address);
+    cluster.wait_until("the port accepts connections", || TcpStream::connect(&address).is_ok());
+    let mut metadata_client = WireClient::connect(&address);
+    metadata_client.send(13, &MetadataRequest::default());
+    let mut producer = WireClient::connect(&address);
     producer.send(5, &InitProducerIdRequest { transactional_id: None, ..Default::default() });
 
-    let mut wire = Wire::to(&address);
+    let mut wire = WireClient::connect(&address);
     assert_eq!(create(&mut wire, vec![topic(name, 1, 1)], false), [(name.to_owned(), ErrorCode::None)]);
     let id = wire.topic_id(name);
     wire.produce(id, 0, b"hello");
-    assert_eq!(read(&mut wire, id), 1);
+    assert_eq!(high_watermark(&mut wire, id), 1);
 
-    assert_eq!(curious.answer::<MetadataRequest>(13).brokers.len(), 1, "clients discard what names no broker");
-    assert_eq!(producer.answer::<InitProducerIdRequest>(5).error_code, ErrorCode::None);
+    assert_eq!(
+        metadata_client.read_response::<MetadataRequest>(13).brokers.len(),
+        1,
+        "clients discard metadata that lists no broker"
+    );
+    assert_eq!(producer.read_response::<InitProducerIdRequest>(5).error_code, ErrorCode::None);
     id
 }
 
-/// How many records can be read from the first partition of a topic.
-fn read(wire: &mut Wire, topic_id: Uuid) -> usize {
+/// Returns the number of readable records in the first partition of a topic.
+fn high_watermark(wire: &mut WireClient, topic_id: Uuid) -> usize {
     let partitions = vec![FetchPartition { partition_max_bytes: 1_000_000, ..Default::default() }];
     let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
-    let response = wire.ask_newest(&FetchRequest { max_bytes: 1_000_000, topics, ..Default::default() });
+    let response = wire.call_latest(&FetchRequest { max_bytes: 1_000_000, topics, ..Default::default() });
     let partition = &response.responses[0].partitions[0];
     assert_eq!(partition.error_code, ErrorCode::None);
     usize::try_from(partition.high_watermark).unwrap()

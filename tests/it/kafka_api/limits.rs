@@ -1,4 +1,4 @@
-//! Clients that mean no good, against a real server process: what they cost it is read from the operating system.
+//! Tests with abusive clients against a real server process, whose memory use is read from `/proc`.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -15,242 +15,250 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::admin::{SET, TOPIC, alter, change};
-use super::wire::{Wire, batch, produce_request};
+use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
-use crate::process::look_until;
+use crate::process::poll_until;
 use crate::wire_filler::Random;
 use crate::wire_frames::{mutate, recorded_requests};
 
 const MIB: usize = 1024 * 1024;
 
-/// Codecs, as the attributes of a batch number them.
+/// Codec ids in the batch attributes.
 const GZIP: i16 = 1;
 const SNAPPY: i16 = 2;
 const LZ4: i16 = 3;
 const ZSTD: i16 = 4;
 
-/// The memory of a process that is really there, in bytes.
+/// Returns the resident memory of a process, in bytes.
 fn resident(process: u32) -> usize {
     memory(process, "VmRSS:")
 }
 
-/// What the system knows of a process's memory.
-fn memory(process: u32, what: &str) -> usize {
+/// Returns a memory field of `/proc/<pid>/status`, in bytes.
+fn memory(process: u32, field: &str) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix(what)).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
 }
 
-/// Waits until the server has read everything that was sent to it before: it answers in turn on each reactor.
+/// Waits until the server has read everything sent so far, by completing a request on every reactor.
 fn settle(cluster: &Cluster) {
-    drop(greeted(cluster));
+    drop(connect_to_all(cluster));
 }
 
-/// Connections to every reactor, each of which has been answered.
-fn greeted(cluster: &Cluster) -> Vec<Wire> {
-    const REACTORS_MAX: usize = 64;
-    let mut wires: Vec<_> = (0..REACTORS_MAX).map(|_| Wire::to(&cluster.bootstrap())).collect();
-    wires.iter_mut().for_each(greet);
+/// Opens enough connections to reach every reactor, and completes a request on each.
+fn connect_to_all(cluster: &Cluster) -> Vec<WireClient> {
+    const MAX_REACTORS: usize = 64;
+    let mut wires: Vec<_> = (0..MAX_REACTORS).map(|_| WireClient::connect(&cluster.bootstrap())).collect();
+    wires.iter_mut().for_each(ping);
     wires
 }
 
-pub fn greet(wire: &mut Wire) {
-    let greeting = ApiVersionsRequest {
+pub fn ping(wire: &mut WireClient) {
+    let request = ApiVersionsRequest {
         client_software_name: "test".into(),
         client_software_version: "1".into(),
         ..Default::default()
     };
-    assert!(!wire.ask_newest(&greeting).error_code.is_error());
+    assert!(!wire.call_latest(&request).error_code.is_error());
 }
 
 #[test]
-fn what_a_frame_says_about_its_length_costs_nothing() {
+fn declared_frame_length_allocates_no_memory() {
     const ATTACKERS: usize = 500;
     const DECLARED: i32 = 50 * MIB as i32;
     let cluster = Cluster::start(1, &[]);
     settle(&cluster);
-    let before = resident(cluster.process(1));
-    let mut attackers: Vec<Wire> = (0..ATTACKERS).map(|_| Wire::to(&cluster.bootstrap())).collect();
+    let before = resident(cluster.pid(1));
+    let mut attackers: Vec<WireClient> = (0..ATTACKERS).map(|_| WireClient::connect(&cluster.bootstrap())).collect();
     for attacker in &mut attackers {
         attacker.send_bytes(&DECLARED.to_be_bytes()).unwrap();
         attacker.send_bytes(&[0; 1_000]).unwrap();
     }
     settle(&cluster);
-    let grown = resident(cluster.process(1)).saturating_sub(before);
+    let grown = resident(cluster.pid(1)).saturating_sub(before);
     println!("{ATTACKERS} connections that declare {DECLARED} bytes each cost {} KiB", grown / 1024);
     assert!(grown <= 64 * MIB, "{} MiB", grown / MIB);
-    // And whoever sends what it has declared is served meanwhile.
-    greet(&mut attackers.pop().map(|_| Wire::to(&cluster.bootstrap())).unwrap());
+    // A well-behaved client is still served.
+    ping(&mut attackers.pop().map(|_| WireClient::connect(&cluster.bootstrap())).unwrap());
 }
 
 #[test]
-fn a_frame_larger_than_is_allowed_ends_the_connection_at_once() {
+fn oversized_frame_closes_the_connection_immediately() {
     let cluster = Cluster::start(1, &["socket.request.max.bytes=1000"]);
     for first in [1_001_i32.to_be_bytes(), (-1_i32).to_be_bytes(), *b"GET ", [22, 3, 1, 2]] {
-        let mut wire = Wire::to(&cluster.bootstrap());
+        let mut wire = WireClient::connect(&cluster.bootstrap());
         wire.send_bytes(&first).unwrap();
         assert_eq!(wire.receive(), None, "{first:?}");
     }
-    greet(&mut Wire::to(&cluster.bootstrap()));
+    ping(&mut WireClient::connect(&cluster.bootstrap()));
 }
 
 #[test]
-fn who_says_nothing_is_asked_to_leave() {
+fn idle_connection_is_closed() {
     let cluster = Cluster::start(1, &["connections.max.idle.ms=1000"]);
-    let mut silent = Wire::to(&cluster.bootstrap());
-    greet(&mut silent);
-    assert_eq!(silent.receive(), None, "the server has hung up");
-    let mut never_heard_of = Wire::to(&cluster.bootstrap());
-    assert_eq!(never_heard_of.receive(), None);
+    let mut idle = WireClient::connect(&cluster.bootstrap());
+    ping(&mut idle);
+    assert_eq!(idle.receive(), None, "the server should close an idle connection");
+    let mut unused = WireClient::connect(&cluster.bootstrap());
+    assert_eq!(unused.receive(), None);
 }
 
-/// Frames of real clients, each spoilt in one to three places: nothing of them makes the server stop, or grow.
+/// Sends recorded requests with one to three mutations each. The server must not crash or leak memory.
 #[test]
-fn a_flood_of_spoilt_frames_leaves_the_server_as_it_was() {
+fn mutated_frames_do_not_crash_the_server_or_leak_memory() {
     const FRAMES: usize = 20_000;
-    const AT_A_TIME: usize = 50;
+    const MAX_PEAK_BYTES: usize = 50;
     let seed = 20_261_121;
     println!("seed {seed}");
     let cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
     create(&cluster, "a", 5);
-    // These do what they say, and topics have a right to their memory.
-    let does_nothing_lasting = |frame: &Bytes| ![19, 37].contains(&i16::from_be_bytes([frame[0], frame[1]]));
-    let originals: Vec<_> = recorded_requests().into_iter().filter(does_nothing_lasting).collect();
+    // Skip CreateTopics and CreatePartitions, because new partitions legitimately use memory.
+    let creates_no_partitions = |frame: &Bytes| ![19, 37].contains(&i16::from_be_bytes([frame[0], frame[1]]));
+    let originals: Vec<_> = recorded_requests().into_iter().filter(creates_no_partitions).collect();
     let mut random = Random::new(seed);
     let mut flood = |count: usize| {
         let mut open: Vec<TcpStream> = Vec::new();
         for _ in 0..count {
             let frame = mutate(&originals[random.below(originals.len())], &mut random);
-            let mut wire = Wire::to(&cluster.bootstrap());
-            drop(wire.send_frame(&frame)); // the server may have hung up on its first bytes
+            let mut wire = WireClient::connect(&cluster.bootstrap());
+            drop(wire.send_frame(&frame)); // the server may disconnect after the first bytes
             let stream = wire.into_stream();
             drop(stream.shutdown(Shutdown::Write));
             open.push(stream);
-            if open.len() == AT_A_TIME {
+            if open.len() == MAX_PEAK_BYTES {
                 open.drain(..).for_each(read_to_the_end);
             }
         }
         open.into_iter().for_each(read_to_the_end);
         settle(&cluster);
-        resident(cluster.process(1))
+        resident(cluster.pid(1))
     };
     let warm = flood(FRAMES / 10);
     let end = flood(FRAMES);
-    println!("{FRAMES} spoilt frames: {} MiB before, {} MiB after", warm / MIB, end / MIB);
-    assert!(end <= warm + 32 * MIB, "it has grown from {} to {} MiB", warm / MIB, end / MIB);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    println!("{FRAMES} mutated frames: {} MiB before, {} MiB after", warm / MIB, end / MIB);
+    assert!(end <= warm + 32 * MIB, "the server grew from {} to {} MiB", warm / MIB, end / MIB);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let topic = wire.topic_id("a");
     wire.produce(topic, 0, b"all is well");
 }
 
-/// Reads whatever comes until the server hangs up; one that has it wait for news is left alone.
+/// Reads until the server disconnects. Gives up after 50 ms, because the request may be a long poll.
 fn read_to_the_end(mut stream: TcpStream) {
     stream.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
-    let mut answer = [0; 4096];
-    while stream.read(&mut answer).is_ok_and(|read| read > 0) {}
+    let mut buffer = [0; 4096];
+    while stream.read(&mut buffer).is_ok_and(|read| read > 0) {}
 }
 
 fn create(cluster: &Cluster, name: &str, num_partitions: i32) {
     let topic = CreatableTopic { name: name.into(), num_partitions, replication_factor: 1, ..Default::default() };
     let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
-    let created = Wire::to(&cluster.bootstrap()).ask_newest(&request);
+    let created = WireClient::connect(&cluster.bootstrap()).call_latest(&request);
     assert!(!created.topics[0].error_code.is_error(), "{created:?}");
 }
 
-/// No consumer gets past a batch that it cannot open, so none is taken, unless its topic is not to be validated.
+/// Consumers cannot get past a batch that fails to decompress, so it is rejected unless the topic disables validation.
 #[test]
-fn garbage_in_a_compressed_batch_is_refused() {
+fn garbage_in_a_compressed_batch_is_rejected() {
     let mut cluster = Cluster::start(1, &[]);
     create(&cluster, "checked", 1);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let topic_id = wire.topic_id("checked");
     let mut produced = |codec| {
-        let response = wire.ask_newest(&produce_request(topic_id, 0, compressed(codec, 1, b"no codec made this")));
+        let response = wire.call_latest(&produce_request(topic_id, 0, compressed(codec, 1, b"no codec made this")));
         response.responses[0].partition_responses[0].error_code
     };
     for codec in [GZIP, SNAPPY, LZ4, ZSTD] {
         assert_eq!(produced(codec), ErrorCode::InvalidRecord, "codec {codec}");
     }
     let unvalidated = change(TOPIC, "checked", &[("compression.validation.enable", SET, Some("false"))]);
-    assert_eq!(alter(&mut Wire::to(&cluster.bootstrap()), vec![unvalidated]), [ErrorCode::None]);
-    cluster.until("the broker follows its topic's setting", || produced(LZ4) == ErrorCode::None);
+    assert_eq!(alter(&mut WireClient::connect(&cluster.bootstrap()), vec![unvalidated]), [ErrorCode::None]);
+    cluster.wait_until("the broker applies the topic setting", || produced(LZ4) == ErrorCode::None);
 }
 
-/// A batch that is small on the wire and opened for its topic's sake is opened so far and no further.
+/// Recompressing a batch for its topic's codec must stop at a size limit.
 #[test]
-fn a_batch_that_would_burst_is_refused() {
-    const OPENED: usize = 256 * MIB;
-    const AT_A_TIME: usize = 300 * MIB;
+fn recompressing_a_decompression_bomb_is_rejected() {
+    const DECOMPRESSED: usize = 256 * MIB;
+    const MAX_PEAK_BYTES: usize = 300 * MIB;
     let cluster = Cluster::start(1, &["compression.type=zstd"]);
     create(&cluster, "opened", 1);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let topic_id = wire.topic_id("opened");
     wire.produce(topic_id, 0, b"as a rule");
-    let before = memory(cluster.process(1), "VmRSS:");
-    let bomb = bomb(OPENED);
+    let before = memory(cluster.pid(1), "VmRSS:");
+    let bomb = gzip_bomb(DECOMPRESSED);
     assert!(bomb.len() < MIB, "{} bytes on the wire", bomb.len());
     for _ in 0..5 {
-        let response = wire.ask_newest(&produce_request(topic_id, 0, bomb.clone()));
-        let told = &response.responses[0].partition_responses[0];
-        assert!(told.error_code.is_error() && told.base_offset == -1, "{told:?}");
+        let response = wire.call_latest(&produce_request(topic_id, 0, bomb.clone()));
+        let result = &response.responses[0].partition_responses[0];
+        assert!(result.error_code.is_error() && result.base_offset == -1, "{result:?}");
     }
-    let [peak, end] = ["VmHWM:", "VmRSS:"].map(|what| memory(cluster.process(1), what).saturating_sub(before));
-    println!("{} MiB behind {} bytes cost {} MiB, and {} after", OPENED / MIB, bomb.len(), peak / MIB, end / MIB);
-    assert!(peak <= AT_A_TIME && end <= 64 * MIB, "{} MiB, and {} after", peak / MIB, end / MIB);
+    let [peak, end] = ["VmHWM:", "VmRSS:"].map(|field| memory(cluster.pid(1), field).saturating_sub(before));
+    println!(
+        "{} MiB compressed to {} bytes cost {} MiB at peak and {} MiB afterwards",
+        DECOMPRESSED / MIB,
+        bomb.len(),
+        peak / MIB,
+        end / MIB
+    );
+    assert!(peak <= MAX_PEAK_BYTES && end <= 64 * MIB, "{} MiB at peak, {} MiB afterwards", peak / MIB, end / MIB);
     wire.produce(topic_id, 0, b"and goes on");
 }
 
-/// What expands to gigabytes is opened by a worker, a little at a time and only so far.
+/// A batch that expands to gigabytes is decompressed on a worker, incrementally and only up to a limit.
 #[test]
-fn a_batch_that_expands_to_gigabytes_costs_little_memory_and_stops_no_other_client() {
+fn decompression_bombs_use_little_memory_and_block_no_other_client() {
     const BOMBS: i32 = 24;
     let cluster = Cluster::start(1, &[]);
     create(&cluster, "bombed", BOMBS);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let topic_id = wire.topic_id("bombed");
     (0..BOMBS).for_each(|partition| wire.produce(topic_id, partition, b"as a rule"));
     settle(&cluster);
-    let before = resident(cluster.process(1));
-    let mut request = produce_request(topic_id, 0, sound_bomb(4 << 30));
+    let before = resident(cluster.pid(1));
+    let mut request = produce_request(topic_id, 0, zstd_bomb(4 << 30));
     let bombs = &mut request.topic_data[0].partition_data;
     *bombs = (0..BOMBS).map(|index| PartitionProduceData { index, ..bombs[0].clone() }).collect();
-    let mut others = greeted(&cluster);
+    let mut others = connect_to_all(&cluster);
     let is_overtaken = || {
         wire.send(13, &request);
-        (0..2).for_each(|_| others.iter_mut().for_each(greet)); // the first round may come before the bombs
-        let is_overtaken = !wire.has_answer();
-        for told in &wire.answer::<ProduceRequest>(13).responses[0].partition_responses {
-            assert_eq!(told.error_code, ErrorCode::MessageTooLarge, "{told:?}");
+        (0..2).for_each(|_| others.iter_mut().for_each(ping)); // the first round may arrive before the bombs
+        let is_overtaken = !wire.has_response();
+        for result in &wire.read_response::<ProduceRequest>(13).responses[0].partition_responses {
+            assert_eq!(result.error_code, ErrorCode::MessageTooLarge, "{result:?}");
         }
         is_overtaken
     };
-    look_until("every reactor answers others before", is_overtaken, |is_overtaken| *is_overtaken);
-    let peak = memory(cluster.process(1), "VmHWM:").saturating_sub(before) / MIB;
-    println!("{BOMBS} batches of 4 GiB behind some kilobytes cost {peak} MiB");
+    poll_until("every reactor serves other clients before the bombs are rejected", is_overtaken, |is_overtaken| {
+        *is_overtaken
+    });
+    let peak = memory(cluster.pid(1), "VmHWM:").saturating_sub(before) / MIB;
+    println!("{BOMBS} batches that expand to 4 GiB each cost {peak} MiB");
     assert!(peak <= 64, "{peak} MiB");
     wire.produce(topic_id, 0, b"and goes on");
 }
 
-/// A zstd batch that expands to so many bytes, which are sound records as far as anybody looks.
-fn sound_bomb(bytes: usize) -> Bytes {
+/// Returns a zstd batch that expands to about `bytes` bytes and holds valid records up to the decompression limit.
+fn zstd_bomb(bytes: usize) -> Bytes {
     const RECORDS: usize = 130;
     const FRAME: usize = 64 * MIB;
-    let (mut sound, value) = (BatchBuilder::new(), vec![0; MIB]);
-    (0..RECORDS).for_each(|_| sound.push(WallMillis(0), None, Some(&value), &[]));
-    let sound = zstd::encode_all(&sound.build().parts()[1][..], 1).unwrap();
+    let (mut valid, value) = (BatchBuilder::new(), vec![0; MIB]);
+    (0..RECORDS).for_each(|_| valid.push(WallMillis(0), None, Some(&value), &[]));
+    let valid = zstd::encode_all(&valid.build().parts()[1][..], 1).unwrap();
     let zeros = zstd::encode_all(&vec![0; FRAME][..], 1).unwrap();
-    compressed(ZSTD, 1_000_000, &[sound, zeros.repeat(bytes / FRAME)].concat())
+    compressed(ZSTD, 1_000_000, &[valid, zeros.repeat(bytes / FRAME)].concat())
 }
 
-/// A gzip batch with as many zeros where its records should be, and a checksum that is right.
-fn bomb(zeros: usize) -> Bytes {
+/// Returns a gzip batch with a valid checksum that holds `zeros` zero bytes instead of records.
+fn gzip_bomb(zeros: usize) -> Bytes {
     let mut gzip = GzEncoder::new(Vec::new(), Compression::best());
     let chunk = vec![0; MIB];
     (0..zeros / MIB).for_each(|_| gzip.write_all(&chunk).unwrap());
     compressed(GZIP, 1, &gzip.finish().unwrap())
 }
 
-/// A batch that says that it holds so many records, compressed by this codec, and whose checksum is right.
+/// Returns a batch with the given codec, record count and body, and a valid checksum.
 fn compressed(codec: i16, count: i32, body: &[u8]) -> Bytes {
     const HEADER_LEN: usize = 61;
     let mut bytes = [&batch(b"x")[..HEADER_LEN], body].concat();
@@ -264,15 +272,15 @@ fn compressed(codec: i16, count: i32, body: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// Readers that ask for much and read nothing: what is kept for them has a bound.
+/// The memory held for clients that send large fetches and never read the responses must be bounded.
 #[test]
-fn answers_that_nobody_reads_do_not_fill_the_memory() {
+fn unread_responses_use_bounded_memory() {
     use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
     const READERS: usize = 60;
     const REQUESTS: usize = 20;
     let cluster = Cluster::start(1, &[]);
     create(&cluster, "long", 1);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let topic_id = wire.topic_id("long");
     let value = vec![b'x'; MIB - 1000];
     assert!(batch(&value).len() > MIB / 2);
@@ -281,15 +289,15 @@ fn answers_that_nobody_reads_do_not_fill_the_memory() {
     let topics = vec![FetchTopic { topic_id, partitions: vec![partition], ..Default::default() }];
     let request = FetchRequest { topics, max_bytes: i32::MAX, min_bytes: 1, ..Default::default() };
     settle(&cluster);
-    let before = resident(cluster.process(1));
-    let mut readers: Vec<Wire> = (0..READERS).map(|_| Wire::to(&cluster.bootstrap())).collect();
+    let before = resident(cluster.pid(1));
+    let mut readers: Vec<WireClient> = (0..READERS).map(|_| WireClient::connect(&cluster.bootstrap())).collect();
     for reader in &mut readers {
         (0..REQUESTS).for_each(|_| reader.send(18, &request));
     }
     settle(&cluster);
-    let [peak, end] = ["VmHWM:", "VmRSS:"].map(|what| memory(cluster.process(1), what).saturating_sub(before) / MIB);
+    let [peak, end] = ["VmHWM:", "VmRSS:"].map(|field| memory(cluster.pid(1), field).saturating_sub(before) / MIB);
     let before = before / MIB;
-    println!("{READERS} readers who read nothing cost {peak} MiB beside {before} MiB, and {end} MiB in the end");
-    assert!(peak <= 900, "{peak} MiB"); // without a bound they cost 3000 MiB at least
-    greet(&mut Wire::to(&cluster.bootstrap()));
+    println!("{READERS} stalled readers cost {peak} MiB at peak and {end} MiB afterwards, on top of {before} MiB");
+    assert!(peak <= 900, "{peak} MiB"); // without a limit, they would cost at least 3000 MiB
+    ping(&mut WireClient::connect(&cluster.bootstrap()));
 }

@@ -1,4 +1,4 @@
-//! `/metrics`, read as dashboards for Kafka read it.
+//! Tests of the `/metrics` endpoint, using the metric names that Kafka dashboards expect.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -7,12 +7,12 @@ use std::time::Instant;
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
 use super::admin::{create, topic};
-use super::wire::{Wire, batch, produce_request};
+use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json_at};
-use crate::process::{http_text, look_until};
+use crate::process::{http_text, poll_until};
 
-/// A sample's value; none if there is no such line.
+/// Scrapes the metrics and returns the value of one sample, or `None` if it is absent.
 fn sample(admin: &str, name: &str) -> Option<f64> {
     let (status, text) = http_text(admin, "/metrics").unwrap();
     assert_eq!(status, 200);
@@ -21,21 +21,21 @@ fn sample(admin: &str, name: &str) -> Option<f64> {
 }
 
 #[test]
-fn metrics_count_what_clients_write_and_read_and_how_long_they_wait() {
+fn metrics_report_client_traffic_and_latency() {
     let cluster = Cluster::start(1, &[]);
     let value = |name: &str| sample(cluster.admin(1), name);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("counted", 2, 1)], false);
     let topic_id = wire.topic_id("counted");
     let sent = batch(b"counted");
     for _ in 0..3 {
-        wire.ask_newest(&produce_request(topic_id, 0, sent.clone()));
+        wire.call_latest(&produce_request(topic_id, 0, sent.clone()));
     }
     let partitions = vec![FetchPartition { partition: 0, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
-    wire.ask_newest(&FetchRequest { topics, max_bytes: 1 << 20, session_epoch: -1, ..Default::default() });
+    wire.call_latest(&FetchRequest { topics, max_bytes: 1 << 20, session_epoch: -1, ..Default::default() });
 
-    wire.ask_newest(&produce_request(topic_id, 7, sent.clone()));
+    wire.call_latest(&produce_request(topic_id, 7, sent.clone()));
 
     let bytes = 3.0 * sent.len() as f64;
     for (metric, expected) in [
@@ -68,104 +68,107 @@ fn metrics_count_what_clients_write_and_read_and_how_long_they_wait() {
 }
 
 #[test]
-fn metrics_count_a_batch_that_is_refused_before_its_partition_sees_it() {
+fn metrics_count_batches_rejected_before_reaching_the_partition() {
     let cluster = Cluster::start(1, &["message.max.bytes=1000"]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     create(&mut wire, vec![topic("counted", 1, 1)], false);
     let topic_id = wire.topic_id("counted");
     for sent in [batch(b"sound"), batch(&[0; 2000]), b"no batch".as_slice().into()] {
-        wire.ask_newest(&produce_request(topic_id, 0, sent));
+        wire.call_latest(&produce_request(topic_id, 0, sent));
     }
-    let count = |of| sample(cluster.admin(1), &format!("kafka_server_brokertopicmetrics_{of}producerequests_total"));
+    let count =
+        |kind| sample(cluster.admin(1), &format!("kafka_server_brokertopicmetrics_{kind}producerequests_total"));
     assert_eq!((count("total"), count("failed")), (Some(3.0), Some(2.0)));
 }
 
-/// The clock ticks that a process, or one of its threads, has spent on a processor.
-fn ticks(folder: &str) -> u64 {
-    let stat = std::fs::read_to_string(format!("{folder}/stat")).unwrap();
+/// Returns the CPU time of a process or thread in clock ticks, given its `/proc` directory.
+fn ticks(dir: &str) -> u64 {
+    let stat = std::fs::read_to_string(format!("{dir}/stat")).unwrap();
     stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
 }
 
 #[test]
-fn metrics_of_many_partitions_are_not_gathered_on_the_thread_of_raft() {
+fn partition_metrics_are_not_collected_on_the_raft_thread() {
     let cluster = Cluster::start(1, &[]);
-    create(&mut Wire::to(&cluster.bootstrap()), vec![topic("wide", 500, 1)], false);
-    let process = cluster.process(1);
+    create(&mut WireClient::connect(&cluster.bootstrap()), vec![topic("wide", 500, 1)], false);
+    let process = cluster.pid(1);
     let spent = || (ticks(&format!("/proc/{process}")), ticks(&format!("/proc/{process}/task/{process}")));
     let before = spent();
     while spent().0 < before.0 + 100 {
         http_text(cluster.admin(1), "/metrics").unwrap();
     }
-    let (in_all, by_raft) = (spent().0 - before.0, spent().1 - before.1);
-    assert!(by_raft < in_all / 2, "{by_raft} of {in_all} ticks");
+    let (total, by_raft) = (spent().0 - before.0, spent().1 - before.1);
+    assert!(by_raft < total / 2, "{by_raft} of {total} ticks");
 }
 
-/// Each that waited for the worker would hold a copy of all committed offsets.
+/// Each abandoned scrape that stayed queued for the worker would hold a copy of all committed offsets.
 #[test]
-fn scrapes_that_were_given_up_are_not_gathered() {
-    const GIVEN_UP: u64 = 200;
+fn abandoned_scrapes_are_not_collected() {
+    const ABANDONED: u64 = 200;
     let cluster = Cluster::start(1, &[]);
-    create(&mut Wire::to(&cluster.bootstrap()), vec![topic("wide", 1000, 1)], false);
+    create(&mut WireClient::connect(&cluster.bootstrap()), vec![topic("wide", 1000, 1)], false);
     let scrape = || http_text(cluster.admin(1), "/metrics").unwrap().1;
-    look_until("all partitions are open", || scrape().matches("kafka_log_log_size{").count(), |open| *open == 1000);
-    let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.process(1))).unwrap();
+    poll_until("all partitions are open", || scrape().matches("kafka_log_log_size{").count(), |open| *open == 1000);
+    let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.pid(1))).unwrap();
     let mut threads = threads.map(|thread| thread.unwrap().path().display().to_string());
     let is_worker =
         |thread: &String| std::fs::read_to_string(format!("{thread}/comm")).is_ok_and(|it| it == "metrics\n");
     let worker = threads.find(is_worker).unwrap();
-    let (before, mut answered) = (ticks(&worker), 0);
+    let (before, mut scrapes) = (ticks(&worker), 0);
     while ticks(&worker) < before + 30 {
         scrape();
-        answered += 1;
+        scrapes += 1;
     }
-    let for_half = (ticks(&worker) - before) * (GIVEN_UP / 2) / answered;
-    // All connect before the first asks, because a full backlog makes the next one wait for a second.
-    let impatient: Vec<_> = (0..GIVEN_UP).map(|_| TcpStream::connect(cluster.admin(1)).unwrap()).collect();
-    impatient.iter().for_each(|mut stream| stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap());
+    let for_half = (ticks(&worker) - before) * (ABANDONED / 2) / scrapes;
+    // Open all connections before sending any request, because a full backlog delays the next connection by a second.
+    let abandoned: Vec<_> = (0..ABANDONED).map(|_| TcpStream::connect(cluster.admin(1)).unwrap()).collect();
+    abandoned.iter().for_each(|mut stream| stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").unwrap());
     // The node accepts connections in order, but does not serve their requests in order.
     assert_eq!(http_text(cluster.admin(1), "/livez").unwrap().0, 200);
-    drop(impatient);
+    drop(abandoned);
     let before = ticks(&worker);
     scrape();
     let spent = ticks(&worker) - before;
-    assert!(spent < for_half, "{spent} ticks, and half as many scrapes take {for_half}");
+    assert!(spent < for_half, "spent {spent} ticks, but serving half of the abandoned scrapes would take {for_half}");
 }
 
 #[test]
-fn metrics_of_the_survivors_tell_of_a_killed_node() {
+fn surviving_nodes_report_a_killed_node_in_metrics() {
     let started = Instant::now();
     let mut cluster = Cluster::start(3, &[]);
-    let mut wire = Wire::to(cluster.bootstrap().split(',').next().unwrap());
+    let mut wire = WireClient::connect(cluster.bootstrap().split(',').next().unwrap());
     create(&mut wire, vec![topic("replicated", 6, 3)], false);
     let survivors = [1, 2].map(|node| cluster.admin(node).to_owned());
     let sum = |name: &str| -> f64 {
-        survivors.iter().map(|admin| sample(admin, name).expect("a broker tells of its partitions")).sum()
+        survivors.iter().map(|admin| sample(admin, name).expect("a broker should export its partition metrics")).sum()
     };
     cluster.kill(3);
-    cluster.until("six partitions are led, and each lacks its third replica", || {
+    cluster.wait_until("six partitions have a leader and are under-replicated", || {
         sum("kafka_server_replicamanager_leadercount") == 6.0
             && sum("kafka_server_replicamanager_underreplicatedpartitions") == 6.0
     });
-    cluster.until("that is counted", || sum("kafka_server_replicamanager_isrshrinks_total") == 6.0);
-    cluster.until("one is active", || sum("kafka_controller_kafkacontroller_activecontrollercount") == 1.0);
-    let refused = |name: &str| -> f64 {
+    cluster.wait_until("the ISR shrinks are counted", || sum("kafka_server_replicamanager_isrshrinks_total") == 6.0);
+    cluster.wait_until("one controller is active", || {
+        sum("kafka_controller_kafkacontroller_activecontrollercount") == 1.0
+    });
+    let failover_sum = |name: &str| -> f64 {
         survivors.iter().filter_map(|admin| sample(admin, &format!("{name}{{reason=\"connection_refused\"}}"))).sum()
     };
-    cluster.until("the failover is counted", || refused("dohle_failovers_total") == 1.0);
-    let seconds = refused("dohle_failover_seconds_total");
+    cluster.wait_until("the failover is counted", || failover_sum("dohle_failovers_total") == 1.0);
+    let seconds = failover_sum("dohle_failover_seconds_total");
     // The duration starts at the last contact with the node, which is before the kill.
     let elapsed = started.elapsed().as_secs_f64();
     assert!(seconds > 0.0 && seconds <= elapsed, "a failover of {seconds} s was reported in a test of {elapsed} s");
 }
 
 #[test]
-fn controller_that_has_lost_its_quorum_is_not_active_and_cannot_be_spared() {
+fn controller_without_a_quorum_is_inactive_and_unsafe_to_stop() {
     let mut cluster = Cluster::start(3, &[]);
-    let last = cluster.active();
+    let last = cluster.active_controller();
     (1..=3).filter(|id| *id != last).for_each(|id| cluster.kill(id));
     let admin = cluster.admin(last).to_owned();
-    cluster.until("nobody leads", || json_at(&admin, "quorum status")["leader"].is_null());
+    cluster.wait_until("the quorum has no leader", || json_at(&admin, "quorum status")["leader"].is_null());
     assert_eq!(dohle(&cluster, last, &format!("node can-stop {last}")).0, Some(5));
     let active = || sample(&admin, "kafka_controller_kafkacontroller_activecontrollercount");
-    cluster.until("alerts can tell", || active() == Some(0.0));
+    cluster.wait_until("the active controller count is 0", || active() == Some(0.0));
 }

@@ -1,11 +1,10 @@
-//! The Kafka API, seen from the wire: what is answered, byte by byte, and what it costs to be asked.
+//! Tests of the Kafka API at the protocol level, using the raw client in `wire.rs`.
 //!
-//! `wire.rs` is a client that says exactly what a test wants it to say. `golden.rs` compares with what Apache Kafka
-//! answered, `sentences.rs` with how it words its errors; `admin.rs`, `configs.rs`, `listeners.rs`, `places.rs` and
-//! `sessions.rs` tell what no recording holds, `metrics.rs` reads what a node counts, `first.rs` is about the first
-//! requests after a start, `coordinators.rs` about the last ones before a stop, `bursts.rs` about those that come
-//! together, `limits.rs` about clients that mean no good, `access.rs` about one that may do nothing, `damage.rs` about
-//! a disk that went bad, `stale_metadata.rs` about brokers whose metadata is missing or outdated.
+//! - `golden.rs`, `sentences.rs`: responses and error messages, compared with those of Apache Kafka.
+//! - `admin.rs`, `configs.rs`, `listeners.rs`, `sessions.rs`, `metrics.rs`: behaviour that no recording covers.
+//! - `first.rs`, `coordinators.rs`, `bursts.rs`: requests at startup, during coordinator failover, and pipelined.
+//! - `limits.rs`, `amplification.rs`, `places.rs`, `access.rs`: abusive clients, connection limits and authorization.
+//! - `damage.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
 
 mod access;
 mod admin;
@@ -26,4 +25,4 @@ mod stale_metadata;
 mod wire;
 
 pub use admin::{create, topic, topic_on};
-pub use wire::Wire;
+pub use wire::WireClient;

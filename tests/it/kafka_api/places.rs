@@ -1,5 +1,4 @@
-//! Places for connections, against a real server: how many there are, how fast they are given, and that both can be
-//! changed while clients are there.
+//! Tests of the limits on connection count and connection rate, including changes while clients are connected.
 
 use std::time::{Duration, Instant};
 
@@ -9,73 +8,73 @@ use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, ResourceSpecifier};
 use rdkafka::client::DefaultClientContext;
 
 use super::admin::{BROKER, DELETE, SET, alter, change};
-use super::limits::greet;
-use super::wire::{Wire, header};
+use super::limits::ping;
+use super::wire::{WireClient, header};
 use crate::cluster::Cluster;
 use crate::process::TIMEOUT;
 
 #[test]
-fn there_are_only_so_many_places() {
-    // The test's own clients come from one address; the server's probe of itself is over before.
+fn connections_per_ip_are_limited() {
+    // All test clients share one address. The server's startup probe of itself has finished by now.
     let cluster = Cluster::start(1, &["max.connections.per.ip=20"]);
-    let mut wires: Vec<Wire> = Vec::new();
-    while let Some(wire) = let_in(&cluster) {
+    let mut wires: Vec<WireClient> = Vec::new();
+    while let Some(wire) = try_connect(&cluster) {
         wires.push(wire);
         assert!(wires.len() <= 20, "the limit is 20");
     }
-    let places = wires.len();
-    assert!(places >= 10, "only {places} were let in");
-    wires.truncate(places / 2);
-    // The server hears of those that left when it gets round to it.
+    let accepted = wires.len();
+    assert!(accepted >= 10, "only {accepted} connections were accepted");
+    wires.truncate(accepted / 2);
+    // The server notices the closed connections asynchronously.
     let deadline = Instant::now() + TIMEOUT;
-    while let_in(&cluster).is_none() {
-        assert!(Instant::now() < deadline, "there is room again, and nobody is let in");
+    while try_connect(&cluster).is_none() {
+        assert!(Instant::now() < deadline, "no connection was accepted after others closed");
     }
 }
 
 #[test]
-fn who_comes_when_all_places_are_taken_waits_for_one() {
-    const PLACES: usize = 20;
-    // Those who looked whether the server is ready may not all be gone.
+fn connection_above_the_limit_waits_for_a_free_slot() {
+    const LIMIT: usize = 20;
+    // Connections from the readiness check may still be open.
     let mut cluster = Cluster::start(1, &["max.connections=20"]);
-    let mut guests: Vec<Wire> = (0..PLACES).map(|_| Wire::to(&cluster.bootstrap())).collect();
-    guests.iter_mut().for_each(greet);
-    let mut late = Wire::to(&cluster.bootstrap());
-    cluster.event(1, "kafka.no_place");
-    guests.pop();
-    greet(&mut late);
+    let mut clients: Vec<WireClient> = (0..LIMIT).map(|_| WireClient::connect(&cluster.bootstrap())).collect();
+    clients.iter_mut().for_each(ping);
+    let mut late = WireClient::connect(&cluster.bootstrap());
+    cluster.wait_for_event(1, "kafka.connection_limit_reached");
+    clients.pop();
+    ping(&mut late);
 }
 
-/// Sets a key of broker 1, or with no value deletes it.
-fn set(wire: &mut Wire, key: &str, value: Option<&str>) {
+/// Sets a config key on broker 1, or deletes it if `value` is `None`.
+fn set(wire: &mut WireClient, key: &str, value: Option<&str>) {
     let operation = if value.is_some() { SET } else { DELETE };
     assert_eq!(alter(wire, vec![change(BROKER, "1", &[(key, operation, value)])]), [ErrorCode::None]);
 }
 
-/// As in Kafka, as many connections end as there are too many; and who waits is let in as soon as there is room.
+/// As in Kafka, lowering the limit closes the excess connections, and raising it admits waiting clients immediately.
 #[test]
-fn places_are_taken_away_and_given_back_while_clients_are_there() {
-    const GUESTS: usize = 20;
-    const PLACES: usize = 8;
+fn max_connections_can_be_lowered_and_raised_at_runtime() {
+    const CLIENTS: usize = 20;
+    const LIMIT: usize = 8;
     let mut cluster = Cluster::start(1, &[]);
-    let mut guests: Vec<Wire> = (0..GUESTS).map(|_| Wire::to(&cluster.bootstrap())).collect();
-    guests.iter_mut().for_each(greet);
-    set(&mut guests[0], "max.connections", Some(&PLACES.to_string()));
-    // Who has to go depends on who was heard last, so whoever stays has it undone.
-    cluster.until("there are as many as there are places", || {
-        guests.retain_mut(is_answered);
-        guests.len() == PLACES
+    let mut clients: Vec<WireClient> = (0..CLIENTS).map(|_| WireClient::connect(&cluster.bootstrap())).collect();
+    clients.iter_mut().for_each(ping);
+    set(&mut clients[0], "max.connections", Some(&LIMIT.to_string()));
+    // The least recently used connections are closed, so the limit is lifted through whichever connection survives.
+    cluster.wait_until("the connection count has dropped to the limit", || {
+        clients.retain_mut(is_alive);
+        clients.len() == LIMIT
     });
-    let mut late = Wire::to(&cluster.bootstrap());
-    cluster.event(1, "kafka.no_place");
-    set(&mut guests[0], "max.connections", None);
-    greet(&mut late);
-    assert!(guests.iter_mut().all(is_answered), "nobody else had to go");
+    let mut late = WireClient::connect(&cluster.bootstrap());
+    cluster.wait_for_event(1, "kafka.connection_limit_reached");
+    set(&mut clients[0], "max.connections", None);
+    ping(&mut late);
+    assert!(clients.iter_mut().all(is_alive), "no other connection should have been closed");
 }
 
-/// librdkafka's administrator: one number for every address, and another for this one.
+/// Uses librdkafka's admin client to set a limit for all addresses, and then an override for the test's address.
 #[test]
-fn an_address_is_given_more_or_fewer_places_while_clients_are_there() {
+fn per_ip_limits_can_be_changed_at_runtime() {
     let cluster = Cluster::start(1, &[]);
     let admin: AdminClient<DefaultClientContext> = cluster.client().create().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -86,53 +85,53 @@ fn an_address_is_given_more_or_fewer_places_while_clients_are_there() {
         assert!(altered.iter().all(Result::is_ok), "{altered:?}");
     };
     replace(&[("max.connections.per.ip", "20")]);
-    let mut wires: Vec<Wire> = std::iter::from_fn(|| let_in(&cluster)).take(25).collect();
-    assert!((10..=20).contains(&wires.len()), "{} were let in", wires.len());
-    let overrides = format!("{}:30", wires[0].from());
+    let mut wires: Vec<WireClient> = std::iter::from_fn(|| try_connect(&cluster)).take(25).collect();
+    assert!((10..=20).contains(&wires.len()), "{} connections were accepted", wires.len());
+    let overrides = format!("{}:30", wires[0].local_ip());
     replace(&[("max.connections.per.ip", "20"), ("max.connections.per.ip.overrides", &overrides)]);
-    wires.extend(std::iter::from_fn(|| let_in(&cluster)).take(25));
-    assert!((20..=30).contains(&wires.len()), "{} were let in", wires.len());
+    wires.extend(std::iter::from_fn(|| try_connect(&cluster)).take(25));
+    assert!((20..=30).contains(&wires.len()), "{} connections were accepted", wires.len());
     replace(&[]);
-    wires.extend(std::iter::from_fn(|| let_in(&cluster)).take(25));
-    assert!(wires.len() > 30, "only {} were let in", wires.len());
+    wires.extend(std::iter::from_fn(|| try_connect(&cluster)).take(25));
+    assert!(wires.len() > 30, "only {} connections were accepted", wires.len());
 }
 
-/// Nobody is refused, as in Kafka: who comes too soon is accepted later.
+/// As in Kafka, connections above the rate limit are delayed rather than rejected.
 #[test]
 fn connections_are_accepted_no_faster_than_the_broker_and_the_listener_allow() {
     const PER_SECOND: usize = 50;
-    /// What a second's worth after the first takes at least; the first was counted a little earlier.
+    /// The minimum time for the second `PER_SECOND` connections. It is under 1 s because the window starts earlier.
     const SECOND: Duration = Duration::from_millis(950);
     const RATE: &str = "max.connection.creation.rate";
     let cluster = Cluster::start(1, &[]);
-    let mut administrator = Wire::to(&cluster.bootstrap());
-    greet(&mut administrator);
-    let accepted = |count: usize| {
+    let mut admin = WireClient::connect(&cluster.bootstrap());
+    ping(&mut admin);
+    let time_connects = |count: usize| {
         let start = Instant::now();
-        (0..count).for_each(|_| greet(&mut Wire::to(&cluster.bootstrap())));
+        (0..count).for_each(|_| ping(&mut WireClient::connect(&cluster.bootstrap())));
         start.elapsed()
     };
-    let free = accepted(2 * PER_SECOND);
+    let unlimited = time_connects(2 * PER_SECOND);
     for key in [RATE.to_owned(), format!("listener.name.plaintext.{RATE}")] {
-        set(&mut administrator, &key, Some(&PER_SECOND.to_string()));
-        // A second's worth may come at once; those before may have used it up.
-        let limited = accepted(2 * PER_SECOND);
-        println!("{} connections take {free:?}, and with {key}={PER_SECOND} {limited:?}", 2 * PER_SECOND);
+        set(&mut admin, &key, Some(&PER_SECOND.to_string()));
+        // One second's quota may be accepted at once, unless earlier connections have used it up.
+        let limited = time_connects(2 * PER_SECOND);
+        println!("{} connections take {unlimited:?}, and with {key}={PER_SECOND} {limited:?}", 2 * PER_SECOND);
         assert!(limited >= SECOND, "{limited:?}");
         // If the last limit stayed in force, these connections would take twice the timeout.
-        set(&mut administrator, &key, Some("1"));
-        set(&mut administrator, &key, None);
-        assert!(accepted(2 * TIMEOUT.as_secs() as usize) < TIMEOUT, "{key} still applies after it was deleted");
+        set(&mut admin, &key, Some("1"));
+        set(&mut admin, &key, None);
+        assert!(time_connects(2 * TIMEOUT.as_secs() as usize) < TIMEOUT, "{key} still applies after it was deleted");
     }
 }
 
-/// A connection that was answered. Who is refused may find out when it writes, or when it reads.
-fn let_in(cluster: &Cluster) -> Option<Wire> {
-    let mut wire = Wire::to(&cluster.bootstrap());
-    is_answered(&mut wire).then_some(wire)
+/// Returns a connection that completed a request, or `None` if the server closed it during the write or the read.
+fn try_connect(cluster: &Cluster) -> Option<WireClient> {
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    is_alive(&mut wire).then_some(wire)
 }
 
-fn is_answered(wire: &mut Wire) -> bool {
+fn is_alive(wire: &mut WireClient) -> bool {
     let (header, request) = (header(ApiKey::ApiVersions, 0, 1), ApiVersionsRequest::default());
     let frame = dohle::wire::Frame::request(&mut dohle::wire::Writer::new(), &header, &request).unwrap();
     wire.send_frame(&frame.body()).is_ok() && wire.receive().is_some()

@@ -1,9 +1,10 @@
-//! Errors as Apache Kafka words them: scripts look for its sentences, so each answer begins with the one it gives.
+//! Tests that our error messages start with Apache Kafka's wording, because scripts search for it.
 //!
-//! `sentences.tsv` has them, by the name of the question. `DOHLE_TEST_SERVER=tests/clients/kafka-server.sh` asks the
-//! original, which must say exactly what stands there.
-//! Absent on purpose: what we answer otherwise. Any broker changes the configuration of any other, and none takes a key
-//! that it does not know.
+//! `sentences.tsv` lists Kafka's message for each case. With `DOHLE_TEST_SERVER=tests/clients/kafka-server.sh`, the
+//! test runs against Kafka itself, which must match exactly.
+//!
+//! Deliberate differences are not listed: any Dohle broker can change the configuration of any other, and unknown keys
+//! are rejected.
 
 use dohle::base::ids::Uuid;
 use dohle::wire::messages::create_partitions::{
@@ -22,7 +23,7 @@ use dohle::wire::messages::produce::BatchIndexAndErrorMessage;
 use dohle::wire::{ErrorCode, Text};
 
 use super::admin::{BROKER, SET, TOPIC, change, create, describe, topic};
-use super::wire::{Wire, batch, produce_request};
+use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
 
 const GROUP: i8 = 32;
@@ -32,64 +33,64 @@ const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 #[test]
-fn errors_begin_with_the_sentence_that_kafka_has_for_them() {
+fn error_messages_start_with_kafkas_wording() {
     let cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
-    let mut wire = Wire::to(&cluster.bootstrap());
+    let mut wire = WireClient::connect(&cluster.bootstrap());
     let compacted = CreatableTopic { configs: vec![config("cleanup.policy", Some("compact"))], ..topic("keyed", 1, 1) };
     create(&mut wire, vec![topic("here.already", 2, 1), compacted], false);
-    let told = [
-        new_topics(&mut wire),
-        gone_topics(&mut wire),
-        more_partitions(&mut wire),
-        configurations(&mut wire),
-        descriptions(&mut wire),
-        elections(&mut wire),
-        security(&mut wire),
-        records(&mut wire),
+    let rows = [
+        create_topic_errors(&mut wire),
+        delete_topic_errors(&mut wire),
+        create_partitions_errors(&mut wire),
+        alter_config_errors(&mut wire),
+        describe_errors(&mut wire),
+        election_errors(&mut wire),
+        security_errors(&mut wire),
+        produce_errors(&mut wire),
     ]
     .concat();
     let known = include_str!("sentences.tsv").lines().filter(|line| !line.starts_with('#'));
     let known: Vec<&str> = known.collect();
     let is_kafka = std::env::var_os("DOHLE_TEST_SERVER").is_some();
-    let is_known = |answer: &str| known.iter().any(|known| is_right(known, answer, is_kafka));
-    let faults: Vec<_> = told.iter().map(String::as_str).filter(|answer| !is_known(answer)).collect();
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
-    assert_eq!(told.len(), known.len(), "every sentence is asked for");
+    let is_known = |row: &str| known.iter().any(|known| matches_row(known, row, is_kafka));
+    let mismatches: Vec<_> = rows.iter().map(String::as_str).filter(|row| !is_known(row)).collect();
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+    assert_eq!(rows.len(), known.len(), "every row of sentences.tsv should be tested");
 }
 
-/// Whether an answer is the one in the table; ours may go on after it.
-fn is_right(known: &str, answer: &str, is_kafka: bool) -> bool {
+/// Returns whether an error matches a row of the table. Our message may continue after Kafka's.
+fn matches_row(known: &str, row: &str, is_kafka: bool) -> bool {
     match (known.split_once('~'), is_kafka) {
-        (Some((code, _)), true) => answer == format!("{code}(nothing)"),
-        (None, true) => answer == known.replace('|', ""),
-        (Some((code, by_clients)), false) => answer.starts_with(&format!("{code}{by_clients}")),
-        (None, false) => answer.starts_with(known.split('|').next().unwrap_or(known)),
+        (Some((code, _)), true) => row == format!("{code}(nothing)"),
+        (None, true) => row == known.replace('|', ""),
+        (Some((code, client_default)), false) => row.starts_with(&format!("{code}{client_default}")),
+        (None, false) => row.starts_with(known.split('|').next().unwrap_or(known)),
     }
 }
 
-/// Answers as the table has them.
-type Told = Vec<String>;
+/// Errors formatted as rows of `sentences.tsv`.
+type Rows = Vec<String>;
 
-fn line(question: &str, code: ErrorCode, message: Option<&Text>) -> String {
+fn format_row(case: &str, code: ErrorCode, message: Option<&Text>) -> String {
     let message = message.map(Text::as_str).filter(|message| !message.is_empty()).unwrap_or("(nothing)");
-    format!("{question}\t{code}\t{message}")
+    format!("{case}\t{code}\t{message}")
 }
 
 fn config(name: &str, value: Option<&str>) -> CreatableTopicConfig {
     CreatableTopicConfig { name: name.into(), value: value.map(Text::from), ..Default::default() }
 }
 
-fn new_topics(wire: &mut Wire) -> Told {
-    let assigned = |places: &[(i32, &[i32])]| {
-        let place = |(partition_index, brokers): &(i32, &[i32])| CreatableReplicaAssignment {
+fn create_topic_errors(wire: &mut WireClient) -> Rows {
+    let assigned = |replicas: &[(i32, &[i32])]| {
+        let assignment = |(partition_index, brokers): &(i32, &[i32])| CreatableReplicaAssignment {
             partition_index: *partition_index,
             broker_ids: brokers.to_vec(),
             ..Default::default()
         };
-        CreatableTopic { assignments: places.iter().map(place).collect(), ..topic("assigned", -1, -1) }
+        CreatableTopic { assignments: replicas.iter().map(assignment).collect(), ..topic("assigned", -1, -1) }
     };
     let configured = |key, value| CreatableTopic { configs: vec![config(key, value)], ..topic("configured", 1, 1) };
-    let questions = [
+    let cases = [
         ("create: exists", topic("here.already", 1, 1)),
         ("create: collides", topic("here_already", 1, 1)),
         ("create: bad name", topic("not/a/name", 1, 1)),
@@ -117,41 +118,41 @@ fn new_topics(wire: &mut Wire) -> Told {
         ("create: unknown key", configured("colour", Some("blue"))),
         ("create: key without value", configured("retention.ms", None)),
     ];
-    let mut told = Vec::new();
-    let mut ask = |question: &str, topics: Vec<CreatableTopic>| {
+    let mut rows = Vec::new();
+    let mut run = |case: &str, topics: Vec<CreatableTopic>| {
         let request = CreateTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() };
-        let topic = wire.ask_newest(&request).topics.remove(0);
-        told.push(line(question, topic.error_code, topic.error_message.as_ref()));
+        let topic = wire.call_latest(&request).topics.remove(0);
+        rows.push(format_row(case, topic.error_code, topic.error_message.as_ref()));
     };
-    questions.into_iter().for_each(|(question, topic)| ask(question, vec![topic]));
-    ask("create: twice", vec![topic("twice", 1, 1); 2]);
-    told
+    cases.into_iter().for_each(|(case, topic)| run(case, vec![topic]));
+    run("create: twice", vec![topic("twice", 1, 1); 2]);
+    rows
 }
 
-fn gone_topics(wire: &mut Wire) -> Told {
+fn delete_topic_errors(wire: &mut WireClient) -> Rows {
     let named = |name: &str| DeleteTopicState { name: Some(name.into()), ..Default::default() };
     let by_id = DeleteTopicState { topic_id: Uuid([7; 16]), ..Default::default() };
-    let questions = [
+    let cases = [
         ("delete: unknown name", vec![named("nowhere")]),
         ("delete: unknown id", vec![by_id.clone()]),
         ("delete: nothing", vec![DeleteTopicState::default()]),
         ("delete: twice", vec![named("nowhere"), named("nowhere")]),
         ("delete: name and id", vec![DeleteTopicState { topic_id: Uuid([7; 16]), ..named("nowhere") }]),
     ];
-    let told = questions.into_iter().map(|(question, topics)| {
-        let deleted = wire.ask_newest(&DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() });
-        line(question, deleted.responses[0].error_code, deleted.responses[0].error_message.as_ref())
+    let rows = cases.into_iter().map(|(case, topics)| {
+        let deleted = wire.call_latest(&DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() });
+        format_row(case, deleted.responses[0].error_code, deleted.responses[0].error_message.as_ref())
     });
-    told.collect()
+    rows.collect()
 }
 
-fn more_partitions(wire: &mut Wire) -> Told {
+fn create_partitions_errors(wire: &mut WireClient) -> Rows {
     let more = |name: &str, count, brokers: Option<&[i32]>| {
         let assignment = |id: &i32| CreatePartitionsAssignment { broker_ids: vec![*id], ..Default::default() };
         let assignments = brokers.map(|brokers| brokers.iter().map(assignment).collect());
         CreatePartitionsTopic { name: name.into(), count, assignments, ..Default::default() }
     };
-    let questions = [
+    let cases = [
         ("grow: unknown topic", vec![more("nowhere", 2, None)]),
         ("grow: as many", vec![more("here.already", 2, None)]),
         ("grow: fewer", vec![more("here.already", 1, None)]),
@@ -159,17 +160,17 @@ fn more_partitions(wire: &mut Wire) -> Told {
         ("grow: unknown broker", vec![more("here.already", 3, Some(&[9]))]),
         ("grow: twice", vec![more("here.already", 3, None), more("here.already", 4, None)]),
     ];
-    let told = questions.into_iter().map(|(question, topics)| {
+    let rows = cases.into_iter().map(|(case, topics)| {
         let request = CreatePartitionsRequest { topics, timeout_ms: 30_000, ..Default::default() };
-        let grown = wire.ask_newest(&request).results.remove(0);
-        line(question, grown.error_code, grown.error_message.as_ref())
+        let grown = wire.call_latest(&request).results.remove(0);
+        format_row(case, grown.error_code, grown.error_message.as_ref())
     });
-    told.collect()
+    rows.collect()
 }
 
-fn configurations(wire: &mut Wire) -> Told {
+fn alter_config_errors(wire: &mut WireClient) -> Rows {
     let set = |resource, name, key, value| vec![change(resource, name, &[(key, SET, Some(value))])];
-    let questions: Vec<(&str, Vec<AlterConfigsResource>)> = vec![
+    let cases: Vec<(&str, Vec<AlterConfigsResource>)> = vec![
         ("alter: unknown topic", set(TOPIC, "nowhere", "retention.ms", "1")),
         ("alter: bad topic name", set(TOPIC, "not/a/name", "retention.ms", "1")),
         ("alter: no topic name", set(TOPIC, "", "retention.ms", "1")),
@@ -199,15 +200,15 @@ fn configurations(wire: &mut Wire) -> Told {
         ("alter: group, bad number", set(GROUP, "g", "consumer.session.timeout.ms", "soon")),
         ("alter: group, unknown key", set(GROUP, "g", "retention.ms", "1")),
     ];
-    let told = questions.into_iter().map(|(question, resources)| {
-        let altered = wire.ask_newest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
-        line(question, altered.responses[0].error_code, altered.responses[0].error_message.as_ref())
+    let rows = cases.into_iter().map(|(case, resources)| {
+        let altered = wire.call_latest(&IncrementalAlterConfigsRequest { resources, ..Default::default() });
+        format_row(case, altered.responses[0].error_code, altered.responses[0].error_message.as_ref())
     });
-    told.collect()
+    rows.collect()
 }
 
-fn descriptions(wire: &mut Wire) -> Told {
-    let questions = [
+fn describe_errors(wire: &mut WireClient) -> Rows {
+    let cases = [
         ("describe: unknown topic", TOPIC, "nowhere"),
         ("describe: bad topic name", TOPIC, "not/a/name"),
         ("describe: unknown broker", BROKER, "9"),
@@ -216,34 +217,34 @@ fn descriptions(wire: &mut Wire) -> Told {
         ("describe: group without name", GROUP, ""),
         ("describe: metrics without name", CLIENT_METRICS, ""),
     ];
-    let configs = questions.map(|(question, resource, name)| {
+    let configs = cases.map(|(case, resource, name)| {
         let described = describe(wire, resource, name);
-        line(question, described.error_code, described.error_message.as_ref())
+        format_row(case, described.error_code, described.error_message.as_ref())
     });
     let topics = vec![TopicRequest { name: "nowhere".into(), partition_indexes: vec![0], ..Default::default() }];
-    let mut producers = wire.ask_newest(&DescribeProducersRequest { topics, ..Default::default() });
+    let mut producers = wire.call_latest(&DescribeProducersRequest { topics, ..Default::default() });
     let producers = producers.topics.remove(0).partitions.remove(0);
-    let producers = line("describe: no producers", producers.error_code, producers.error_message.as_ref());
+    let producers = format_row("describe: no producers", producers.error_code, producers.error_message.as_ref());
     configs.into_iter().chain([producers]).collect()
 }
 
-fn elections(wire: &mut Wire) -> Told {
-    let questions = [
+fn election_errors(wire: &mut WireClient) -> Rows {
+    let cases = [
         ("elect: not needed", "here.already", 0),
         ("elect: unknown partition", "here.already", 9),
         ("elect: unknown topic", "nowhere", 0),
     ];
-    let told = questions.map(|(question, topic, partition)| {
+    let rows = cases.map(|(case, topic, partition)| {
         let wanted = TopicPartitions { topic: topic.into(), partitions: vec![partition], ..Default::default() };
         let request =
             ElectLeadersRequest { topic_partitions: Some(vec![wanted]), timeout_ms: 30_000, ..Default::default() };
-        let elected = wire.ask_newest(&request).replica_election_results.remove(0).partition_result.remove(0);
-        line(question, elected.error_code, elected.error_message.as_ref())
+        let elected = wire.call_latest(&request).replica_election_results.remove(0).partition_result.remove(0);
+        format_row(case, elected.error_code, elected.error_message.as_ref())
     });
-    told.into()
+    rows.into()
 }
 
-fn security(wire: &mut Wire) -> Told {
+fn security_errors(wire: &mut WireClient) -> Rows {
     const ANY: i8 = 1;
     let all = DescribeAclsRequest {
         resource_type_filter: ANY,
@@ -252,33 +253,33 @@ fn security(wire: &mut Wire) -> Told {
         permission_type: ANY,
         ..Default::default()
     };
-    let acls = wire.ask_newest(&all);
+    let acls = wire.call_latest(&all);
     let users = Some(vec![UserName { name: "u".into(), ..Default::default() }]);
-    let users = wire.ask_newest(&DescribeUserScramCredentialsRequest { users, ..Default::default() });
+    let users = wire.call_latest(&DescribeUserScramCredentialsRequest { users, ..Default::default() });
     vec![
-        line("acls: no authorizer", acls.error_code, acls.error_message.as_ref()),
-        line("scram: unknown user", users.results[0].error_code, users.results[0].error_message.as_ref()),
+        format_row("acls: no authorizer", acls.error_code, acls.error_message.as_ref()),
+        format_row("scram: unknown user", users.results[0].error_code, users.results[0].error_message.as_ref()),
     ]
 }
 
-fn records(wire: &mut Wire) -> Told {
+fn produce_errors(wire: &mut WireClient) -> Rows {
     let (here, keyed) = (wire.topic_id("here.already"), wire.topic_id("keyed"));
     let large = vec![b'x'; 2 << 20];
-    let questions = [
+    let cases = [
         ("produce: too large", here, 0, &large[..]),
         ("produce: no key", keyed, 0, b"value"),
         ("produce: unknown partition", here, 9, b"value"),
         ("produce: unknown topic", Uuid([7; 16]), 0, b"value"),
     ];
-    let mut told = Vec::new();
-    for (question, topic, partition, value) in questions {
-        let response = wire.ask_newest(&produce_request(topic, partition, batch(value)));
+    let mut rows = Vec::new();
+    for (case, topic, partition, value) in cases {
+        let response = wire.call_latest(&produce_request(topic, partition, batch(value)));
         let partition = &response.responses[0].partition_responses[0];
-        told.push(line(question, partition.error_code, partition.error_message.as_ref()));
-        let of_record = |record: &BatchIndexAndErrorMessage| {
-            line(&format!("{question}, record"), partition.error_code, record.batch_index_error_message.as_ref())
+        rows.push(format_row(case, partition.error_code, partition.error_message.as_ref()));
+        let record_row = |record: &BatchIndexAndErrorMessage| {
+            format_row(&format!("{case}, record"), partition.error_code, record.batch_index_error_message.as_ref())
         };
-        told.extend(partition.record_errors.iter().map(of_record));
+        rows.extend(partition.record_errors.iter().map(record_row));
     }
-    told
+    rows
 }

@@ -12,10 +12,10 @@ use dohle::wire::messages::offset_for_leader_epoch::{
 };
 
 use super::admin::{create, topic};
-use super::wire::{Wire, batch};
+use super::wire::{WireClient, batch};
 use crate::cluster::Cluster;
 use crate::harness;
-use crate::process::look_until;
+use crate::process::poll_until;
 
 const TOPIC: &str = "orders";
 
@@ -23,35 +23,35 @@ const TOPIC: &str = "orders";
 fn broker_without_metadata_closes_connections() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.launch_another(&["process.roles=broker"]);
-    cluster.until_ready(2);
-    create(&mut Wire::to(cluster.kafka(2)), vec![topic(TOPIC, 1, 2)], false);
+    cluster.wait_ready(2);
+    create(&mut WireClient::connect(cluster.kafka(2)), vec![topic(TOPIC, 1, 2)], false);
     (1..=2).for_each(|id| cluster.kill(id));
 
     cluster.launch(2);
     let address = cluster.kafka(2).to_owned();
-    cluster.until("the port is open", || TcpStream::connect(&address).is_ok());
-    assert_eq!(Wire::to(&address).ask_if_open(12, &MetadataRequest::default()), None);
+    cluster.wait_until("the port is open", || TcpStream::connect(&address).is_ok());
+    assert_eq!(WireClient::connect(&address).try_call(12, &MetadataRequest::default()), None);
 
     cluster.restart(1);
-    cluster.until_ready(2);
-    Wire::to(&address).topic_id(TOPIC);
+    cluster.wait_ready(2);
+    WireClient::connect(&address).topic_id(TOPIC);
 }
 
 #[test]
 fn leader_without_a_controller_does_not_deny_offsets_or_epochs() {
-    let mut cluster = Cluster::planned(2, &[]);
-    cluster.know_only(1);
+    let mut cluster = Cluster::new(2, &[]);
+    cluster.set_only_seed(1);
     cluster.configure(1, &["process.roles=controller"]);
     cluster.configure(2, &["process.roles=broker"]);
     (1..=2).for_each(|id| cluster.launch(id));
-    cluster.until_ready(2);
-    let mut wire = Wire::to(cluster.kafka(2));
+    cluster.wait_ready(2);
+    let mut wire = WireClient::connect(cluster.kafka(2));
     create(&mut wire, vec![topic(TOPIC, 1, 1)], false);
-    let errors = |wire: &mut Wire| {
-        let fetched = wire.ask(4, &fetch(5)).responses[0].partitions[0].error_code;
-        [fetched, wire.ask(2, &epoch_end(5)).topics[0].partitions[0].error_code]
+    let errors = |wire: &mut WireClient| {
+        let fetched = wire.call(4, &fetch(5)).responses[0].partitions[0].error_code;
+        [fetched, wire.call(2, &epoch_end(5)).topics[0].partitions[0].error_code]
     };
-    look_until(
+    poll_until(
         "the leader is confirmed",
         || errors(&mut wire),
         |it| *it == [ErrorCode::OffsetOutOfRange, ErrorCode::None],
@@ -59,45 +59,45 @@ fn leader_without_a_controller_does_not_deny_offsets_or_epochs() {
 
     cluster.kill(1);
     assert_eq!(errors(&mut wire), [ErrorCode::NotLeaderOrFollower; 2]);
-    assert_eq!(wire.ask(4, &fetch(0)).responses[0].partitions[0].error_code, ErrorCode::None);
-    let latest = &wire.ask(1, &latest_offset()).topics[0].partitions[0];
+    assert_eq!(wire.call(4, &fetch(0)).responses[0].partitions[0].error_code, ErrorCode::None);
+    let latest = &wire.call(1, &latest_offset()).topics[0].partitions[0];
     assert_eq!((latest.error_code, latest.offset), (ErrorCode::None, 0), "no other replica can have been elected");
 }
 
 #[test]
 fn replaced_leader_returns_retriable_errors_when_it_resumes_from_a_freeze() {
     let cluster = Cluster::start(3, &[]);
-    let mut wire = Wire::to(cluster.kafka(1));
+    let mut wire = WireClient::connect(cluster.kafka(1));
     create(&mut wire, vec![topic(TOPIC, 1, 3)], false);
     let old = usize::try_from(wire.partition(TOPIC).leader_id).unwrap();
-    let [mut fetcher, mut validator] = [(); 2].map(|()| Wire::to(cluster.kafka(old)));
+    let [mut fetcher, mut validator] = [(); 2].map(|()| WireClient::connect(cluster.kafka(old)));
     for wire in [&mut fetcher, &mut validator] {
-        look_until(
+        poll_until(
             "the leader serves",
-            || wire.ask(4, &fetch(0)).responses[0].partitions[0].error_code,
+            || wire.call(4, &fetch(0)).responses[0].partitions[0].error_code,
             |it| !it.is_error(),
         );
     }
 
     signal(&cluster, old, "-STOP");
-    let mut other = Wire::to(cluster.kafka(old % 3 + 1));
+    let mut other = WireClient::connect(cluster.kafka(old % 3 + 1));
     let is_new = |leader: i32| usize::try_from(leader).is_ok_and(|leader| leader != old);
-    let partition = look_until("a new leader is elected", || other.partition(TOPIC), |it| is_new(it.leader_id));
-    let mut new = Wire::to(cluster.kafka(usize::try_from(partition.leader_id).unwrap()));
-    look_until("a record is written", || new.try_produce(TOPIC, batch(b"new")), |code| !code.is_error());
+    let partition = poll_until("a new leader is elected", || other.partition(TOPIC), |it| is_new(it.leader_id));
+    let mut new = WireClient::connect(cluster.kafka(usize::try_from(partition.leader_id).unwrap()));
+    poll_until("a record is written", || new.try_produce(TOPIC, batch(b"new")), |code| !code.is_error());
     fetcher.send(4, &fetch(1));
     validator.send(2, &epoch_end(partition.leader_epoch));
     signal(&cluster, old, "-CONT");
 
-    let fetched = fetcher.answer::<FetchRequest>(4);
+    let fetched = fetcher.read_response::<FetchRequest>(4);
     assert_eq!(fetched.responses[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower);
-    let validated = validator.answer::<OffsetForLeaderEpochRequest>(2);
+    let validated = validator.read_response::<OffsetForLeaderEpochRequest>(2);
     assert_eq!(validated.topics[0].partitions[0].error_code, ErrorCode::NotLeaderOrFollower);
 }
 
 fn signal(cluster: &Cluster, id: usize, signal: &str) {
     harness::record_fault();
-    assert!(Command::new("kill").args([signal, &cluster.process(id).to_string()]).status().unwrap().success());
+    assert!(Command::new("kill").args([signal, &cluster.pid(id).to_string()]).status().unwrap().success());
 }
 
 fn fetch(fetch_offset: i64) -> FetchRequest {

@@ -1,7 +1,7 @@
-//! Brokers with nothing but partitions and lanes: real logs, real sockets, and metadata that the test makes up.
+//! A cluster of minimal brokers that have only partitions and replication lanes.
 //!
-//! Each broker has a runtime of its own, so that dropping it is the death of a process: its sockets close, and nothing
-//! of it runs on.
+//! Logs and sockets are real, but the test supplies the metadata. Each broker has its own runtime. Dropping it closes
+//! the broker's sockets and stops its tasks, like a process crash.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,22 +16,22 @@ use dohle::base::ids::{
     PartitionIndex, TopicId, Uuid,
 };
 use dohle::config::Roles;
-use dohle::log::{Known, LastShutdown, Log, LogOptions, Step};
-use dohle::metadata::nodes::{Boot, Registration};
+use dohle::log::{CompactionStep, LastShutdown, Log, LogOptions, RecoveryParams};
+use dohle::metadata::nodes::{BootKind, Registration};
 use dohle::metadata::record::FeatureLevel;
-use dohle::metadata::{Fact, Image};
+use dohle::metadata::{Image, MetadataRecord};
 use dohle::partition::{
-    BrokerContext, FlushAfter, Keep, Parked, Partition, PartitionEffect, PartitionError, Produced, ProducersFound,
-    TargetRole, TopicSettings,
+    AppendResult, BrokerContext, CleanupPolicy, FlushPolicy, ParkedAppend, Partition, PartitionEffect, PartitionError,
+    ProducerLoader, TargetRole, TopicSettings,
 };
 use dohle::quorum::{Quorum, SetOnce};
-use dohle::record::check::Timestamps;
+use dohle::record::check::TimestampType;
 use dohle::record::{Batch, BatchBuilder};
 use dohle::replica::Durability;
 use dohle::replica::follower::Leadership;
-use dohle::replica::isr::{Outcome, Policy, Replica, Standing};
-use dohle::replica::leader::{Acks, Assignment};
-use dohle::replication::{BrokerView, Following, Leading};
+use dohle::replica::isr::{BrokerStatus, IsrPolicy, ProposalOutcome, ReplicaInfo};
+use dohle::replica::leader::{Acks, LeaderAssignment};
+use dohle::replication::{BrokerView, ReplicationFollower, ReplicationLeader};
 use dohle::server::grpc;
 use dohle::server::peer::{PeerPort, PeerServices};
 use tempfile::TempDir;
@@ -43,43 +43,43 @@ use tonic::transport::Server;
 pub const TOPIC: TopicId = TopicId(Uuid([7; 16]));
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What metadata would say, and the brokers that run.
+/// The running brokers and the metadata that a controller would give them.
 pub struct Cluster {
     image: Image,
     epochs: i64,
-    folders: BTreeMap<NodeId, TempDir>,
+    dirs: BTreeMap<NodeId, TempDir>,
     pub brokers: BTreeMap<NodeId, Broker>,
     pub settings: TopicSettings,
     pub topic_name: &'static str,
 }
 
-/// A broker that runs. Dropping it kills it.
+/// A running broker. Dropping it kills it.
 pub struct Broker {
     pub id: NodeId,
     runtime: Option<Runtime>,
-    parts: Arc<Parts>,
+    parts: Arc<BrokerParts>,
 }
 
-pub struct Parts {
-    pub around: Arc<BrokerContext>,
-    home: Arc<Memory>,
-    leading: Arc<Leading>,
-    following: Following,
-    /// Streams that were given up since the broker runs: each makes its partition wish to open again, after a rest.
+pub struct BrokerParts {
+    pub context: Arc<BrokerContext>,
+    view: Arc<TestBrokerView>,
+    leading: Arc<ReplicationLeader>,
+    following: ReplicationFollower,
+    /// The number of replication streams that failed and were scheduled to reopen after a backoff.
     pub reopened: AtomicUsize,
     pub truncated: AtomicUsize,
-    /// While this is so, no flush comes to its end.
-    pub disk_hangs: AtomicBool,
-    waiting_flushes: Mutex<Vec<Arc<Partition>>>,
+    /// While set, flushes are queued instead of run.
+    pub is_disk_blocked: AtomicBool,
+    queued_flushes: Mutex<Vec<Arc<Partition>>>,
 }
 
 #[derive(Default)]
-struct Memory {
+struct TestBrokerView {
     image: Mutex<Arc<Image>>,
     partitions: Mutex<BTreeMap<PartitionIndex, Arc<Partition>>>,
 }
 
-impl BrokerView for Memory {
+impl BrokerView for TestBrokerView {
     fn image(&self) -> Arc<Image> {
         Arc::clone(&self.image.lock().unwrap())
     }
@@ -90,32 +90,32 @@ impl BrokerView for Memory {
 }
 
 impl Cluster {
-    /// As many brokers, numbered from 1.
-    pub fn of(brokers: i32) -> Self {
+    /// Starts `brokers` brokers, numbered from 1.
+    pub fn new(brokers: i32) -> Self {
         let mut cluster = Self {
             image: Image::default(),
             epochs: 0,
-            folders: BTreeMap::new(),
+            dirs: BTreeMap::new(),
             brokers: BTreeMap::new(),
             settings: settings(),
             topic_name: "topic",
         };
-        cluster.apply(&Fact::ClusterFounded { cluster: ClusterId(Uuid([9; 16])) });
-        cluster.apply(&Fact::FeatureLevelSet { level: FeatureLevel(1) });
+        cluster.apply(&MetadataRecord::ClusterCreated { cluster: ClusterId(Uuid([9; 16])) });
+        cluster.apply(&MetadataRecord::FeatureLevelSet { level: FeatureLevel(1) });
         for id in (1..=brokers).map(NodeId) {
-            cluster.folders.insert(id, TempDir::new().unwrap());
-            cluster.apply(&Fact::NodeIdAllocated { node: id, directory: directory(id) });
+            cluster.dirs.insert(id, TempDir::new().unwrap());
+            cluster.apply(&MetadataRecord::NodeIdAllocated { node: id, directory: directory(id) });
             cluster.start(id);
         }
         cluster
     }
 
-    fn apply(&mut self, fact: &Fact) {
+    fn apply(&mut self, record: &MetadataRecord) {
         self.epochs += 1;
-        self.image.apply(MetadataIndex(self.epochs as u64), fact);
+        self.image.apply(MetadataIndex(self.epochs as u64), record);
     }
 
-    /// Starts a broker, registers it, and lets the others know.
+    /// Starts and registers a broker, and publishes the new metadata to all brokers.
     pub fn start(&mut self, id: NodeId) {
         let epoch = BrokerEpoch(self.epochs + 1);
         let incarnation = IncarnationId(Uuid((epoch.0 as u128).to_be_bytes()));
@@ -123,37 +123,37 @@ impl Cluster {
         let registration = Registration {
             incarnation,
             directories: vec![directory(id)],
-            boot: Boot::ProcessCrash,
+            boot: BootKind::ProcessCrash,
             roles: Roles { controller: false, broker: true },
             listeners: Vec::new(),
             peer_address,
             admin_address: String::new(),
             rack: None,
             version: "0".into(),
-            feature_level_max: FeatureLevel(1),
+            max_feature_level: FeatureLevel(1),
         };
         if let Some(before) = self.image.nodes().get(id).filter(|before| !before.is_fenced()).map(|before| before.epoch)
         {
-            self.apply(&Fact::NodeFenced { node: id, epoch: before });
+            self.apply(&MetadataRecord::NodeFenced { node: id, epoch: before });
         }
         let (at, registration) = (WallMillis(0), Box::new(registration));
-        self.apply(&Fact::NodeRegistered { node: id, epoch, at, registration });
-        self.apply(&Fact::NodeUnfenced { node: id, epoch });
+        self.apply(&MetadataRecord::NodeRegistered { node: id, epoch, at, registration });
+        self.apply(&MetadataRecord::NodeUnfenced { node: id, epoch });
         self.brokers.insert(id, broker);
         self.publish();
         for partition in self.brokers.values().flat_map(Broker::partitions) {
-            partition.on_broker_changed(id, self.standing(id));
+            partition.on_broker_changed(id, self.broker_status(id));
         }
     }
 
     pub fn kill(&mut self, id: NodeId) {
-        self.brokers.remove(&id).expect("the broker runs");
+        self.brokers.remove(&id).expect("the broker is not running");
     }
 
     fn publish(&self) {
         let image = Arc::new(self.image.clone());
         for broker in self.brokers.values() {
-            *broker.parts.home.image.lock().unwrap() = Arc::clone(&image);
+            *broker.parts.view.image.lock().unwrap() = Arc::clone(&image);
             broker.parts.following.on_metadata();
         }
     }
@@ -162,60 +162,64 @@ impl Cluster {
         &self.brokers[&NodeId(id)]
     }
 
-    /// Puts an empty partition on all brokers.
+    /// Creates an empty partition on all brokers.
     pub fn create(&self, index: i32) {
         self.brokers.keys().for_each(|id| self.open(*id, index));
     }
 
-    /// Opens a partition of a broker, from the log it finds.
+    /// Opens a partition on a broker, recovering its log if one exists.
     pub fn open(&self, id: NodeId, index: i32) {
         let broker = &self.brokers[&id];
-        let path = self.log_folder(id, index);
-        let mut producers = ProducersFound::new(broker.parts.around.moment());
-        let (disk, options) = (Arc::clone(&broker.parts.around.world.disk), self.settings.log);
+        let path = self.partition_dir(id, index);
+        let mut producers = ProducerLoader::new(broker.parts.context.moment());
+        let (disk, options) = (Arc::clone(&broker.parts.context.world.disk), self.settings.log);
         let log = if path.exists() {
-            let known = Known { after: LastShutdown::ProcessCrash, recovery_point: Offset(0), log_start: Offset(0) };
-            Log::open(disk, &path, options, known, &mut producers, WallMillis(0)).unwrap().log
+            let recovery = RecoveryParams {
+                shutdown: LastShutdown::ProcessCrash,
+                recovery_point: Offset(0),
+                log_start: Offset(0),
+            };
+            Log::open(disk, &path, options, recovery, &mut producers, WallMillis(0)).unwrap().log
         } else {
             Log::create(disk, &path, TOPIC, options, WallMillis(0)).unwrap()
         };
-        let named = (TOPIC, Arc::from(self.topic_name), PartitionIndex(index));
-        let around = Arc::clone(&broker.parts.around);
-        let partition = Partition::new(around, named, log, producers.producers, Offset(0), self.settings);
-        broker.parts.home.partitions.lock().unwrap().insert(PartitionIndex(index), partition);
+        let key = (TOPIC, Arc::from(self.topic_name), PartitionIndex(index));
+        let context = Arc::clone(&broker.parts.context);
+        let partition = Partition::new(context, key, log, producers.producers, Offset(0), self.settings);
+        broker.parts.view.partitions.lock().unwrap().insert(PartitionIndex(index), partition);
     }
 
-    fn log_folder(&self, id: NodeId, index: i32) -> PathBuf {
-        self.folders[&id].path().join(format!("topic-{index}"))
+    fn partition_dir(&self, id: NodeId, index: i32) -> PathBuf {
+        self.dirs[&id].path().join(format!("topic-{index}"))
     }
 
-    /// A broker that is dead loses a partition's files.
+    /// Deletes a partition's files on a broker that was killed.
     pub fn wipe(&self, id: NodeId, index: i32) {
-        assert!(!self.brokers.contains_key(&id), "broker {id} runs");
-        std::fs::remove_dir_all(self.log_folder(id, index)).unwrap();
+        assert!(!self.brokers.contains_key(&id), "broker {id} is still running");
+        std::fs::remove_dir_all(self.partition_dir(id, index)).unwrap();
     }
 
-    /// The bytes of a partition on the disk of a broker.
+    /// Returns the concatenated segment files of a partition on a broker.
     pub fn bytes(&self, id: i32, index: i32) -> Vec<u8> {
-        segment_bytes(&self.log_folder(NodeId(id), index))
+        segment_bytes(&self.partition_dir(NodeId(id), index))
     }
 
-    /// All running brokers are told that one of them leads, in an epoch; all replicas are in sync.
+    /// Makes `leader` the leader in `epoch` on all running brokers, with all replicas in the ISR.
     pub fn elect(&self, index: i32, leader: i32, epoch: i32) {
-        self.brokers.keys().for_each(|id| self.tell(*id, index, leader, epoch));
+        self.brokers.keys().for_each(|id| self.elect_on(*id, index, leader, epoch));
     }
 
-    /// One broker is told.
-    pub fn tell(&self, id: NodeId, index: i32, leader: i32, epoch: i32) {
+    /// Applies a leader change on a single broker.
+    pub fn elect_on(&self, id: NodeId, index: i32, leader: i32, epoch: i32) {
         let (leader, leader_epoch) = (NodeId(leader), LeaderEpoch(epoch));
         let target_role = if id == leader {
-            let replicas = self.folders.keys().map(|id| Replica {
+            let replicas = self.dirs.keys().map(|id| ReplicaInfo {
                 id: *id,
                 in_isr: true,
                 adding: false,
-                standing: self.standing(*id),
+                status: self.broker_status(*id),
             });
-            TargetRole::Lead(Assignment {
+            TargetRole::Lead(LeaderAssignment {
                 leader_epoch,
                 partition_epoch: PartitionEpoch(epoch),
                 replicas: replicas.collect(),
@@ -233,24 +237,24 @@ impl Cluster {
         self.brokers[&id].partition(index).apply_role(&target_role).unwrap();
     }
 
-    fn standing(&self, id: NodeId) -> Standing {
+    fn broker_status(&self, id: NodeId) -> BrokerStatus {
         let node = self.image.nodes().get(id).unwrap();
-        Standing { broker_epoch: node.epoch, active: self.brokers.contains_key(&id), full: false }
+        BrokerStatus { broker_epoch: node.epoch, active: self.brokers.contains_key(&id), disk_full: false }
     }
 
-    /// Waits until every running broker's replica ends where the leader's does, everything is committed, all know it,
-    /// and their files are equal.
+    /// Waits until every running broker's log end offset and high watermark equal the leader's log end offset, then
+    /// checks that their segment files are identical.
     pub fn converge(&self, index: i32, leader: i32) {
-        let end = self.broker(leader).end(index);
+        let end = self.broker(leader).end_offset(index);
         for broker in self.brokers.values() {
             let partition = broker.partition(index);
-            until(&format!("broker {} has all of partition {index} up to {end}", broker.id), || {
+            wait_until(&format!("broker {} has committed partition {index} up to {end}", broker.id), || {
                 partition.log_ends().end == end && partition.checkpoint()[0] == end
             });
         }
         let expected = self.bytes(leader, index);
         for id in self.brokers.keys() {
-            assert!(self.bytes(id.0, index) == expected, "the log of broker {id} is another than the leader's");
+            assert!(self.bytes(id.0, index) == expected, "the log of broker {id} differs from the leader's");
         }
     }
 }
@@ -259,34 +263,34 @@ impl Broker {
     fn start(id: NodeId, incarnation: IncarnationId) -> (Self, String) {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let world = dohle::host::world();
-        let (parts, address) = runtime.block_on(async move { Parts::start(world, id, incarnation).await });
-        runtime.spawn(run_errands(Arc::clone(&parts)));
+        let (parts, address) = runtime.block_on(async move { BrokerParts::start(world, id, incarnation).await });
+        runtime.spawn(run_effects(Arc::clone(&parts)));
         (Self { id, runtime: Some(runtime), parts }, address)
     }
 
-    pub fn parts(&self) -> &Parts {
+    pub fn parts(&self) -> &BrokerParts {
         &self.parts
     }
 
     pub fn partition(&self, index: i32) -> Arc<Partition> {
-        self.parts.home.partition(TOPIC, PartitionIndex(index)).expect("the test has created the partition")
+        self.parts.view.partition(TOPIC, PartitionIndex(index)).expect("the partition was not created")
     }
 
     fn partitions(&self) -> Vec<Arc<Partition>> {
-        self.parts.home.partitions.lock().unwrap().values().cloned().collect()
+        self.parts.view.partitions.lock().unwrap().values().cloned().collect()
     }
 
-    pub fn end(&self, index: i32) -> Offset {
+    pub fn end_offset(&self, index: i32) -> Offset {
         self.partition(index).log_ends().end
     }
 
     /// Appends one batch of `records` records of `bytes` bytes each.
-    pub fn produce(&self, index: i32, records: usize, bytes: usize, acks: Acks) -> Produced {
+    pub fn produce(&self, index: i32, records: usize, bytes: usize, acks: Acks) -> AppendResult {
         self.partition(index).produce(vec![batch(index, records, bytes)], acks).unwrap()
     }
 
-    /// Has such a batch appended once the broker leads.
-    pub fn park(&self, index: i32, bytes: usize) -> Result<Parked, PartitionError> {
+    /// Parks a one-record batch, to be appended when this broker becomes the leader.
+    pub fn park(&self, index: i32, bytes: usize) -> Result<ParkedAppend, PartitionError> {
         self.partition(index).park(vec![batch(index, 1, bytes)], Acks::Leader)
     }
 
@@ -296,21 +300,21 @@ impl Broker {
         self.partition(index).produce(vec![batch], Acks::Leader).unwrap();
     }
 
-    /// Does a pass of compaction over a partition, which must be worth it.
+    /// Runs one compaction pass on a partition, which must have a dirty range.
     pub fn compact(&self, index: i32) {
         let partition = self.partition(index);
-        let dirt = partition.dirt().unwrap().expect("there is something to compact");
-        let mut pass = partition.begin_compaction(&dirt, 1 << 20).unwrap().unwrap();
+        let dirty = partition.dirty_range().unwrap().expect("the log has no dirty range");
+        let mut pass = partition.begin_compaction(&dirty, 1 << 20).unwrap().unwrap();
         loop {
             match pass.step().unwrap() {
-                Step::More { .. } => {}
-                Step::Swap(cleaned) => partition.swap(*cleaned).unwrap().unwrap().run().unwrap(),
-                Step::Done { cleaned_to } => return partition.compacted(&pass, cleaned_to),
+                CompactionStep::More { .. } => {}
+                CompactionStep::Swap(cleaned) => partition.swap_segments(*cleaned).unwrap().unwrap().run().unwrap(),
+                CompactionStep::Done { cleaned_to } => return partition.finish_compaction(&pass, cleaned_to),
             }
         }
     }
 
-    /// Appends, and waits until it is committed.
+    /// Appends a batch, and waits until it is committed.
     pub fn produce_committed(&self, index: i32, records: usize, bytes: usize) {
         let produced = self.produce(index, records, bytes, Acks::All);
         if let Some(committed) = produced.committed {
@@ -318,15 +322,15 @@ impl Broker {
         }
     }
 
-    /// Waits until what was appended is committed.
-    pub fn wait_for(&self, promise: Receiver<Result<(), PartitionError>>) {
-        self.told(promise).unwrap();
+    /// Waits for a partition's result, and panics if it is an error.
+    pub fn wait_for(&self, receiver: Receiver<Result<(), PartitionError>>) {
+        self.wait_for_result(receiver).unwrap();
     }
 
-    /// Waits for what a partition has promised to tell.
-    pub fn told(&self, promise: Receiver<Result<(), PartitionError>>) -> Result<(), PartitionError> {
-        let waited = waiting(async { timeout(TIMEOUT, promise).await });
-        waited.expect("it comes in time").expect("the partition answers")
+    /// Waits for a partition's result, and returns it.
+    pub fn wait_for_result(&self, receiver: Receiver<Result<(), PartitionError>>) -> Result<(), PartitionError> {
+        let waited = block_on(async { timeout(TIMEOUT, receiver).await });
+        waited.expect("timed out waiting for the result").expect("the partition dropped the sender")
     }
 }
 
@@ -339,10 +343,10 @@ pub fn batch(index: i32, records: usize, bytes: usize) -> Batch {
     builder.build()
 }
 
-/// What became of a parked batch.
-pub fn outcome(mut parked: Parked) -> Result<Offset, PartitionError> {
-    let outcome = waiting(async { timeout(TIMEOUT, parked.outcome()).await });
-    outcome.expect("it is appended or refused in time").map(|produced| produced.base)
+/// Waits until a parked batch is appended or rejected, and returns its base offset.
+pub fn outcome(mut parked: ParkedAppend) -> Result<Offset, PartitionError> {
+    let outcome = block_on(async { timeout(TIMEOUT, parked.outcome()).await });
+    outcome.expect("the batch is still parked").map(|produced| produced.base)
 }
 
 impl Drop for Broker {
@@ -351,31 +355,28 @@ impl Drop for Broker {
     }
 }
 
-impl Parts {
+impl BrokerParts {
     async fn start(world: World, id: NodeId, incarnation: IncarnationId) -> (Arc<Self>, String) {
         let reactors = vec![world.executor.reactor("reactor")];
-        let around = Arc::new(BrokerContext::new(id, world.clone()).on(&reactors));
-        let home = Arc::new(Memory::default());
-        let leading = Leading::new(Arc::clone(&around), Arc::clone(&home) as Arc<dyn BrokerView>);
-        let following = Following::new(Arc::clone(&around), Arc::clone(&home) as Arc<dyn BrokerView>, incarnation);
+        let context = Arc::new(BrokerContext::new(id, world.clone()).with_reactors(&reactors));
+        let view = Arc::new(TestBrokerView::default());
+        let leading = ReplicationLeader::new(Arc::clone(&context), Arc::clone(&view) as Arc<dyn BrokerView>);
+        let following =
+            ReplicationFollower::new(Arc::clone(&context), Arc::clone(&view) as Arc<dyn BrokerView>, incarnation);
         let listener = world.network.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let no_quorum: SetOnce<Quorum> = SetOnce::default();
         let control = Server::builder().add_service(grpc::raft::service(no_quorum, |_, _| {}));
-        let services = PeerServices {
-            control,
-            leading: SetOnce::from(Arc::clone(&leading)),
-            broker: SetOnce::default(),
-            reactors,
-        };
+        let services =
+            PeerServices { control, leader: SetOnce::from(Arc::clone(&leading)), broker: SetOnce::default(), reactors };
         let port = PeerPort::open(&world, listener, services);
-        std::mem::forget(port); // it lives as long as the runtime
-        let (reopened, truncated, disk_hangs, waiting_flushes) = Default::default();
-        let parts = Self { around, home, leading, following, reopened, truncated, disk_hangs, waiting_flushes };
+        std::mem::forget(port); // keep the port open until the runtime shuts down
+        let (reopened, truncated, is_disk_blocked, queued_flushes) = Default::default();
+        let parts = Self { context, view, leading, following, reopened, truncated, is_disk_blocked, queued_flushes };
         (Arc::new(parts), address)
     }
 
-    /// Carries out one effect, as the broker's runner does, with a controller that grants every wish.
+    /// Executes an effect as a real broker would, except that every ISR change is accepted.
     fn run(self: &Arc<Self>, effect: PartitionEffect) {
         match effect {
             PartitionEffect::Open(partition, after_ms) => {
@@ -383,83 +384,83 @@ impl Parts {
                 self.following.open(&partition, after_ms);
             }
             PartitionEffect::Acknowledge(partition, ack) => self.following.acknowledge(&partition, &ack),
-            PartitionEffect::RefuseStream(stream) => self.leading.refuse(stream),
+            PartitionEffect::RejectStream(stream) => self.leading.reject_stream(stream),
             PartitionEffect::Truncate(partition, to, epoch) => {
                 self.truncated.fetch_add(1, Ordering::Relaxed);
                 partition.truncate(to, epoch).unwrap();
             }
-            PartitionEffect::StartOver(partition, at, epoch) => partition.start_over(at, epoch, || Ok(())).unwrap(),
+            PartitionEffect::ResetLog(partition, at, epoch) => partition.reset_log(at, epoch, || Ok(())).unwrap(),
             PartitionEffect::Propose(partition, proposal) => {
                 let isr = proposal.isr.iter().map(|(id, _)| *id).collect();
                 let partition_epoch = proposal.partition_epoch.next();
-                partition.on_proposal_outcome(&proposal, Outcome::Accepted { partition_epoch, isr });
+                partition.on_proposal_outcome(&proposal, ProposalOutcome::Accepted { partition_epoch, isr });
             }
-            PartitionEffect::Flush(partition) if self.disk_hangs.load(Ordering::Relaxed) => {
-                self.waiting_flushes.lock().unwrap().push(partition);
+            PartitionEffect::Flush(partition) if self.is_disk_blocked.load(Ordering::Relaxed) => {
+                self.queued_flushes.lock().unwrap().push(partition);
             }
             PartitionEffect::Flush(partition) => flush(&partition),
             PartitionEffect::WakeAt(partition, at) => {
-                let due = self.around.instant_of(at);
+                let due = self.context.to_instant(at);
                 tokio::spawn(async move {
                     tokio::time::sleep_until(due).await;
                     partition.tick();
                 });
             }
-            PartitionEffect::Upkeep(_) => {} // the tests do it themselves
-            PartitionEffect::DiskFull(_) => panic!("the disk of this machine is full"),
-            PartitionEffect::DiskFailed(_, cause) => panic!("the disk of this machine failed: {cause}"),
-            PartitionEffect::LogFailed(_, cause) => panic!("no log of these tests may fail: {cause}"),
-            PartitionEffect::Fault(_, fault) => panic!("no history of these tests may fault a replica: {fault}"),
+            PartitionEffect::Maintenance(_) => {} // the tests run maintenance explicitly
+            PartitionEffect::DiskFull(_) => panic!("the test machine's disk is full"),
+            PartitionEffect::DiskFailed(_, cause) => panic!("the test machine's disk failed: {cause}"),
+            PartitionEffect::LogFailed(_, cause) => panic!("unexpected log failure: {cause}"),
+            PartitionEffect::Fault(_, fault) => panic!("unexpected replica fault: {fault}"),
         }
     }
 }
 
-impl Parts {
-    /// The disk answers again, once it has been asked; says how many flushes it answers.
+impl BrokerParts {
+    /// Waits until a flush is queued, then unblocks the disk and runs the queued flushes. Returns their number.
     pub fn resume_disk(&self) -> usize {
-        until("a flush waits", || !self.waiting_flushes.lock().unwrap().is_empty());
-        self.disk_hangs.store(false, Ordering::Relaxed);
-        let waiting = std::mem::take(&mut *self.waiting_flushes.lock().unwrap());
+        wait_until("a flush is queued", || !self.queued_flushes.lock().unwrap().is_empty());
+        self.is_disk_blocked.store(false, Ordering::Relaxed);
+        let waiting = std::mem::take(&mut *self.queued_flushes.lock().unwrap());
         waiting.iter().for_each(flush);
         waiting.len()
     }
 }
 
-/// Makes durable what was written.
+/// Flushes a partition's log to disk.
 pub fn flush(partition: &Arc<Partition>) {
     let flush = partition.begin_flush().unwrap();
     flush.run().unwrap();
-    partition.flushed(&flush);
+    partition.finish_flush(&flush);
 }
 
-async fn run_errands(parts: Arc<Parts>) {
+async fn run_effects(parts: Arc<BrokerParts>) {
     loop {
-        for effect in parts.around.effects.next().await {
+        for effect in parts.context.effects.next().await {
             parts.run(effect);
         }
     }
 }
 
-/// Waits for something that comes to pass by itself.
-pub fn until(what: &str, is_so: impl Fn() -> bool) {
-    let waited = waiting(async {
-        let mut again = interval(Duration::from_millis(1));
+/// Polls until `condition` returns true. Panics after [`TIMEOUT`].
+pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let waited = block_on(async {
+        let mut ticks = interval(Duration::from_millis(1));
         timeout(TIMEOUT, async {
-            while !is_so() {
-                again.tick().await;
+            while !condition() {
+                ticks.tick().await;
             }
         })
         .await
     });
-    assert!(waited.is_ok(), "not within {TIMEOUT:?}: {what}");
+    assert!(waited.is_ok(), "timed out after {TIMEOUT:?} waiting until {what}");
 }
 
-fn waiting<T>(future: impl Future<Output = T>) -> T {
+fn block_on<T>(future: impl Future<Output = T>) -> T {
     Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-fn segment_bytes(folder: &Path) -> Vec<u8> {
-    let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn segment_bytes(dir: &Path) -> Vec<u8> {
+    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut segments: Vec<_> = entries.filter(|path| path.extension().is_some_and(|it| it == "log")).collect();
     segments.sort();
     segments.iter().flat_map(|segment| std::fs::read(segment).unwrap()).collect()
@@ -472,12 +473,16 @@ fn directory(id: NodeId) -> DirectoryId {
 pub fn settings() -> TopicSettings {
     TopicSettings {
         log: LogOptions::default(),
-        keep: Keep::default(),
-        flush: FlushAfter::SEGMENT,
-        policy: Policy { min_insync_replicas: 1, durability: Durability::Replicated, replica_lag_time_max_ms: 60_000 },
-        message_bytes_max: 32 << 20,
+        cleanup: CleanupPolicy::default(),
+        flush: FlushPolicy::ON_ROLL,
+        policy: IsrPolicy {
+            min_insync_replicas: 1,
+            durability: Durability::Replicated,
+            replica_lag_time_max_ms: 60_000,
+        },
+        max_message_bytes: 32 << 20,
         keys_required: false,
-        timestamps: Timestamps::Create { before_max_ms: i64::MAX, after_max_ms: i64::MAX },
+        timestamps: TimestampType::Create { before_max_ms: i64::MAX, after_max_ms: i64::MAX },
         compression: None,
         validates_compressed: true,
         producer_idle_ms: 60_000,

@@ -1,4 +1,4 @@
-//! Partitions that are removed: whoever still holds one does no harm to another of its name.
+//! Tests of deleted and stray partitions. A handle to a deleted partition must not affect a new one with the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,24 +11,24 @@ use dohle::base::ids::{
     BootstrapId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, RecoveryId, TopicId, Uuid,
 };
 use dohle::broker::{LogDirs, Partitions};
-use dohle::config::Resolved;
-use dohle::log::{Compaction, CompactionRules, DirMeta, EpochStart, LastShutdown, LogOptions, Step};
+use dohle::config::ResolvedConfig;
+use dohle::log::{CleanerConfig, Compaction, CompactionStep, DirMeta, EpochStart, LastShutdown, LogOptions};
 use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::record::FeatureLevel;
-use dohle::metadata::{Delta, Fact, Image};
-use dohle::partition::{BrokerContext, Keep, Partition, PartitionEffect, TargetRole, TopicSettings};
+use dohle::metadata::{Delta, Image, MetadataRecord};
+use dohle::partition::{BrokerContext, CleanupPolicy, Partition, PartitionEffect, TargetRole, TopicSettings};
 use dohle::record::BatchBuilder;
 use dohle::replica::StreamId;
-use dohle::replica::effect::Opened;
+use dohle::replica::effect::OpenResponse;
 use dohle::replica::leader::Acks;
 use futures_util::FutureExt;
 
 use super::cluster::settings;
-use super::folders::alone;
+use super::folders::sole_replica;
 use crate::world::Machine;
-use crate::world::dice::Dice;
-use crate::world::disk::Call;
+use crate::world::dice::Rng;
+use crate::world::disk::DiskOp;
 use crate::world::trace::Trace;
 
 const NAME: &str = "orders";
@@ -36,22 +36,22 @@ const OLD: TopicId = TopicId(Uuid([1; 16]));
 const NEW: TopicId = TopicId(Uuid([2; 16]));
 const KEPT: TopicId = TopicId(Uuid([3; 16]));
 const PARTITION: PartitionIndex = PartitionIndex(0);
-const RULES: CompactionRules =
-    CompactionRules { dirty_millionths_min: 0, lag_ms_min: 0, lag_ms_max: i64::MAX, delete_retention_ms: 0 };
+const RULES: CleanerConfig =
+    CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 };
 
-/// A broker with one log dir, which does what metadata says.
+/// A broker with one log directory on a simulated disk. The test supplies its metadata.
 struct Node {
     machine: Machine,
-    around: Arc<BrokerContext>,
-    folders: Arc<LogDirs>,
+    context: Arc<BrokerContext>,
+    log_dirs: Arc<LogDirs>,
     partitions: Partitions,
     image: Image,
 }
 
 impl Node {
     fn new() -> Self {
-        let mut node = Self::start(Machine::new("machine", &Dice::new(1), &Trace::default()), Image::default());
-        node.apply(&[Fact::FeatureLevelSet { level: FeatureLevel::MAX }]);
+        let mut node = Self::start(Machine::new("machine", &Rng::new(1), &Trace::default()), Image::default());
+        node.apply(&[MetadataRecord::FeatureLevelSet { level: FeatureLevel::MAX }]);
         node
     }
 
@@ -62,25 +62,29 @@ impl Node {
     fn start_in(bootstrap: BootstrapId, machine: Machine, image: Image) -> Self {
         let world = machine.boot_process();
         let meta = DirMeta { cluster: "lab".into(), node: NodeId(1), directory: DirectoryId(Uuid([1; 16])), bootstrap };
-        let folders = Arc::new(LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap());
-        let around = Arc::new(BrokerContext::new(NodeId(1), world));
-        let partitions = Partitions::new(Arc::clone(&around), Arc::clone(&folders), Resolved::default());
-        Self { machine, around, folders, partitions, image }
+        let log_dirs = Arc::new(LogDirs::open(&world, &["/log".into()], &meta, LastShutdown::ProcessCrash).unwrap());
+        let context = Arc::new(BrokerContext::new(NodeId(1), world));
+        let partitions = Partitions::new(Arc::clone(&context), Arc::clone(&log_dirs), ResolvedConfig::default());
+        Self { machine, context, log_dirs, partitions, image }
     }
 
-    /// A compacted topic with one partition, which is led here and has some closed segments.
+    /// Creates a compacted topic with one partition that this broker leads, and fills several segments.
     fn create(&mut self, topic: TopicId, name: &str) -> Arc<Partition> {
         let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NodeId(1)), ..Default::default() };
         let partitions = vec![Assigned { replicas: [NodeId(1)].into(), state }];
         self.apply(&[
-            Fact::TopicCreated { topic, name: name.into() },
-            Fact::PartitionsCreated { topic, first: PARTITION, partitions },
+            MetadataRecord::TopicCreated { topic, name: name.into() },
+            MetadataRecord::PartitionsCreated { topic, first: PARTITION, partitions },
         ]);
-        assert_eq!(self.partitions.apply_metadata(&self.image, &[(topic, PARTITION)]), 1, "it leads");
+        assert_eq!(self.partitions.apply_metadata(&self.image, &[(topic, PARTITION)]), 1, "the broker should lead");
         let partition = self.partitions.get(topic, PARTITION).unwrap();
         let log = LogOptions { segment_bytes: 2_000, ..LogOptions::default() };
-        let settings = TopicSettings { log, keep: Keep { compact: Some(RULES), ..Keep::default() }, ..settings() };
-        partition.configure(settings, &TargetRole::Lead(alone())).unwrap();
+        let settings = TopicSettings {
+            log,
+            cleanup: CleanupPolicy { compact: Some(RULES), ..CleanupPolicy::default() },
+            ..settings()
+        };
+        partition.configure(settings, &TargetRole::Lead(sole_replica())).unwrap();
         for number in 0..60 {
             let (key, value) = (format!("key {}", number % 7), format!("{topic} {number}"));
             let batch = BatchBuilder::new().record(WallMillis(1), Some(key.as_bytes()), Some(value.as_bytes()), &[]);
@@ -88,94 +92,94 @@ impl Node {
         }
         let flush = partition.begin_flush().unwrap();
         flush.run().unwrap();
-        partition.flushed(&flush);
-        assert!(self.folders.checkpoint([&partition].into_iter()).is_empty());
+        partition.finish_flush(&flush);
+        assert!(self.log_dirs.checkpoint([&partition].into_iter()).is_empty());
         partition
     }
 
     fn delete(&mut self, topic: TopicId) {
         let before = self.image.clone();
-        self.apply(&[Fact::TopicDeleted { topic }]);
+        self.apply(&[MetadataRecord::TopicDeleted { topic }]);
         self.partitions.remove_deleted(&Delta::between(&before, &self.image));
     }
 
-    fn apply(&mut self, facts: &[Fact]) {
+    fn apply(&mut self, records: &[MetadataRecord]) {
         let index = MetadataIndex(self.image.applied().0 + 1);
-        facts.iter().for_each(|fact| self.image.apply(index, fact));
+        records.iter().for_each(|record| self.image.apply(index, record));
     }
 
-    /// All that is in the log dir.
+    /// Returns the contents of all files in the log directory, by path.
     fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let mut files = BTreeMap::new();
-        self.machine.disk.look(Path::new("/log"), |path, bytes| {
+        self.machine.disk.visit_files(Path::new("/log"), |path, bytes| {
             files.insert(path.to_owned(), bytes.to_vec());
         });
         files
     }
 }
 
-/// The folders that a log dir has.
-fn folders(node: &Node) -> BTreeSet<String> {
-    let of = |path: PathBuf| path.strip_prefix("/log").unwrap().parent().unwrap().display().to_string();
-    node.files().into_keys().map(of).filter(|folder| !folder.is_empty()).collect()
+/// Returns the subdirectories of the log directory that contain files.
+fn subdirs(node: &Node) -> BTreeSet<String> {
+    let parent_dir = |path: PathBuf| path.strip_prefix("/log").unwrap().parent().unwrap().display().to_string();
+    node.files().into_keys().map(parent_dir).filter(|dir| !dir.is_empty()).collect()
 }
 
-/// Goes on with a pass until it has ended, or so many steps were made; says whether it can go on.
-fn go_on(partition: &Partition, pass: &mut Compaction, steps: usize) -> bool {
+/// Runs up to `steps` steps of a compaction pass. Returns whether the pass is still unfinished.
+fn run_steps(partition: &Partition, pass: &mut Compaction, steps: usize) -> bool {
     for _ in 0..steps {
         match pass.step() {
-            Ok(Step::More { .. }) => {}
-            Ok(Step::Swap(cleaned)) => drop(partition.swap(*cleaned)),
-            Ok(Step::Done { .. }) | Err(_) => return false,
+            Ok(CompactionStep::More { .. }) => {}
+            Ok(CompactionStep::Swap(cleaned)) => drop(partition.swap_segments(*cleaned)),
+            Ok(CompactionStep::Done { .. }) | Err(_) => return false,
         }
     }
     true
 }
 
 #[test]
-fn a_compaction_that_outlives_its_topic_leaves_the_next_one_of_its_name_alone() {
+fn compaction_of_a_deleted_topic_does_not_affect_a_recreated_topic() {
     let mut steps = 0;
     loop {
         let mut node = Node::new();
         let old = node.create(OLD, NAME);
-        let dirt = old.dirt().unwrap().expect("some segments are closed");
-        let mut pass = old.begin_compaction(&dirt, 1 << 20).unwrap().expect("the topic is compacted");
-        if !go_on(&old, &mut pass, steps) {
+        let dirty = old.dirty_range().unwrap().expect("some segments are closed");
+        let mut pass = old.begin_compaction(&dirty, 1 << 20).unwrap().expect("the topic is compacted");
+        if !run_steps(&old, &mut pass, steps) {
             break;
         }
         node.delete(OLD);
         drop(node.create(NEW, NAME));
         let before = node.files();
-        go_on(&old, &mut pass, usize::MAX);
-        drop(pass.give_up());
-        assert!(node.files() == before, "a pass that went on after {steps} steps has changed files of another topic");
+        run_steps(&old, &mut pass, usize::MAX);
+        drop(pass.abort());
+        assert!(node.files() == before, "a pass that resumed after {steps} steps changed the new topic's files");
         steps += 1;
     }
-    assert!(steps > 5, "a pass of {steps} steps has no middle");
+    assert!(steps > 5, "a pass of {steps} steps is too short for this test");
 }
 
 #[test]
-fn what_is_noted_late_of_a_removed_partition_says_nothing_of_the_next_one_of_its_name() {
+fn late_checkpoints_of_a_deleted_partition_do_not_affect_a_recreated_topic() {
     let mut node = Node::new();
     let old = node.create(OLD, NAME);
     node.delete(OLD);
     drop(node.create(NEW, NAME));
     let before = node.files();
-    assert!(node.folders.checkpoint([&old].into_iter()).is_empty());
-    drop(node.folders.lower_recovery_point(&old, Offset(3)));
-    drop(node.folders.forget_before(&old, Offset(99)));
-    assert!(node.files() == before, "the checkpoints say of the new partition what was so of the old one");
+    assert!(node.log_dirs.checkpoint([&old].into_iter()).is_empty());
+    drop(node.log_dirs.lower_recovery_point(&old, Offset(3)));
+    drop(node.log_dirs.reset_log_start(&old, Offset(99)));
+    assert!(node.files() == before, "the deleted partition changed the checkpoints of the new one");
 }
 
 #[test]
-fn a_flush_that_is_under_way_when_its_partition_is_removed_blames_no_disk() {
+fn a_pending_flush_succeeds_after_its_partition_is_deleted() {
     let mut node = Node::new();
     let old = node.create(OLD, NAME);
     let batch = BatchBuilder::new().record(WallMillis(1), Some(b"key"), Some(&[0; 3_000]), &[]).build();
     old.produce(vec![batch], Acks::Leader).unwrap();
     let flush = old.begin_flush().unwrap();
     node.delete(OLD);
-    flush.run().expect("nothing is left that could be lost");
+    flush.run().expect("flushing a deleted partition should succeed");
 }
 
 #[test]
@@ -190,7 +194,7 @@ fn replicas_return_when_an_accidental_bootstrap_is_undone() {
     assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 1);
     let partition = node.partitions.get(OLD, PARTITION).unwrap();
     assert_eq!((partition.log_ends().end, partition.checkpoint()[0]), (Offset(60), Offset(60)));
-    assert_eq!(folders(&node), ["orders-0".to_owned(), format!("stray/{NEW}/orders-0")].into());
+    assert_eq!(subdirs(&node), ["orders-0".to_owned(), format!("stray/{NEW}/orders-0")].into());
 }
 
 #[test]
@@ -200,7 +204,7 @@ fn an_empty_log_does_not_lead_in_place_of_a_stray() {
     let image = node.image.clone();
     let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, image);
     assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 0);
-    assert_eq!(folders(&node), [format!("stray/{OLD}/orders-0")].into());
+    assert_eq!(subdirs(&node), [format!("stray/{OLD}/orders-0")].into());
 }
 
 #[test]
@@ -211,11 +215,11 @@ fn a_follower_does_not_create_an_empty_log_next_to_its_stray() {
     let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NodeId(2)), ..Default::default() };
     let partitions = vec![Assigned { replicas: [NodeId(2), NodeId(1)].into(), state }];
     node.apply(&[
-        Fact::TopicCreated { topic: OLD, name: NAME.into() },
-        Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
+        MetadataRecord::TopicCreated { topic: OLD, name: NAME.into() },
+        MetadataRecord::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
     ]);
     node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
-    assert_eq!(folders(&node), [format!("stray/{OLD}/orders-0")].into());
+    assert_eq!(subdirs(&node), [format!("stray/{OLD}/orders-0")].into());
 }
 
 #[test]
@@ -223,9 +227,9 @@ fn an_earlier_stray_is_kept_when_the_same_partition_is_set_aside_again() {
     let mut node = Node::new();
     drop(node.create(OLD, NAME));
     let node = Node::start_in(BootstrapId(Uuid([8; 16])), node.machine, Image::default());
-    drop(node.folders.open_partition(&node.around, (OLD, NAME.into(), PARTITION), settings()).unwrap());
+    drop(node.log_dirs.open_partition(&node.context, (OLD, NAME.into(), PARTITION), settings()).unwrap());
     let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, Image::default());
-    assert_eq!(folders(&node), [format!("stray/{OLD}/orders-0"), "truncated/stray-1/orders-0".to_owned()].into());
+    assert_eq!(subdirs(&node), [format!("stray/{OLD}/orders-0"), "truncated/stray-1/orders-0".to_owned()].into());
 }
 
 #[test]
@@ -238,36 +242,36 @@ fn a_moved_replica_is_kept_if_it_missed_an_unclean_election() {
         let mut node = Node::start(node.machine, Image::default());
         let partitions = vec![Assigned { replicas: [NodeId(2)].into(), state }];
         node.apply(&[
-            Fact::TopicCreated { topic: OLD, name: NAME.into() },
-            Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
+            MetadataRecord::TopicCreated { topic: OLD, name: NAME.into() },
+            MetadataRecord::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
         ]);
         node.partitions.remove_strays(&node.image, RecoveryId::default());
-        node.folders.remove_discarded();
+        node.log_dirs.remove_discarded();
         let expected = unclean_epoch.map(|_| format!("stray/{OLD}/orders-0"));
-        assert_eq!(folders(&node), expected.into_iter().collect());
+        assert_eq!(subdirs(&node), expected.into_iter().collect());
     }
 }
 
 #[test]
-fn what_was_deleted_while_a_node_was_down_is_gone_after_its_next_start() {
+fn topics_deleted_while_a_node_was_down_are_removed_after_its_restart() {
     let mut node = Node::new();
     for (topic, name) in [(OLD, NAME), (NEW, "deleted"), (KEPT, "kept")] {
         node.create(topic, name);
     }
     node.delete(OLD);
-    assert_eq!(folders(&node).len(), 3, "its files are still to be removed");
+    assert_eq!(subdirs(&node).len(), 3, "the deleted topic's files should still exist");
 
-    let known = node.image.clone();
-    node.apply(&[Fact::TopicDeleted { topic: NEW }]);
+    let old_image = node.image.clone();
+    node.apply(&[MetadataRecord::TopicDeleted { topic: NEW }]);
     let image = node.image.clone();
     let node = Node::start(node.machine, image);
     node.partitions.apply_metadata(&node.image, &[(KEPT, PARTITION)]);
-    node.partitions.remove_strays(&known, RecoveryId::default());
-    assert!(folders(&node).contains("deleted-0"), "it is not deleted yet");
+    node.partitions.remove_strays(&old_image, RecoveryId::default());
+    assert!(subdirs(&node).contains("deleted-0"), "the old image does not delete the topic");
     node.partitions.remove_strays(&node.image, RecoveryId::default());
-    assert!(node.folders.has_discarded());
-    node.folders.remove_discarded();
-    assert_eq!(folders(&node), ["kept-0".to_owned()].into());
+    assert!(node.log_dirs.has_discarded());
+    node.log_dirs.remove_discarded();
+    assert_eq!(subdirs(&node), ["kept-0".to_owned()].into());
 }
 
 #[test]
@@ -281,35 +285,35 @@ fn a_replica_of_an_unknown_topic_is_set_aside_until_its_id_has_a_tombstone() {
     let mut node = Node::start(node.machine, empty);
     node.create(NEW, NAME);
     node.partitions.remove_strays(&node.image, RecoveryId::default());
-    node.folders.remove_discarded();
-    let ends_of_strays = |node: &Node| {
-        node.folders.review_strays(&node.image);
-        let strays = node.folders.watch_strays().borrow().clone().unwrap();
+    node.log_dirs.remove_discarded();
+    let stray_end_offsets = |node: &Node| {
+        node.log_dirs.review_strays(&node.image);
+        let strays = node.log_dirs.watch_strays().borrow().clone().unwrap();
         strays.iter().map(|(id, topic)| (*id, topic.partitions[&PARTITION].offset)).collect::<Vec<_>>()
     };
-    assert_eq!(ends_of_strays(&node), [(OLD, Offset(60)), (KEPT, Offset(60))]);
+    assert_eq!(stray_end_offsets(&node), [(OLD, Offset(60)), (KEPT, Offset(60))]);
 
-    node.apply(&[Fact::TopicTombstones { topics: vec![OLD] }]);
-    assert_eq!(ends_of_strays(&node), [(KEPT, Offset(60))]);
+    node.apply(&[MetadataRecord::TopicTombstones { topics: vec![OLD] }]);
+    assert_eq!(stray_end_offsets(&node), [(KEPT, Offset(60))]);
 }
 
 #[test]
-fn the_checkpoint_of_a_deleted_topic_does_not_make_a_namesake_look_lost() {
+fn the_checkpoint_of_a_deleted_topic_does_not_make_a_recreated_topic_look_lost() {
     for (topic, is_lost) in [(OLD, true), (NEW, false)] {
         let mut node = Node::new();
         let mut image = node.image.clone();
         let partition = node.create(OLD, NAME);
-        assert!(node.folders.checkpoint([&partition].into_iter()).is_empty());
+        assert!(node.log_dirs.checkpoint([&partition].into_iter()).is_empty());
         // The files are gone, but a full disk has prevented the next checkpoint.
-        node.machine.disk.handle_of_next_process().remove_folder(&partition.folder).unwrap();
+        node.machine.disk.new_process_handle().remove_dir(&partition.dir).unwrap();
 
         let state = PartitionState { isr: ReplicaSet::first(2), leader: Some(NodeId(2)), ..Default::default() };
         let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
-        image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: NAME.into() });
-        image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic, first: PARTITION, partitions });
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: NAME.into() });
+        image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first: PARTITION, partitions });
         let node = Node::start(node.machine, image);
         node.partitions.apply_metadata(&node.image, &[(topic, PARTITION)]);
-        assert_eq!(node.partitions.why_offline(topic, PARTITION).is_some(), is_lost);
+        assert_eq!(node.partitions.offline_reason(topic, PARTITION).is_some(), is_lost);
     }
 }
 
@@ -320,15 +324,15 @@ fn a_log_that_is_newer_than_the_metadata_stays_offline() {
     node.image = adopted_by(NodeId(1), older.clone());
     assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 1);
     let batch = BatchBuilder::new().record(WallMillis(1), Some(b"key"), None, &[]).build();
-    node.partitions.get(OLD, PARTITION).unwrap().append_in(LeaderEpoch(1), batch).unwrap();
+    node.partitions.get(OLD, PARTITION).unwrap().append_in_epoch(LeaderEpoch(1), batch).unwrap();
 
     let state = PartitionState { isr: ReplicaSet::at(1), leader: Some(NodeId(2)), ..Default::default() };
     let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
-    older.apply(MetadataIndex(1), &Fact::TopicCreated { topic: OLD, name: "adopted".into() });
-    older.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
+    older.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic: OLD, name: "adopted".into() });
+    older.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
     let mut node = Node::start(node.machine, older);
     node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
-    assert!(node.partitions.why_offline(OLD, PARTITION).unwrap().contains("rolled back"));
+    assert!(node.partitions.offline_reason(OLD, PARTITION).unwrap().contains("rolled back"));
 
     let files = node.files();
     node.delete(OLD);
@@ -348,19 +352,27 @@ fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back()
         let state = PartitionState { isr, leader, leader_epoch, adding, ..Default::default() };
         let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
         node.apply(&[
-            Fact::TopicCreated { topic: OLD, name: NAME.into() },
-            Fact::ConfigSet { scope: ConfigScope::Topic(OLD), key: "cleanup.policy".into(), value: "compact".into() },
-            Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
+            MetadataRecord::TopicCreated { topic: OLD, name: NAME.into() },
+            MetadataRecord::ConfigSet {
+                scope: ConfigScope::Topic(OLD),
+                key: "cleanup.policy".into(),
+                value: "compact".into(),
+            },
+            MetadataRecord::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
         ]);
         node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]);
         let partition = node.partitions.get(OLD, PARTITION).unwrap();
         assert_eq!(partition.log_ends().end, Offset(60), "the leader may be dead, so this may be the only copy");
 
         partition.open(StreamId(1)).unwrap();
-        partition.on_opened(StreamId(1), Opened::Ok { high_watermark: Offset(60), log_start: Offset(0) }, Vec::new());
-        let effects = node.around.effects.next().now_or_never().unwrap();
-        let has = |is_meant: fn(&PartitionEffect) -> bool| effects.iter().any(is_meant);
-        assert_eq!(has(|it| matches!(it, PartitionEffect::StartOver(_, Offset(0), _))), is_copied_again);
+        partition.on_opened(
+            StreamId(1),
+            OpenResponse::Ok { high_watermark: Offset(60), log_start: Offset(0) },
+            Vec::new(),
+        );
+        let effects = node.context.effects.next().now_or_never().unwrap();
+        let has = |predicate: fn(&PartitionEffect) -> bool| effects.iter().any(predicate);
+        assert_eq!(has(|it| matches!(it, PartitionEffect::ResetLog(_, Offset(0), _))), is_copied_again);
         assert_eq!(has(|it| matches!(it, PartitionEffect::Acknowledge(..))), !is_copied_again);
     }
 }
@@ -376,19 +388,26 @@ fn an_epoch_that_commits_older_records_survives_a_crash() {
             let state = PartitionState { isr, leader, leader_epoch, ..Default::default() };
             let partitions = vec![Assigned { replicas: [NodeId(1), NodeId(2)].into(), state }];
             let mut image = image.clone();
-            image.apply(MetadataIndex(1), &Fact::TopicCreated { topic: OLD, name: NAME.into() });
-            image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
+            image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic: OLD, name: NAME.into() });
+            image.apply(
+                MetadataIndex(1),
+                &MetadataRecord::PartitionsCreated { topic: OLD, first: PARTITION, partitions },
+            );
             image
         };
         node.partitions.apply_metadata(&assign(Some(NodeId(1)), 0), &[(OLD, PARTITION)]);
         let partition = node.partitions.get(OLD, PARTITION).unwrap();
         let batch = BatchBuilder::new().record(WallMillis(1), Some(b"key"), None, &[]).build();
-        partition.append_in(LeaderEpoch(0), batch).unwrap();
+        partition.append_in_epoch(LeaderEpoch(0), batch).unwrap();
 
         node.partitions.apply_metadata(&assign(Some(leader), 4), &[(OLD, PARTITION)]);
         if partition.open(StreamId(1)).is_some() {
             let epochs = vec![EpochStart { epoch: LeaderEpoch(4), start: Offset(1) }];
-            partition.on_opened(StreamId(1), Opened::Ok { high_watermark: Offset(1), log_start: Offset(0) }, epochs);
+            partition.on_opened(
+                StreamId(1),
+                OpenResponse::Ok { high_watermark: Offset(1), log_start: Offset(0) },
+                epochs,
+            );
         }
 
         node = Node::start(node.machine, assign(None, 5));
@@ -403,8 +422,8 @@ fn adopted_by(node: NodeId, mut image: Image) -> Image {
     let (isr, leader_epoch) = (ReplicaSet::first(1), LeaderEpoch(1));
     let state = PartitionState { isr, leader: Some(node), leader_epoch, ..Default::default() };
     let partitions = vec![Assigned { replicas: [node].into(), state }];
-    image.apply(MetadataIndex(1), &Fact::TopicCreated { topic: OLD, name: "adopted".into() });
-    image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
+    image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic: OLD, name: "adopted".into() });
+    image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic: OLD, first: PARTITION, partitions });
     image
 }
 
@@ -414,8 +433,8 @@ fn an_adopted_log_keeps_its_start_offset_and_all_later_records() {
     let image = adopted_by(NodeId(1), node.image.clone());
     let partition = node.create(OLD, NAME);
     let start = partition.delete_before(Some(Offset(50))).unwrap().log_start;
-    assert!(node.folders.checkpoint([&partition].into_iter()).is_empty());
-    partition.retire(start).unwrap().0.run().unwrap();
+    assert!(node.log_dirs.checkpoint([&partition].into_iter()).is_empty());
+    partition.remove_segments(start).unwrap().0.run().unwrap();
     assert!(!node.files().keys().any(|path| path.ends_with("00000000000000000000.log")));
 
     let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, image);
@@ -432,37 +451,37 @@ fn a_broker_that_joins_after_an_adoption_keeps_its_replica() {
 
     let node = Node::start_in(BootstrapId(Uuid([9; 16])), node.machine, image);
     node.partitions.remove_strays(&node.image, RecoveryId::default());
-    node.folders.remove_discarded();
-    node.folders.review_strays(&node.image);
-    let strays = node.folders.watch_strays().borrow().clone().unwrap();
+    node.log_dirs.remove_discarded();
+    node.log_dirs.review_strays(&node.image);
+    let strays = node.log_dirs.watch_strays().borrow().clone().unwrap();
     assert_eq!(strays[&OLD].partitions[&PARTITION].offset, Offset(60));
 }
 
 #[test]
-fn a_log_that_fails_is_offline_until_a_restart_and_alone_in_that() {
+fn a_failed_log_stays_offline_until_a_restart_without_affecting_others() {
     let mut node = Node::new();
-    let (failing, sound) = (node.create(OLD, NAME), node.create(KEPT, "kept"));
-    let rest = || failing.rest(Duration::ZERO, Duration::ZERO);
-    rest(); // it has just been used, and keeps its memory
-    node.machine.disk.break_next(Call::Write);
-    rest();
-    let effects = node.around.effects.next().now_or_never().expect("some are waiting");
+    let (failing, healthy) = (node.create(OLD, NAME), node.create(KEPT, "kept"));
+    let run_maintenance = || failing.finish_maintenance(Duration::ZERO, Duration::ZERO);
+    run_maintenance(); // the log was used recently, so the first call releases nothing
+    node.machine.disk.fail_next(DiskOp::Write);
+    run_maintenance();
+    let effects = node.context.effects.next().now_or_never().expect("no effects are queued");
     let failed = effects.into_iter().find_map(|effect| match effect {
         PartitionEffect::LogFailed(partition, cause) => Some((partition, cause)),
         _ => None,
     });
-    let (partition, cause) = failed.expect("the broker is told");
-    node.partitions.give_up(&partition, &cause);
+    let (partition, cause) = failed.expect("the partition should report the failure");
+    node.partitions.fail_partition(&partition, &cause);
 
-    assert_eq!(node.partitions.lost(), [(OLD, PARTITION)], "the controller will hear of it");
+    assert_eq!(node.partitions.failed_replicas(), [(OLD, PARTITION)], "the replica should be reported as lost");
     assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 0);
-    assert!(node.partitions.get(OLD, PARTITION).is_none(), "it is not opened as if it had been closed");
-    assert!(!node.folders.any_failed());
-    sound
-        .append_in(LeaderEpoch(0), BatchBuilder::new().record(WallMillis(1), Some(b"key"), None, &[]).build())
+    assert!(node.partitions.get(OLD, PARTITION).is_none(), "the failed log must not be reopened");
+    assert!(!node.log_dirs.any_failed());
+    healthy
+        .append_in_epoch(LeaderEpoch(0), BatchBuilder::new().record(WallMillis(1), Some(b"key"), None, &[]).build())
         .unwrap();
 
     let node = Node::start(node.machine, node.image);
-    assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 1, "it leads again");
+    assert_eq!(node.partitions.apply_metadata(&node.image, &[(OLD, PARTITION)]), 1, "the broker should lead again");
     assert_eq!(node.partitions.get(OLD, PARTITION).unwrap().log_ends().end, Offset(60));
 }

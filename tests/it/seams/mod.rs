@@ -1,4 +1,4 @@
-//! The promises of the seams, held against the real implementation and the simulated one alike.
+//! Tests of the `Disk` and `Store` traits and the Raft storage, on both the real and the simulated implementations.
 
 mod crash;
 mod disk;
@@ -9,35 +9,35 @@ mod store;
 use std::sync::Arc;
 
 use dohle::base::disk::Disk;
-use dohle::base::store::Stores;
+use dohle::base::store::StoreFactory;
 use tempfile::TempDir;
 
 use crate::world::Machine;
-use crate::world::dice::Dice;
+use crate::world::dice::Rng;
 use crate::world::trace::Trace;
 
 fn machine(seed: u64) -> Machine {
-    Machine::new("machine", &Dice::new(seed), &Trace::default())
+    Machine::new("machine", &Rng::new(seed), &Trace::default())
 }
 
-/// Runs a test on a real disk, in a folder of its own, and on both kinds of simulated ones. The real one is whatever
-/// file system temporary files are on; `file_systems.rs` sees to it that it is each of them once.
+/// Runs a test in a temporary directory on the real disk, then on a plain and a layered simulated disk.
+/// `file_systems.rs` reruns some of these tests on tmpfs and overlayfs.
 fn on_each_disk(test: impl Fn(Arc<dyn Disk>, &std::path::Path)) {
-    let folder = TempDir::new().unwrap();
-    test(dohle::host::world().disk, folder.path());
+    let dir = TempDir::new().unwrap();
+    test(dohle::host::world().disk, dir.path());
     for is_layered in [false, true] {
         let machine = machine(1);
-        machine.disk.set_layered(is_layered);
+        machine.disk.set_overlay(is_layered);
         let simulated = machine.boot_process().disk;
-        let folder = std::path::Path::new("/folder");
-        simulated.create_folder(folder).unwrap();
-        test(simulated, folder);
+        let dir = std::path::Path::new("/folder");
+        simulated.create_dir(dir).unwrap();
+        test(simulated, dir);
     }
 }
 
 /// Runs a test on RocksDB and on the simulator's journal.
-fn on_each_store(test: impl Fn(&dyn Stores, &std::path::Path)) {
-    let folder = TempDir::new().unwrap();
-    test(&*dohle::host::world().stores, folder.path());
+fn on_each_store(test: impl Fn(&dyn StoreFactory, &std::path::Path)) {
+    let dir = TempDir::new().unwrap();
+    test(&*dohle::host::world().stores, dir.path());
     test(&*machine(1).boot_process().stores, std::path::Path::new("/folder"));
 }

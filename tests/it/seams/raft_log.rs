@@ -1,4 +1,4 @@
-//! The library's own conformance suite for storage, on both stores.
+//! Runs openraft's storage conformance suite on RocksDB and on the simulated store.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dohle::base::World;
 use dohle::base::ids::MetadataIndex;
-use dohle::quorum::{Encode, Facts, HardState, Machine, RaftLog, State, Types};
+use dohle::quorum::{EncodedRecords, HardState, RaftLog, ReplicatedState, SnapshotEncoder, StateMachine, Types};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
@@ -15,15 +15,15 @@ use tempfile::TempDir;
 
 use super::machine;
 
-/// The suite writes no facts of its own.
-struct Nothing;
+/// A state machine that does nothing, because the suite writes no metadata records.
+struct NoopState;
 
-impl State for Nothing {
-    fn apply(&mut self, _: MetadataIndex, _: &Facts) -> io::Result<()> {
+impl ReplicatedState for NoopState {
+    fn apply(&mut self, _: MetadataIndex, _: &EncodedRecords) -> io::Result<()> {
         Ok(())
     }
 
-    fn snapshot(&self) -> Encode {
+    fn snapshot(&self) -> SnapshotEncoder {
         Box::new(Bytes::new)
     }
 
@@ -32,30 +32,30 @@ impl State for Nothing {
     }
 }
 
-pub(super) fn opened(world: &World, folder: &Path) -> io::Result<(RaftLog, Machine)> {
-    let store = world.stores.open(folder)?;
+pub(super) fn open_storage(world: &World, dir: &Path) -> io::Result<(RaftLog, StateMachine)> {
+    let store = world.stores.open(dir)?;
     let worker = world.executor.worker("raft-log");
-    let floor = HardState::open(&*world.disk, folder)?;
-    let log = RaftLog::open(Arc::clone(&store), Arc::clone(&worker), floor)?;
-    Ok((log, Machine::new(store, worker, Nothing)))
+    let hard_state = HardState::open(&*world.disk, dir)?;
+    let log = RaftLog::open(Arc::clone(&store), Arc::clone(&worker), hard_state)?;
+    Ok((log, StateMachine::new(store, worker, NoopState)))
 }
 
 struct OnRocksDb;
 
-impl StoreBuilder<Types, RaftLog, Machine, TempDir> for OnRocksDb {
-    async fn build(&self) -> Result<(TempDir, RaftLog, Machine), StorageError<Types>> {
-        let folder = TempDir::new().unwrap();
-        let (log, machine) = opened(&dohle::host::world(), &folder.path().join("metadata")).unwrap();
-        Ok((folder, log, machine))
+impl StoreBuilder<Types, RaftLog, StateMachine, TempDir> for OnRocksDb {
+    async fn build(&self) -> Result<(TempDir, RaftLog, StateMachine), StorageError<Types>> {
+        let dir = TempDir::new().unwrap();
+        let (log, machine) = open_storage(&dohle::host::world(), &dir.path().join("metadata")).unwrap();
+        Ok((dir, log, machine))
     }
 }
 
 struct OnSimulatedDisk;
 
-impl StoreBuilder<Types, RaftLog, Machine, World> for OnSimulatedDisk {
-    async fn build(&self) -> Result<(World, RaftLog, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, RaftLog, StateMachine, World> for OnSimulatedDisk {
+    async fn build(&self) -> Result<(World, RaftLog, StateMachine), StorageError<Types>> {
         let world = machine(1).boot_process();
-        let (log, machine) = opened(&world, Path::new("/raft")).unwrap();
+        let (log, machine) = open_storage(&world, Path::new("/raft")).unwrap();
         Ok((world, log, machine))
     }
 }

@@ -1,22 +1,22 @@
-//! What every metadata store does.
+//! Conformance tests for the `Store` trait, which holds the metadata log.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use dohle::base::limits::STORE_RESERVE_BYTES;
-use dohle::base::store::{Batch, Store, Table};
+use dohle::base::store::{Store, StoreBatch, Table};
 
 use super::{machine, on_each_store};
 use crate::mounts;
-use crate::process::look_until;
+use crate::process::poll_until;
 
 fn put(store: &dyn Store, pairs: &[(&str, &str)]) {
-    let mut batch = Batch::default();
+    let mut batch = StoreBatch::default();
     pairs.iter().for_each(|(key, value)| batch.put(Table::Log, *key, *value));
     store.write(batch).unwrap();
 }
 
-fn all(store: &dyn Store, table: Table) -> Vec<(String, String)> {
+fn scan_all(store: &dyn Store, table: Table) -> Vec<(String, String)> {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     let found = store.scan(table, &b""[..]..=&b"zzz"[..], 100).unwrap();
     found.into_iter().map(|(key, value)| (text(key), text(value))).collect()
@@ -27,31 +27,31 @@ fn pairs(expected: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn a_batch_is_applied_in_its_own_order_and_tables_do_not_mix() {
-    on_each_store(|stores, folder| {
-        let store = stores.open(folder).unwrap();
+fn a_batch_is_applied_in_order_and_tables_are_separate() {
+    on_each_store(|stores, dir| {
+        let store = stores.open(dir).unwrap();
         put(&*store, &[("a", "1"), ("b", "2"), ("c", "3"), ("d", "4")]);
-        let mut batch = Batch::default();
+        let mut batch = StoreBatch::default();
         batch.delete_range(Table::Log, "b", "d");
         batch.put(Table::Log, "b", "new");
         batch.delete(Table::Log, "a");
-        batch.put(Table::Hard, "b", "hard");
+        batch.put(Table::HardState, "b", "hard");
         store.write(batch).unwrap();
-        assert_eq!(all(&*store, Table::Log), pairs(&[("b", "new"), ("d", "4")]));
-        assert_eq!(all(&*store, Table::Hard), pairs(&[("b", "hard")]));
-        assert_eq!(store.read(Table::Hard, b"b").unwrap().unwrap(), b"hard");
+        assert_eq!(scan_all(&*store, Table::Log), pairs(&[("b", "new"), ("d", "4")]));
+        assert_eq!(scan_all(&*store, Table::HardState), pairs(&[("b", "hard")]));
+        assert_eq!(store.read(Table::HardState, b"b").unwrap().unwrap(), b"hard");
         assert_eq!(store.read(Table::Image, b"b").unwrap(), None);
     });
 }
 
 #[test]
 fn scans_respect_both_ends_and_the_limit_and_last_is_the_greatest_key() {
-    on_each_store(|stores, folder| {
-        let store = stores.open(folder).unwrap();
+    on_each_store(|stores, dir| {
+        let store = stores.open(dir).unwrap();
         assert_eq!(store.last(Table::Log).unwrap(), None);
         put(&*store, &[("a", "1"), ("b", "2"), ("c", "3"), ("d", "4")]);
-        let keys = |from: &str, until: &str, most| {
-            let found = store.scan(Table::Log, from.as_bytes()..=until.as_bytes(), most).unwrap();
+        let keys = |from: &str, until: &str, limit| {
+            let found = store.scan(Table::Log, from.as_bytes()..=until.as_bytes(), limit).unwrap();
             found.into_iter().map(|(key, _)| String::from_utf8(key).unwrap()).collect::<String>()
         };
         assert_eq!(keys("b", "c", 9), "bc");
@@ -63,19 +63,19 @@ fn scans_respect_both_ends_and_the_limit_and_last_is_the_greatest_key() {
 }
 
 #[test]
-fn what_was_written_is_there_when_the_store_is_opened_again() {
-    on_each_store(|stores, folder| {
-        let store = stores.open(folder).unwrap();
+fn writes_survive_reopening_the_store() {
+    on_each_store(|stores, dir| {
+        let store = stores.open(dir).unwrap();
         put(&*store, &[("a", "1")]);
         store.sync().unwrap();
         put(&*store, &[("b", "2")]);
         drop(store);
-        assert_eq!(all(&*stores.open(folder).unwrap(), Table::Log), pairs(&[("a", "1"), ("b", "2")]));
+        assert_eq!(scan_all(&*stores.open(dir).unwrap(), Table::Log), pairs(&[("a", "1"), ("b", "2")]));
     });
 }
 
 #[test]
-fn after_a_machine_crash_a_prefix_of_the_batches_is_left_and_all_that_were_synced() {
+fn a_machine_crash_keeps_a_prefix_that_includes_all_synced_batches() {
     for seed in 0..100 {
         let machine = machine(seed);
         let store = machine.boot_process().stores.open(Path::new("/store")).unwrap();
@@ -86,7 +86,7 @@ fn after_a_machine_crash_a_prefix_of_the_batches_is_left_and_all_that_were_synce
             }
         }
         machine.disk.crash_machine();
-        let left = all(&*machine.boot_process().stores.open(Path::new("/store")).unwrap(), Table::Log);
+        let left = scan_all(&*machine.boot_process().stores.open(Path::new("/store")).unwrap(), Table::Log);
         assert!(left.len().is_multiple_of(2) && left.len() >= 42, "seed {seed}: {} rows are left", left.len());
         let expected = (0..left.len() / 2).flat_map(|number| [format!("{number:02}"), format!("{number:02}+")]);
         assert!(left.iter().map(|(key, _)| key.clone()).eq(expected), "seed {seed}: not a prefix");
@@ -95,27 +95,27 @@ fn after_a_machine_crash_a_prefix_of_the_batches_is_left_and_all_that_were_synce
 
 #[test]
 fn rocksdb_opens_and_accepts_writes_on_a_full_disk() {
-    if !mounts::are_possible("seams::store::rocksdb_opens_and_accepts_writes_on_a_full_disk") {
+    if !mounts::enter_namespace("storage::store::rocksdb_opens_and_accepts_writes_on_a_full_disk") {
         return;
     }
     let temporary = tempfile::TempDir::new().unwrap();
     let disk = temporary.path().join("disk");
     mounts::mount(&disk, 128);
-    let (stores, folder) = (dohle::host::world().stores, disk.join("metadata"));
-    let reserved_bytes = || std::fs::metadata(folder.join(".reserve")).unwrap().blocks() * 512;
+    let (stores, dir) = (dohle::host::world().stores, disk.join("metadata"));
+    let reserved_bytes = || std::fs::metadata(dir.join(".reserve")).unwrap().blocks() * 512;
     let wait_for_reserve =
-        || look_until("the reserve is complete", reserved_bytes, |bytes| *bytes >= STORE_RESERVE_BYTES);
-    let store = stores.open(&folder).unwrap();
+        || poll_until("the reserve is complete", reserved_bytes, |bytes| *bytes >= STORE_RESERVE_BYTES);
+    let store = stores.open(&dir).unwrap();
     put(&*store, &[("a", "1")]);
     wait_for_reserve();
     drop(store);
 
     mounts::fill(&disk.join("before"));
-    let store = stores.open(&folder).unwrap();
+    let store = stores.open(&dir).unwrap();
     mounts::fill(&disk.join("after"));
     put(&*store, &[("b", &"x".repeat(1 << 20))]);
     store.sync().unwrap();
-    assert_eq!(all(&*store, Table::Log).len(), 2);
+    assert_eq!(scan_all(&*store, Table::Log).len(), 2);
     assert!(reserved_bytes() < STORE_RESERVE_BYTES);
 
     std::fs::remove_file(disk.join("before")).unwrap();

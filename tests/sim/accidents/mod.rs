@@ -12,7 +12,7 @@ use dohle::base::ids::{NodeId, PartitionIndex, TopicId};
 use dohle::client::ClientError;
 use dohle::controller::{
     AdoptStrays, AlterReassignments, Command, CreatePartitions, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind,
-    MorePartitions, NewTopic, Reassignment, TopicName,
+    NewPartitions, NewTopic, Reassignment, TopicRef,
 };
 use dohle::metadata::Image;
 use dohle::quorum::{Backup, StoredMetadata};
@@ -21,8 +21,8 @@ use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use tokio::time::sleep;
 
 use crate::hosts::{Host, NAMES};
-use crate::runner::{Report, Worth};
-use crate::world::dice::Dice;
+use crate::runner::{Coverage, Report};
+use crate::world::dice::Rng;
 use crate::world::logs;
 use crate::world::trace::Trace;
 use test_cluster::{Outcome, TestCluster, VOTERS, node_at, partitions};
@@ -50,17 +50,18 @@ const SCENARIOS: [(&str, Scenario); 13] = [
     ("a wiped voter returns over a slow link", wiped_voter_returns_over_a_slow_link),
 ];
 
+/// The number of scenarios. Consecutive seeds cycle through them.
 pub const COUNT: u64 = SCENARIOS.len() as u64;
-pub const WORTH: Worth = Worth { each: &[("acknowledged", 10)], somewhere: &[] };
+pub const COVERAGE: Coverage = Coverage { min_per_run: &[("acknowledged", 10)], required_in_set: &[] };
 
 pub fn run(seed: u64, trace: Trace) -> Report {
-    let alarms = logs::listen(&trace);
-    let mut cluster = TestCluster::new(Dice::new(seed), &trace);
+    let errors = logs::capture(&trace);
+    let mut cluster = TestCluster::new(Rng::new(seed), &trace);
     let (name, scenario) = SCENARIOS[((seed - 1) % COUNT) as usize];
     let outcome = scenario(&mut cluster).and_then(|()| cluster.verify());
-    let mut violations = Vec::from_iter(outcome.err().map(|why| format!("{name}: {why}")));
-    violations.extend(alarms.take().into_iter().map(|(who, what)| format!("{who} logged: {what}")));
-    Report { figures: [("acknowledged".to_owned(), cluster.written)].into(), violations }
+    let mut violations = Vec::from_iter(outcome.err().map(|reason| format!("{name}: {reason}")));
+    violations.extend(errors.take().into_iter().map(|(source, message)| format!("{source} logged: {message}")));
+    Report { stats: [("acknowledged".to_owned(), cluster.written)].into(), violations }
 }
 
 fn start_and_fill(cluster: &mut TestCluster<'_>, replication_factor: i16) -> Outcome {
@@ -70,11 +71,11 @@ fn start_and_fill(cluster: &mut TestCluster<'_>, replication_factor: i16) -> Out
 }
 
 fn other_voters(voter: usize) -> impl Iterator<Item = usize> + Clone {
-    (0..VOTERS).filter(move |at| *at != voter)
+    (0..VOTERS).filter(move |index| *index != voter)
 }
 
 fn wait_for_voters(cluster: &mut TestCluster<'_>) -> Outcome {
-    cluster.hosts.until("three nodes vote", |all| {
+    cluster.hosts.wait_until("three nodes are voters", |all| {
         all[..VOTERS].iter().all(|host| host.broker().is_some_and(|broker| broker.controllers().len() == VOTERS))
     })
 }
@@ -87,13 +88,13 @@ fn topic_id(image: &Image, name: &str) -> Outcome<TopicId> {
 fn majority_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.size += cluster.random_below(3);
     start_and_fill(cluster, 3)?;
-    // Partitions that were never written must resume as well.
+    // Partitions that were never written to must also become available again.
     let idle = NewTopic { name: "idle".to_owned(), partitions: 3, replication_factor: 3, ..NewTopic::default() };
     cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![idle], validate_only: false }))?;
-    cluster.hosts.pass(Duration::from_secs(4))?;
+    cluster.hosts.advance(Duration::from_secs(4))?;
     let (survivor, before) = (cluster.random_below(VOTERS), cluster.image());
-    (0..VOTERS).for_each(|at| cluster.hosts.kill(at));
-    other_voters(survivor).for_each(|at| cluster.hosts.all[at].machine.disk.wipe());
+    (0..VOTERS).for_each(|index| cluster.hosts.kill(index));
+    other_voters(survivor).for_each(|index| cluster.hosts.all[index].machine.disk.wipe());
     cluster.hosts.all[survivor].machine.disk.write_back();
     cluster.recover(survivor, None)?;
 
@@ -103,10 +104,10 @@ fn majority_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
     }
     cluster.hosts.is_supervised = true;
     cluster.start(survivor);
-    cluster.hosts.until("the survivor starts", |all| all[survivor].broker().is_some())?;
+    cluster.hosts.wait_until("the survivor starts", |all| all[survivor].broker().is_some())?;
     if loses_power {
-        // The survivor is no longer known to be complete, so the operator must accept the possible loss.
-        cluster.hosts.pass(Duration::from_secs(5))?;
+        // The survivor's logs may now be incomplete, so the operator must accept possible data loss.
+        cluster.hosts.advance(Duration::from_secs(5))?;
         cluster.submit(Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Unclean, partitions: None }))?;
     }
     cluster.write(TOPIC, PARTITIONS)?;
@@ -127,21 +128,25 @@ fn voters_return_after_a_recovery(cluster: &mut TestCluster<'_>) -> Outcome {
 
     cluster.kill_all();
     cluster.recover(survivor, None)?;
-    // Behind a network partition, the former voters do form a quorum. It must dissolve when the partition heals.
+    // Behind a network partition, the former voters form their own quorum. It must dissolve once the partition heals.
     let is_partitioned = cluster.rng.chance(50);
     if is_partitioned {
-        other_voters(survivor).for_each(|at| cluster.hosts.sim.partition(NAMES[at], NAMES[survivor]));
+        other_voters(survivor).for_each(|index| cluster.hosts.sim.partition(NAMES[index], NAMES[survivor]));
     }
     cluster.start(survivor);
     cluster.wait_for("the survivor serves", |image| image.nodes().is_active(node_at(survivor)))?;
     cluster.write(TOPIC, PARTITIONS)?;
     let recovered = cluster.hosts.all[survivor].identity();
     cluster.start_all(other_voters(survivor))?;
-    cluster.hosts.until("the former voters start", |all| all[..VOTERS].iter().all(|host| host.identity().is_some()))?;
+    cluster
+        .hosts
+        .wait_until("the former voters start", |all| all[..VOTERS].iter().all(|host| host.identity().is_some()))?;
     if is_partitioned {
         cluster.hosts.is_supervised = true;
-        other_voters(survivor).for_each(|at| cluster.hosts.sim.repair(NAMES[at], NAMES[survivor]));
-        cluster.hosts.until("they rejoin", |all| all[..VOTERS].iter().all(|host| host.identity() == recovered))?;
+        other_voters(survivor).for_each(|index| cluster.hosts.sim.repair(NAMES[index], NAMES[survivor]));
+        cluster.hosts.wait_until("the former voters rejoin", |all| {
+            all[..VOTERS].iter().all(|host| host.identity() == recovered)
+        })?;
     } else if cluster.hosts.all[..VOTERS].iter().any(|host| host.identity() != recovered) {
         return Err("the former voters formed a second quorum".to_owned());
     }
@@ -153,9 +158,9 @@ fn voters_return_after_a_recovery(cluster: &mut TestCluster<'_>) -> Outcome {
     }
 }
 
-/// After the backup, a partition moves, partitions and a topic are added, and leaders change.
+/// Restores a backup taken before a reassignment, the creation of partitions and a topic, and leader changes.
 fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
-    // In half of the runs, the backup does not know the fourth broker.
+    // In half of the runs, the fourth broker is missing from the backup.
     cluster.size += cluster.random_below(2);
     start_and_fill(cluster, cluster.rng.between(1, 2) as i16)?;
     let (image, identity) = (cluster.image(), cluster.hosts.all[0].identity().ok_or("node 1 has stopped")?);
@@ -166,11 +171,12 @@ fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.start(VOTERS);
     cluster.wait_until_healthy()?;
     let old = partitions(&image).next().ok_or("there is no partition")?;
-    let new = (0..cluster.size).rev().map(node_at).filter(|node| old.place(*node).is_none()).take(old.replicas.len());
+    let new =
+        (0..cluster.size).rev().map(node_at).filter(|node| old.position(*node).is_none()).take(old.replicas.len());
     let moved = Reassignment { topic: TOPIC.to_owned(), partition: PartitionIndex(0), replicas: Some(new.collect()) };
     let reassignments = AlterReassignments { partitions: vec![moved], keeps_replication_factor: true };
     cluster.submit(Command::AlterReassignments(reassignments))?;
-    let grown = MorePartitions { name: TOPIC.to_owned(), count: PARTITIONS + 1, assignments: None };
+    let grown = NewPartitions { name: TOPIC.to_owned(), count: PARTITIONS + 1, assignments: None };
     cluster.submit(Command::CreatePartitions(CreatePartitions { topics: vec![grown], validate_only: false }))?;
     cluster.create_topic("later", 1, 2)?;
     cluster.start(cluster.random_below(cluster.size));
@@ -180,7 +186,7 @@ fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
     let before = cluster.image();
     cluster.kill_all();
     let lost_files = &METADATA_FILES[..*cluster.rng.pick(&[1, 4])];
-    (0..VOTERS).for_each(|at| cluster.delete(at, lost_files));
+    (0..VOTERS).for_each(|index| cluster.delete(index, lost_files));
     cluster.recover(cluster.random_below(VOTERS), Some(&backup))?;
     cluster.hosts.is_supervised = true;
     cluster.start_all(0..cluster.size)?;
@@ -194,7 +200,7 @@ fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
 
 fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId) -> Outcome {
     cluster.submit(Command::AdoptStrays(AdoptStrays { topic, name: None, configs: Vec::new() }))?;
-    cluster.hosts.pass(Duration::from_millis(200))?;
+    cluster.hosts.advance(Duration::from_millis(200))?;
     cluster.wait_until_healthy()
 }
 
@@ -202,7 +208,7 @@ fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId) -> Outcome {
 fn check_counters(before: &Image, after: &Image) -> Outcome {
     let broker_epochs = |image: &Image| Vec::from_iter(image.nodes().iter().map(|node| node.epoch.0));
     let leader_epochs = |image: &Image| Vec::from_iter(partitions(image).map(|it| i64::from(it.state.leader_epoch.0)));
-    // Brokers have taken fewer than a hundred blocks of ids since the recovery.
+    // Brokers have allocated fewer than 100 producer id blocks since the recovery.
     let producer_ids = (before.cluster().next_producer_id.0, after.cluster().next_producer_id.0 - 100_000);
     for (name, old, new) in [
         ("broker epochs", broker_epochs(before), broker_epochs(after)),
@@ -216,53 +222,55 @@ fn check_counters(before: &Image, after: &Image) -> Outcome {
     Ok(())
 }
 
-/// The nodes bootstrap again with the same cluster id, and the operator adopts the topic.
+/// All nodes lose their metadata and bootstrap again with the same cluster id. The operator then adopts the topic.
 fn all_metadata_is_lost(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, cluster.rng.between(1, 3) as i16)?;
     let topic = topic_id(&cluster.image(), TOPIC)?;
     cluster.kill_all();
-    (0..VOTERS).for_each(|at| cluster.delete(at, &METADATA_FILES));
+    (0..VOTERS).for_each(|index| cluster.delete(index, &METADATA_FILES));
     cluster.start_all(0..VOTERS)?;
     cluster.wait_until_healthy()?;
     adopt(cluster, topic)?;
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// The seed returns empty while the others are down, and bootstraps a second cluster with the same cluster id.
+/// The seed node restarts empty while its peers are down, and bootstraps a second cluster with the same cluster id.
 fn only_seed_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
-    // Otherwise the seed may be the last replica in the ISR, and its partitions need an unclean election.
+    // Otherwise the seed node may be the last replica in the ISR, and its partitions would need an unclean election.
     (cluster.seeds, cluster.min_insync_replicas) = ("n1:9093", 2);
     start_and_fill(cluster, 3)?;
     wait_for_voters(cluster)?;
-    cluster.hosts.pass(Duration::from_secs(1))?;
+    cluster.hosts.advance(Duration::from_secs(1))?;
     cluster.kill_all();
     cluster.hosts.all[0].machine.disk.wipe();
     cluster.start(0);
     cluster.wait_for("the second cluster serves", |image| image.nodes().is_active(NodeId(1)))?;
     cluster.start_all(1..VOTERS)?;
-    cluster.hosts.until("the second cluster stops", |all| all[0].ended().is_some())?;
-    cluster.hosts.until("the first cluster serves", |all| all[1..VOTERS].iter().all(|host| host.broker().is_some()))?;
+    cluster.hosts.wait_until("the second cluster stops", |all| all[0].exit_error().is_some())?;
+    cluster
+        .hosts
+        .wait_until("the first cluster serves", |all| all[1..VOTERS].iter().all(|host| host.broker().is_some()))?;
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// Only one machine has written its page cache back, so each of the others may have lost the end of its logs.
+/// All machines lose power. Only one has flushed its page cache, so the other two may lose the tail of their logs.
 fn all_nodes_lose_power(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     cluster.write(TOPIC, PARTITIONS)?;
     cluster.kill_all();
     cluster.hosts.all[cluster.random_below(VOTERS)].machine.disk.write_back();
-    (0..VOTERS).for_each(|at| cluster.hosts.all[at].machine.disk.crash_machine());
+    (0..VOTERS).for_each(|index| cluster.hosts.all[index].machine.disk.crash_machine());
     cluster.start_all(0..VOTERS)?;
     cluster.wait_until_healthy()?;
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// The cluster must form, accept writes and replace its active controller.
+/// With slow disks and links, the cluster must still form, accept writes and replace its active controller.
 fn hardware_is_slow(cluster: &mut TestCluster<'_>) -> Outcome {
     let (sync_ms, link_ms) = *cluster.rng.pick(&[(500, 1), (500, 150), (75, 60), (0, 150)]);
-    for at in 0..VOTERS {
-        cluster.hosts.all[at].machine.set_sync_latency(sync_ms);
-        cluster.hosts.sim.set_link_latency(NAMES[at], NAMES[(at + 1) % VOTERS], Duration::from_millis(link_ms));
+    for index in 0..VOTERS {
+        cluster.hosts.all[index].machine.set_sync_latency(sync_ms);
+        cluster.hosts.sim.set_link_latency(NAMES[index], NAMES[(index + 1) % VOTERS], Duration::from_millis(link_ms));
     }
     start_and_fill(cluster, 3)?;
     let active = cluster.image().cluster().controller.ok_or("no controller is active")?.node;
@@ -271,14 +279,14 @@ fn hardware_is_slow(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.write(TOPIC, PARTITIONS)
 }
 
-/// A fetch waits in the socket buffer of a frozen leader, for an offset that only its successor has.
+/// A fetch waits in the socket buffer of a frozen leader. It requests an offset that only the new leader has.
 fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let image = cluster.image();
     let leader = partitions(&image).next().and_then(|it| it.state.leader).ok_or("partition 0 has no leader")?;
     let end = cluster.acknowledged[&(TOPIC, PartitionIndex(0))].len() as i64;
-    let wanted = FetchPartition { fetch_offset: end + 1, partition_max_bytes: 1_000, ..Default::default() };
-    let topic = FetchTopic { topic_id: topic_id(&image, TOPIC)?.0, partitions: vec![wanted], ..Default::default() };
+    let partition = FetchPartition { fetch_offset: end + 1, partition_max_bytes: 1_000, ..Default::default() };
+    let topic = FetchTopic { topic_id: topic_id(&image, TOPIC)?.0, partitions: vec![partition], ..Default::default() };
     let client = cluster.client();
     let response = cluster.hosts.spawn(async move {
         client.refresh(&[]).await?;
@@ -288,20 +296,20 @@ fn leader_freezes(cluster: &mut TestCluster<'_>) -> Outcome {
         let response = connection.call(&request, Duration::from_secs(300)).await?;
         Ok::<_, ClientError>(response.responses[0].partitions[0].error_code)
     });
-    cluster.hosts.pass(Duration::from_millis(500))?;
+    cluster.hosts.advance(Duration::from_millis(500))?;
     let gate = cluster.hosts.all[leader.0 as usize - 1].machine.gate.clone();
     gate.close();
     cluster.write(TOPIC, PARTITIONS)?;
-    cluster.hosts.pass(Duration::from_secs(*cluster.rng.pick(&[0, 1, 60])))?;
+    cluster.hosts.advance(Duration::from_secs(*cluster.rng.pick(&[0, 1, 60])))?;
     gate.open();
-    cluster.hosts.until("the fetch gets a response", |_| response.borrow().is_some())?;
+    cluster.hosts.wait_until("the fetch gets a response", |_| response.borrow().is_some())?;
     match response.take() {
         Some(Ok(ErrorCode::NotLeaderOrFollower)) => cluster.wait_until_healthy(),
         other => Err(format!("the former leader returned {other:?} for a fetch of a valid offset")),
     }
 }
 
-/// A failover must not wait for topics that are being created and deleted, and those must catch up afterwards.
+/// Hung topic creations and deletions must not delay a failover, and must complete once the disk responds again.
 fn directory_operations_hang(cluster: &mut TestCluster<'_>) -> Outcome {
     const NAME: &str = "again";
     cluster.min_insync_replicas = 2;
@@ -311,9 +319,9 @@ fn directory_operations_hang(cluster: &mut TestCluster<'_>) -> Outcome {
     let gates: Vec<_> = cluster.hosts.all.iter().map(|host| host.machine.directory_gate.clone()).collect();
     for _ in 0..cluster.rng.between(1, 3) {
         gates.iter().for_each(|gate| gate.close());
-        let topics = vec![TopicName::Name(NAME.to_owned())];
+        let topics = vec![TopicRef::Name(NAME.to_owned())];
         cluster.submit(Command::DeleteTopics(DeleteTopics { topics, validate_only: false }))?;
-        // One node gets a little further, so that it may be opening a log when the topic is deleted again.
+        // Unblock one node, so that it may be opening a log when the topic is deleted again.
         gates[cluster.random_below(VOTERS)].open();
         let topic =
             NewTopic { name: NAME.to_owned(), partitions: PARTITIONS, replication_factor: 3, ..Default::default() };
@@ -333,7 +341,7 @@ fn directory_operations_hang(cluster: &mut TestCluster<'_>) -> Outcome {
     }
 }
 
-/// A broker that needs a long time for each new directory must not fall behind the metadata log.
+/// A broker whose disk is slow to create directories must not fall behind the metadata log.
 fn many_topics_are_created_on_a_slow_disk(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.size += 1;
     start_and_fill(cluster, 3)?;
@@ -342,8 +350,9 @@ fn many_topics_are_created_on_a_slow_disk(cluster: &mut TestCluster<'_>) -> Outc
         let topic = NewTopic { name, partitions: 1, replication_factor: 4, ..Default::default() };
         cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }))?;
     }
-    cluster.hosts.pass(Duration::from_millis(600))?;
-    topic_id(&cluster.hosts.all[VOTERS].image(), "topic-39").map_err(|why| format!("on the slow broker, {why}"))?;
+    cluster.hosts.advance(Duration::from_millis(600))?;
+    topic_id(&cluster.hosts.all[VOTERS].image(), "topic-39")
+        .map_err(|reason| format!("on the slow broker, {reason}"))?;
     cluster.wait_until_healthy()
 }
 
@@ -357,30 +366,30 @@ fn fill_partition_on(cluster: &mut TestCluster<'_>, nodes: &[usize], durability:
     cluster.write(TOPIC, 1)
 }
 
-/// A partition has moved since the copies were taken, and the operator forgets `quorum recover` at first.
+/// The voters are restored from copies that predate a reassignment, at first without running `quorum recover`.
 fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome {
     (cluster.size, cluster.snapshot_entries) = (VOTERS + 1, 10_000);
     cluster.start_all(0..cluster.size)?;
     cluster.wait_until_healthy()?;
     fill_partition_on(cluster, &[0], "replicated")?;
-    let copies = Vec::from_iter((0..VOTERS).map(|at| cluster.copy(at, &METADATA_FILES)));
+    let copies = Vec::from_iter((0..VOTERS).map(|index| cluster.copy(index, &METADATA_FILES)));
     let replicas = Some(vec![node_at(VOTERS)]);
     let partitions = vec![Reassignment { topic: TOPIC.to_owned(), partition: PartitionIndex(0), replicas }];
     cluster.submit(Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true }))?;
-    cluster.hosts.pass(Duration::from_secs(6))?;
+    cluster.hosts.advance(Duration::from_secs(6))?;
     cluster.write(TOPIC, 1)?;
 
     cluster.kill_all();
     copies.iter().try_for_each(|copy| cluster.restore(copy))?;
-    // If the voters do not notice, their log grows past the broker's position, and only its hash reveals the rollback.
-    (0..VOTERS).for_each(|at| cluster.delete(at, &["log/last-run.json"]));
+    // If the voters miss the rollback, their log grows past the broker's position and only the hash reveals it.
+    (0..VOTERS).for_each(|index| cluster.delete(index, &["log/last-run.json"]));
     let late = if cluster.rng.chance(50) { VOTERS } else { cluster.size };
     cluster.start_all(0..late)?;
     cluster.wait_for("the voters serve", |image| image.cluster().controller.is_some())?;
-    cluster.hosts.pass(Duration::from_secs(5))?;
+    cluster.hosts.advance(Duration::from_secs(5))?;
     cluster.start_all(late..cluster.size)?;
-    let has_noticed = |why: String| why.contains("old copy");
-    cluster.hosts.until("the broker stops", |all| all[VOTERS].ended().is_some_and(has_noticed))?;
+    let is_rollback_error = |reason: String| reason.contains("old copy");
+    cluster.hosts.wait_until("the broker stops", |all| all[VOTERS].exit_error().is_some_and(is_rollback_error))?;
 
     cluster.kill_all();
     cluster.wait_for = vec![node_at(1), node_at(2)];
@@ -390,7 +399,7 @@ fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome
     cluster.wait_until_healthy()
 }
 
-/// The restored broker starts first, while the metadata still lists it as an eligible leader.
+/// A broker restored from an old copy starts first, while the metadata still lists it as an eligible leader.
 fn broker_is_restored_from_an_old_copy(cluster: &mut TestCluster<'_>) -> Outcome {
     let (restored, other) = (VOTERS, VOTERS + 1);
     (cluster.size, cluster.min_insync_replicas) = (VOTERS + 2, 2);
@@ -404,9 +413,9 @@ fn broker_is_restored_from_an_old_copy(cluster: &mut TestCluster<'_>) -> Outcome
     cluster.wait_until_healthy()?;
     cluster.write(TOPIC, 1)?;
 
-    for at in [other, restored] {
-        cluster.hosts.kill(at);
-        cluster.wait_for("the broker is fenced", |image| !image.nodes().is_active(node_at(at)))?;
+    for index in [other, restored] {
+        cluster.hosts.kill(index);
+        cluster.wait_for("the broker is fenced", |image| !image.nodes().is_active(node_at(index)))?;
     }
     cluster.restore(&copy)?;
     cluster.start(restored);
@@ -415,20 +424,20 @@ fn broker_is_restored_from_an_old_copy(cluster: &mut TestCluster<'_>) -> Outcome
     cluster.wait_until_healthy()
 }
 
-/// The leader has been in office for a long time, and its other links are fast.
+/// A wiped voter rejoins over a slow link, when the Raft leader has led for a long time and its other links are fast.
 fn wiped_voter_returns_over_a_slow_link(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let victim = cluster.random_below(VOTERS);
     cluster.hosts.kill(victim);
     cluster.hosts.all[victim].machine.disk.wipe();
-    cluster.hosts.pass(Duration::from_secs(15))?;
-    for at in other_voters(victim) {
-        cluster.hosts.sim.set_link_latency(NAMES[at], NAMES[victim], Duration::from_millis(150));
+    cluster.hosts.advance(Duration::from_secs(15))?;
+    for index in other_voters(victim) {
+        cluster.hosts.sim.set_link_latency(NAMES[index], NAMES[victim], Duration::from_millis(150));
     }
     let other = (victim + 1) % VOTERS;
     let voters = move |all: &[Arc<Host>]| all[other].broker().map(|broker| broker.controllers());
     let before = voters(&cluster.hosts.all);
     cluster.start(victim);
-    cluster.hosts.until("the new disk gets a vote", |all| voters(all) != before)?;
+    cluster.hosts.wait_until("the node with the new disk becomes a voter", |all| voters(all) != before)?;
     cluster.wait_until_healthy()
 }

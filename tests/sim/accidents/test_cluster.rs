@@ -1,4 +1,4 @@
-//! A simulated cluster with the tools of an operator, and a list of the records that it has acknowledged.
+//! A simulated cluster that offers operator actions and tracks every acknowledged record.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,20 +10,22 @@ use dohle::base::World;
 use dohle::base::disk::Disk;
 use dohle::base::ids::{NodeId, Offset, PartitionIndex};
 use dohle::broker::ControllerLink;
-use dohle::client::{ClientError, Cluster, Consumer, Producer, ProducerOptions, Seams, TopicPartition, TopicSpec};
+use dohle::client::{
+    ClientError, ClientRuntime, Cluster, Consumer, Producer, ProducerOptions, TopicPartition, TopicSpec,
+};
 use dohle::controller::Command;
 use dohle::metadata::Image;
 use dohle::metadata::partitions::Partition;
-use dohle::metadata::record::Origin;
+use dohle::metadata::record::RecordOrigin;
 use dohle::metadata::topics::Topic;
-use dohle::node::recovery::Recovery;
+use dohle::node::recovery::PreparedRecovery;
 use dohle::quorum::Backup;
 use dohle::wire::Text;
 use futures_util::future::try_join_all;
 
-use crate::hosts::{Hosts, NAMES, serve};
+use crate::hosts::{Hosts, NAMES, are_serving};
 use crate::world::Machine;
-use crate::world::dice::Dice;
+use crate::world::dice::Rng;
 use crate::world::trace::Trace;
 
 pub const VOTERS: usize = 3;
@@ -37,15 +39,15 @@ pub type Records = BTreeMap<(&'static str, PartitionIndex), BTreeMap<Offset, Byt
 
 /// An operator's copy of some files of a node.
 pub struct FileCopy {
-    at: usize,
+    index: usize,
     names: &'static [&'static str],
     files: Vec<(PathBuf, Vec<u8>)>,
 }
 
 pub struct TestCluster<'a> {
     pub hosts: Hosts<'a>,
-    pub rng: Dice,
-    /// The number of nodes. Those after the first three are only brokers.
+    pub rng: Rng,
+    /// The number of nodes. The first three are voters, and the rest are broker-only nodes.
     pub size: usize,
     pub seeds: &'static str,
     pub min_insync_replicas: u8,
@@ -58,7 +60,7 @@ pub struct TestCluster<'a> {
 }
 
 impl TestCluster<'_> {
-    pub fn new(rng: Dice, trace: &Trace) -> Self {
+    pub fn new(rng: Rng, trace: &Trace) -> Self {
         let mut hosts = Hosts::new(&rng, trace);
         hosts.timeout = TIMEOUT + Duration::from_secs(1);
         let (seeds, snapshot_entries) = ("n1:9093,n2:9093,n3:9093", *rng.pick(&[1, 5, 10_000]));
@@ -77,19 +79,19 @@ impl TestCluster<'_> {
         }
     }
 
-    /// Starts a node with a fixed cluster id, as most compose files have.
-    pub fn start(&mut self, at: usize) {
-        let (roles, name) = (if at < VOTERS { "controller,broker" } else { "broker" }, NAMES[at]);
+    /// Starts a node with a fixed cluster id, as most Docker Compose files do.
+    pub fn start(&mut self, index: usize) {
+        let (roles, name) = (if index < VOTERS { "controller,broker" } else { "broker" }, NAMES[index]);
         let flags = format!(
             "--seeds {} --node-id {} --roles {roles} --advertise {name}:9092 \
              --set dohle.cluster.id=4L6g3nShT-eMCtK--X86sw --set dohle.quorum.snapshot.entries={} \
              --set replica.lag.time.max.ms=10000 --set min.insync.replicas={}",
             self.seeds,
-            at + 1,
+            index + 1,
             self.snapshot_entries,
             self.min_insync_replicas,
         );
-        self.hosts.start(at, &flags);
+        self.hosts.start(index, &flags);
     }
 
     /// Starts these nodes in a random order and with random pauses.
@@ -97,7 +99,7 @@ impl TestCluster<'_> {
         let mut nodes = Vec::from_iter(nodes);
         while !nodes.is_empty() {
             self.start(nodes.swap_remove(self.random_below(nodes.len())));
-            self.hosts.pass(Duration::from_millis(*self.rng.pick(&[0, 0, 50, 1_500])))?;
+            self.hosts.advance(Duration::from_millis(*self.rng.pick(&[0, 0, 50, 1_500])))?;
         }
         Ok(())
     }
@@ -107,32 +109,35 @@ impl TestCluster<'_> {
     }
 
     pub fn kill_all(&mut self) {
-        (0..self.size).for_each(|at| self.hosts.kill(at));
+        (0..self.size).for_each(|index| self.hosts.kill(index));
     }
 
     /// Deletes files and directories from the data directory of a stopped node.
-    pub fn delete(&self, at: usize, names: &[&str]) {
-        let disk = self.hosts.all[at].machine.disk.handle_of_next_process();
+    pub fn delete(&self, index: usize, names: &[&str]) {
+        let disk = self.hosts.all[index].machine.disk.new_process_handle();
         for path in names.iter().map(|name| Path::new(DATA_DIR).join(name)) {
-            drop(disk.remove_file(&path).or_else(|_| disk.remove_folder(&path)));
+            drop(disk.remove_file(&path).or_else(|_| disk.remove_dir(&path)));
         }
     }
 
     /// Copies these files and directories from a node's data directory.
-    pub fn copy(&self, at: usize, names: &'static [&'static str]) -> FileCopy {
+    pub fn copy(&self, index: usize, names: &'static [&'static str]) -> FileCopy {
         let mut files = Vec::new();
         for path in names.iter().map(|name| Path::new(DATA_DIR).join(name)) {
-            self.hosts.all[at].machine.disk.look(&path, |path, bytes| files.push((path.to_owned(), bytes.to_vec())));
+            self.hosts.all[index]
+                .machine
+                .disk
+                .visit_files(&path, |path, bytes| files.push((path.to_owned(), bytes.to_vec())));
         }
-        FileCopy { at, names, files }
+        FileCopy { index, names, files }
     }
 
     /// Replaces the files of a stopped node with a copy.
     pub fn restore(&self, copy: &FileCopy) -> Outcome {
-        self.delete(copy.at, copy.names);
-        let disk: &dyn Disk = &self.hosts.all[copy.at].machine.disk.handle_of_next_process();
+        self.delete(copy.index, copy.names);
+        let disk: &dyn Disk = &self.hosts.all[copy.index].machine.disk.new_process_handle();
         let write = |(path, bytes): &(PathBuf, Vec<u8>)| {
-            disk.create_folder(path.parent().unwrap_or(path)).and_then(|()| disk.replace(path, bytes))
+            disk.create_dir(path.parent().unwrap_or(path)).and_then(|()| disk.replace(path, bytes))
         };
         copy.files.iter().try_for_each(write).map_err(|error| format!("failed to restore a copy: {error}"))
     }
@@ -143,8 +148,8 @@ impl TestCluster<'_> {
     }
 
     /// Waits until the metadata of every running node satisfies `condition`.
-    pub fn wait_for(&mut self, what: &str, condition: impl Fn(&Image) -> bool) -> Outcome {
-        self.hosts.until(what, |all| {
+    pub fn wait_for(&mut self, description: &str, condition: impl Fn(&Image) -> bool) -> Outcome {
+        self.hosts.wait_until(description, |all| {
             let mut brokers = all.iter().filter_map(|host| host.broker()).peekable();
             brokers.peek().is_some() && brokers.all(|broker| condition(&broker.image()))
         })
@@ -153,8 +158,8 @@ impl TestCluster<'_> {
     /// Waits until all nodes serve and every replica is in sync.
     pub fn wait_until_healthy(&mut self) -> Outcome {
         let nodes: Vec<_> = (0..self.size).zip(1..).collect();
-        self.hosts.until("all nodes serve", |all| serve(all, &nodes))?;
-        let is_in_sync = |it: &Partition| it.state.isr == it.all() && !it.is_reassigned();
+        self.hosts.wait_until("all nodes serve", |all| are_serving(all, &nodes))?;
+        let is_in_sync = |it: &Partition| it.state.isr == it.all() && !it.is_reassigning();
         self.wait_for("all replicas are in sync", |image| partitions(image).all(is_in_sync))
     }
 
@@ -164,16 +169,22 @@ impl TestCluster<'_> {
 
     pub fn client(&self) -> Cluster {
         let running = NAMES.iter().zip(&self.hosts.all).filter(|(_, host)| host.broker().is_some());
-        Cluster::new(Seams::from(&self.new_world()), running.map(|(name, _)| format!("{name}:9092")).collect(), "test")
+        Cluster::new(
+            ClientRuntime::from(&self.new_world()),
+            running.map(|(name, _)| format!("{name}:9092")).collect(),
+            "test",
+        )
     }
 
     fn run_client<T: 'static>(
         &mut self,
-        what: &str,
+        description: &str,
         task: impl AsyncFnOnce(Cluster) -> Result<T, ClientError> + 'static,
     ) -> Outcome<T> {
         let client = self.client();
-        self.hosts.run(what, async move { task(client).await })?.map_err(|error| format!("failed to {what}: {error}"))
+        self.hosts
+            .run(description, async move { task(client).await })?
+            .map_err(|error| format!("failed to {description}: {error}"))
     }
 
     /// Sends a command to the active controller.
@@ -182,7 +193,7 @@ impl TestCluster<'_> {
         let (world, identity) = (self.new_world(), identity.ok_or("no node is running")?);
         let submit = async move {
             let addresses = NAMES[..VOTERS].iter().map(|name| format!("{name}:9093")).collect();
-            ControllerLink::new(world, identity, addresses).submit(&command, &Origin::default(), TIMEOUT).await
+            ControllerLink::new(world, identity, addresses).submit(&command, &RecordOrigin::default(), TIMEOUT).await
         };
         self.hosts.run("submit a command", submit)?.map(drop).map_err(|error| error.to_string())
     }
@@ -202,7 +213,7 @@ impl TestCluster<'_> {
         self.written += count;
         let delivered = self.run_client("write", async move |client| {
             let options =
-                ProducerOptions { delivery_patience: TIMEOUT, request_patience: TIMEOUT / 6, batch_bytes: 2_000 };
+                ProducerOptions { delivery_timeout: TIMEOUT, request_timeout: TIMEOUT / 6, batch_bytes: 2_000 };
             let producer = Producer::new(&client, options);
             let deliveries = numbers.zip((0..partitions).map(PartitionIndex).cycle()).map(|(number, index)| {
                 let value = Bytes::from(format!("{:<300}", format!("record {number:08}")));
@@ -222,8 +233,8 @@ impl TestCluster<'_> {
     /// Checks that every acknowledged record can be read at its offset.
     pub fn verify(&mut self) -> Outcome {
         for ((topic, index), mut unread) in self.acknowledged.clone() {
-            let what = format!("read the acknowledged records of {topic}-{index}");
-            let changed = self.run_client(&what, async move |client| {
+            let description = format!("read the acknowledged records of {topic}-{index}");
+            let changed = self.run_client(&description, async move |client| {
                 let partition = TopicPartition::new(&Text::from_static(topic), index);
                 let mut consumer = Consumer::assign(&client, [(partition, Offset(0))]);
                 while !unread.is_empty() {
@@ -247,28 +258,28 @@ impl TestCluster<'_> {
         let mut is_found = false;
         for host in &self.hosts.all {
             let contains = |bytes: &[u8]| bytes.windows(value.len()).any(|window| window == value);
-            host.machine.disk.look(Path::new(DATA_DIR), |_, bytes| is_found |= contains(bytes));
+            host.machine.disk.visit_files(Path::new(DATA_DIR), |_, bytes| is_found |= contains(bytes));
         }
         is_found
     }
 
     /// Runs `metadata restore` on a stopped node, or `quorum recover` if there is no backup. In half of the runs, the
     /// command is first killed at a random point.
-    pub fn recover(&mut self, at: usize, backup: Option<&Backup>) -> Outcome {
+    pub fn recover(&mut self, index: usize, backup: Option<&Backup>) -> Outcome {
         if self.rng.chance(50) {
-            drop(self.run_recovery(at, backup.cloned(), self.rng.between(1, 40))?);
+            drop(self.run_recovery(index, backup.cloned(), self.rng.between(1, 40))?);
         }
-        self.run_recovery(at, backup.cloned(), u64::MAX)?
+        self.run_recovery(index, backup.cloned(), u64::MAX)?
     }
 
-    fn run_recovery(&mut self, at: usize, backup: Option<Backup>, disk_calls: u64) -> Outcome<Outcome> {
-        let machine = &self.hosts.all[at].machine;
+    fn run_recovery(&mut self, index: usize, backup: Option<Backup>, disk_calls: u64) -> Outcome<Outcome> {
+        let machine = &self.hosts.all[index].machine;
         let (world, data_dir, wait_for) = (machine.boot_process(), Path::new(DATA_DIR), self.wait_for.clone());
         machine.disk.die_after(disk_calls);
         let recover = async move {
             let recovery = match &backup {
-                Some(backup) => Recovery::from_backup(&world, data_dir, backup, None).await,
-                None => Recovery::from_survivor(&world, data_dir, &wait_for).await,
+                Some(backup) => PreparedRecovery::from_backup(&world, data_dir, backup, None).await,
+                None => PreparedRecovery::from_survivor(&world, data_dir, &wait_for).await,
             };
             recovery?.commit(&world)
         };
@@ -280,6 +291,6 @@ pub fn partitions(image: &Image) -> impl Iterator<Item = &Partition> {
     image.topics().iter().flat_map(Topic::partitions).map(|(_, partition)| partition)
 }
 
-pub fn node_at(at: usize) -> NodeId {
-    NodeId(at as i32 + 1)
+pub fn node_at(index: usize) -> NodeId {
+    NodeId(index as i32 + 1)
 }

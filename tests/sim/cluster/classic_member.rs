@@ -1,5 +1,5 @@
-//! How a classic consumer takes part in a group: whoever leads assigns the partitions, and each change of the group is
-//! a new generation that all members join.
+//! A group member that uses the classic protocol. The group leader assigns the partitions, and every membership change
+//! starts a new generation that all members must join.
 
 use std::collections::BTreeMap;
 
@@ -13,25 +13,27 @@ use dohle::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssign
 use dohle::wire::{ErrorCode, Text};
 use tokio::time::Instant;
 
-use super::groups::SESSION;
-use super::members::{GROUP, Member, PATIENCE, Part, REBALANCE_MS, REBALANCE_PATIENCE, SESSION_MS, accepted};
+use super::groups::SESSION_TIMEOUT;
+use super::members::{
+    GROUP, GroupSession, Member, REBALANCE_MS, REQUEST_TIMEOUT, SESSION_MS, SLOW_REQUEST_TIMEOUT, check_code,
+};
 use super::{PARTITIONS, TOPIC};
 
 const CONSUMER: Text = Text::from_static(PROTOCOL_TYPE);
 const ROUND_ROBIN: Text = Text::from_static("roundrobin");
-/// A consumer's metadata: version 0, one topic, no user data.
+/// The encoded consumer subscription: version 0, one topic, no user data.
 const SUBSCRIPTION: Bytes = Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff");
 
 impl Member<'_> {
-    /// Takes part in the next generation.
-    pub async fn join_classic(&mut self, coordinator: Connection) -> Result<Part, ClientError> {
+    /// Joins the next generation, then fetches the committed offsets of the assigned partitions.
+    pub async fn join_classic(&mut self, coordinator: Connection) -> Result<GroupSession, ClientError> {
         let joined = self.join(&coordinator).await?;
         let assigned = self.sync(&coordinator, &joined).await?;
         let positions = self.fetch_offsets(&coordinator, &assigned).await?;
-        Ok(Part { coordinator, generation: joined.generation_id, positions })
+        Ok(GroupSession { coordinator, generation: joined.generation_id, positions })
     }
 
-    /// Waits for the next generation. The first answer may only say by which id to ask again (KIP-394).
+    /// Sends JoinGroup and waits for the next generation. Retries if the response only assigns a member id (KIP-394).
     async fn join(&mut self, coordinator: &Connection) -> Result<JoinGroupResponse, ClientError> {
         loop {
             let protocol = JoinGroupRequestProtocol { name: ROUND_ROBIN, metadata: SUBSCRIPTION, ..Default::default() };
@@ -44,16 +46,20 @@ impl Member<'_> {
                 protocols: vec![protocol],
                 ..Default::default()
             };
-            let answer = coordinator.call(&request, REBALANCE_PATIENCE).await?;
-            if answer.error_code != ErrorCode::MemberIdRequired {
-                accepted("JoinGroup", answer.error_code)?;
-                return Ok(answer);
+            let response = coordinator.call(&request, SLOW_REQUEST_TIMEOUT).await?;
+            if response.error_code != ErrorCode::MemberIdRequired {
+                check_code("JoinGroup", response.error_code)?;
+                return Ok(response);
             }
-            self.id = answer.member_id;
+            self.id = response.member_id;
         }
     }
 
-    async fn sync(&self, to: &Connection, joined: &JoinGroupResponse) -> Result<Vec<PartitionIndex>, ClientError> {
+    async fn sync(
+        &self,
+        coordinator: &Connection,
+        joined: &JoinGroupResponse,
+    ) -> Result<Vec<PartitionIndex>, ClientError> {
         let generation = joined.generation_id;
         let request = SyncGroupRequest {
             group_id: GROUP,
@@ -65,25 +71,31 @@ impl Member<'_> {
             ..Default::default()
         };
         let sent = Instant::now();
-        let answer = to.call(&request, REBALANCE_PATIENCE).await?;
-        accepted("SyncGroup", answer.error_code)?;
-        let assigned = partitions(answer.assignment);
-        self.note(format_args!("is {} in generation {generation} and owns {assigned:?}", self.id));
-        self.cluster.hold(self.cluster.group().on_assigned(self.seat, &self.id, generation, &assigned, sent + SESSION));
+        let response = coordinator.call(&request, SLOW_REQUEST_TIMEOUT).await?;
+        check_code("SyncGroup", response.error_code)?;
+        let assigned = decode_assignment(response.assignment);
+        self.log(format_args!("joined generation {generation} as {} and owns {assigned:?}", self.id));
+        self.cluster.check(self.cluster.group().on_assigned(
+            self.slot,
+            &self.id,
+            generation,
+            &assigned,
+            sent + SESSION_TIMEOUT,
+        ));
         Ok(assigned)
     }
 
-    pub async fn heartbeat_classic(&self, part: &Part) -> Result<(), ClientError> {
-        let (generation_id, member_id) = (part.generation, self.id.clone());
+    pub async fn heartbeat_classic(&self, session: &GroupSession) -> Result<(), ClientError> {
+        let (generation_id, member_id) = (session.generation, self.id.clone());
         let request = HeartbeatRequest { group_id: GROUP, generation_id, member_id, ..Default::default() };
         let sent = Instant::now();
-        accepted("Heartbeat", part.coordinator.call(&request, PATIENCE).await?.error_code)?;
-        self.cluster.group().on_heard(self.seat, sent + SESSION);
+        check_code("Heartbeat", session.coordinator.call(&request, REQUEST_TIMEOUT).await?.error_code)?;
+        self.cluster.group().on_heartbeat(self.slot, sent + SESSION_TIMEOUT);
         Ok(())
     }
 }
 
-/// Who leads gives every member a partition in turn.
+/// Assigns the partitions to the members round-robin. Only the group leader calls this.
 fn assign(joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
     let mut assigned: BTreeMap<&Text, Vec<i32>> = BTreeMap::new();
     for (index, member) in (0..PARTITIONS).zip(joined.members.iter().cycle()) {
@@ -97,7 +109,7 @@ fn assign(joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
     assigned.into_iter().map(assignment).collect()
 }
 
-fn partitions(assignment: Bytes) -> Vec<PartitionIndex> {
-    let assignment = ConsumerAssignment::decode(assignment).expect("an assignment is what a member has written");
+fn decode_assignment(assignment: Bytes) -> Vec<PartitionIndex> {
+    let assignment = ConsumerAssignment::decode(assignment).expect("the group leader encoded a valid assignment");
     assignment.partitions.into_iter().flat_map(|(_, partitions)| partitions).map(PartitionIndex).collect()
 }

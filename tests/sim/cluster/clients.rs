@@ -1,157 +1,157 @@
-//! Who writes and who reads, all through the Kafka port and with our own client.
+//! The simulated producers and consumers. They use Dohle's own client and connect to the Kafka port.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::{
-    ClientError, Cluster as Client, Consumer, Producer, ProducerOptions, Seams, TopicPartition, TopicSpec,
+    ClientError, ClientRuntime, Cluster as Client, Consumer, Producer, ProducerOptions, TopicPartition, TopicSpec,
 };
 use dohle::wire::Text;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::sleep;
 
-use super::history::Written;
+use super::history::RecordId;
 use super::node::{KAFKA_PORT, NAMES};
-use super::transactions::{self, OUTPUT, OUTPUTS};
+use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
 use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, namesakes};
 use crate::world::Machine;
-use crate::world::dice::Dice;
+use crate::world::dice::Rng;
 
-/// Who reads along while the cluster is tormented, and who reads all of it in the end.
-pub const FOLLOWING: &str = "along";
-pub const AFTERWARDS: &str = "after";
+/// The names of two readers. The first consumes during the faults, the second rereads everything at the end.
+pub const LIVE_READER: &str = "live-reader";
+pub const FINAL_READER: &str = "final-reader";
 
 const WRITERS: u16 = 3;
-const OUTSTANDING_PER_WRITER_MAX: usize = 150;
-const PATIENCE: Duration = Duration::from_secs(20);
+const MAX_IN_FLIGHT_PER_WRITER: usize = 150;
+const TIMEOUT: Duration = Duration::from_secs(20);
 pub const OPTIONS: ProducerOptions =
-    ProducerOptions { delivery_patience: PATIENCE, request_patience: Duration::from_secs(5), batch_bytes: 16 * 1024 };
+    ProducerOptions { delivery_timeout: TIMEOUT, request_timeout: Duration::from_secs(5), batch_bytes: 16 * 1024 };
 
 pub fn client(machine: &Machine, name: &str) -> Client {
     let bootstrap = NAMES.iter().map(|name| format!("{name}:{KAFKA_PORT}")).collect();
-    Client::new(Seams::from(&machine.boot_process()), bootstrap, name)
+    Client::new(ClientRuntime::from(&machine.boot_process()), bootstrap, name)
 }
 
-fn everything() -> impl Iterator<Item = (TopicPartition, Offset)> {
+fn start_offsets() -> impl Iterator<Item = (TopicPartition, Offset)> {
     let partition = |index| TopicPartition::new(&Text::from_static(TOPIC), PartitionIndex(index));
     (0..PARTITIONS).map(partition).map(|partition| (partition, Offset(0)))
 }
 
-/// Makes the topics, then writes to them until the calm.
-pub async fn write(cluster: Arc<Cluster>, machine: Machine, dice: Dice) -> turmoil::Result {
+/// Creates the topics, then produces to them until the recovery phase ends.
+pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmoil::Result {
     let client = client(&machine, "writer");
-    if let Err(error) = make_topics(&cluster, &client).await {
-        cluster.violated(format!("there is no topic: {error}"));
+    if let Err(error) = create_topics(&cluster, &client).await {
+        cluster.report_violation(format!("failed to create the topics: {error}"));
         return Ok(());
     }
-    cluster.enter(Phase::Storm);
-    let writers = (0..WRITERS).map(|writer| one_writer(&cluster, &client, writer, dice.fork()));
+    cluster.enter(Phase::Faults);
+    let writers = (0..WRITERS).map(|writer| run_writer(&cluster, &client, writer, rng.fork()));
     let writers = writers.collect::<FuturesUnordered<_>>().collect::<Vec<()>>();
     if cluster.workload == Workload::Transactions {
-        cluster.namesakes().are_over = true;
+        cluster.recreated().is_done = true;
         writers.await;
         return Ok(());
     }
     tokio::join!(
         writers,
-        namesakes::come_and_go(&cluster, &client, dice.fork()),
-        write_uncleanly(&cluster, &client, dice.fork())
+        namesakes::create_and_delete(&cluster, &client, rng.fork()),
+        write_unclean_topic(&cluster, &client, rng.fork())
     );
     Ok(())
 }
 
-async fn make_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientError> {
-    client.brokers_up(NAMES.len(), PATIENCE).await?;
+async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientError> {
+    client.wait_for_brokers(NAMES.len(), TIMEOUT).await?;
     let other = match cluster.workload {
         Workload::Records => (UNCLEAN, 1, Plan::unclean_configs()),
-        Workload::Transactions => (OUTPUT, OUTPUTS, cluster.plan.topic_configs()),
+        Workload::Transactions => (OUTPUT, OUTPUT_PARTITIONS, cluster.plan.topic_configs()),
     };
     for (name, partitions, configs) in [(TOPIC, PARTITIONS, cluster.plan.topic_configs()), other] {
         let (name, replication_factor) = (Text::from_static(name), NAMES.len() as i16);
-        client.create_topic(&TopicSpec { name, partitions, replication_factor, configs }, PATIENCE).await?;
+        client.create_topic(&TopicSpec { name, partitions, replication_factor, configs }, TIMEOUT).await?;
     }
     Ok(())
 }
 
-/// Writes to the topic that may lose records, and does not care for what becomes of them.
-async fn write_uncleanly(cluster: &Cluster, client: &Client, dice: Dice) {
+/// Produces to the topic that allows unclean elections. It may lose records, so the results are ignored.
+async fn write_unclean_topic(cluster: &Cluster, client: &Client, rng: Rng) {
     let producer = Producer::new(client, OPTIONS);
     let mut deliveries = FuturesUnordered::new();
-    cluster.history().outstanding += 1; // for all of them
-    while cluster.phase() <= Phase::Calm || !deliveries.is_empty() && cluster.phase() != Phase::Over {
+    cluster.history().in_flight += 1; // counts all of these sends as one
+    while cluster.phase() <= Phase::Recovery || !deliveries.is_empty() && cluster.phase() != Phase::Done {
         tokio::select! {
             biased;
             Some(_) = deliveries.next(), if !deliveries.is_empty() => {}
-            () = sleep(Duration::from_millis(dice.between(5, 100))) => {
-                if cluster.phase() <= Phase::Calm && deliveries.len() < OUTSTANDING_PER_WRITER_MAX {
+            () = sleep(Duration::from_millis(rng.between(5, 100))) => {
+                if cluster.phase() <= Phase::Recovery && deliveries.len() < MAX_IN_FLIGHT_PER_WRITER {
                     let value = vec![0; 100].into();
                     deliveries.push(producer.send(&Text::from_static(UNCLEAN), PartitionIndex(0), None, Some(value)));
                 }
             }
         }
     }
-    cluster.history().outstanding -= 1;
+    cluster.history().in_flight -= 1;
 }
 
-async fn one_writer(cluster: &Cluster, client: &Client, writer: u16, dice: Dice) {
-    let trace = cluster.trace.of("writer");
+async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: Rng) {
+    let trace = cluster.trace.with_source("writer");
     let producer = Producer::new(client, OPTIONS);
     let mut deliveries = FuturesUnordered::new();
-    let mut number = 0;
-    let pause_ms_max = if cluster.workload == Workload::Transactions { 150 } else { 40 };
+    let mut sequence = 0;
+    let max_pause_ms = if cluster.workload == Workload::Transactions { 150 } else { 40 };
     loop {
-        let is_writing = cluster.phase() <= Phase::Calm;
-        if cluster.phase() == Phase::Over || !is_writing && deliveries.is_empty() {
+        let is_writing = cluster.phase() <= Phase::Recovery;
+        if cluster.phase() == Phase::Done || !is_writing && deliveries.is_empty() {
             return;
         }
         tokio::select! {
             biased;
-            Some((written, told)) = deliveries.next(), if !deliveries.is_empty() => {
-                trace.event(format_args!("{written} is told {told:?}"));
-                cluster.on_told(written, told);
+            Some((id, result)) = deliveries.next(), if !deliveries.is_empty() => {
+                trace.event(format_args!("send of {id} returned {result:?}"));
+                cluster.on_send_result(id, result);
             }
-            () = sleep(Duration::from_millis(dice.between(2, pause_ms_max))), if is_writing => {
-                // What is written after the last moment would not be waited for.
-                if cluster.phase() <= Phase::Calm && deliveries.len() < OUTSTANDING_PER_WRITER_MAX {
-                    let partition = PartitionIndex(dice.below(PARTITIONS as u64) as i32);
-                    let written = Written { writer, partition, number };
-                    let value = written.value(dice.below(cluster.plan.padding_max) as usize);
-                    let key = cluster.plan.is_compacted.then(|| written.value(0));
-                    number += 1;
-                    cluster.history().outstanding += 1;
+            () = sleep(Duration::from_millis(rng.between(2, max_pause_ms))), if is_writing => {
+                // The phase may have changed during the sleep, and the run would not wait for a later send.
+                if cluster.phase() <= Phase::Recovery && deliveries.len() < MAX_IN_FLIGHT_PER_WRITER {
+                    let partition = PartitionIndex(rng.below(PARTITIONS as u64) as i32);
+                    let id = RecordId { writer, partition, sequence };
+                    let value = id.encode(rng.below(cluster.plan.max_padding) as usize);
+                    let key = cluster.plan.is_compacted.then(|| id.encode(0));
+                    sequence += 1;
+                    cluster.history().in_flight += 1;
                     let delivery = producer.send(&Text::from_static(TOPIC), partition, key, Some(value));
-                    deliveries.push(async move { (written, delivery.await) });
+                    deliveries.push(async move { (id, delivery.await) });
                 }
             }
         }
     }
 }
 
-/// Reads along from the beginning, then, when all is calm, reads everything anew with another consumer.
+/// Consumes the topic from the start of the run, then rereads all of it with a new consumer at the end.
 pub async fn read(cluster: Arc<Cluster>, machine: Machine) -> turmoil::Result {
     let client = client(&machine, "reader");
-    while cluster.phase() < Phase::Storm {
+    while cluster.phase() < Phase::Faults {
         sleep(Duration::from_millis(50)).await;
     }
     let read_topic = async {
-        read_as(&cluster, Consumer::assign(&client, everything()), FOLLOWING).await;
-        read_as(&cluster, Consumer::assign(&client, everything()), AFTERWARDS).await;
+        run_reader(&cluster, Consumer::assign(&client, start_offsets()), LIVE_READER).await;
+        run_reader(&cluster, Consumer::assign(&client, start_offsets()), FINAL_READER).await;
     };
     match cluster.workload {
         Workload::Records => read_topic.await,
         Workload::Transactions => drop(tokio::join!(read_topic, transactions::read(&cluster, &client))),
     }
-    cluster.enter(Phase::Over);
+    cluster.enter(Phase::Done);
     Ok(())
 }
 
-/// Reads until everything has been read that there will ever be.
-async fn read_as(cluster: &Cluster, mut consumer: Consumer, reader: &'static str) {
-    let trace = cluster.trace.of(reader);
+/// Consumes and checks records until the reader reaches the final end offsets or the run ends.
+async fn run_reader(cluster: &Cluster, mut consumer: Consumer, reader: &'static str) {
+    let trace = cluster.trace.with_source(reader);
     loop {
-        if cluster.has_read_all(reader) || cluster.phase() == Phase::Over {
+        if cluster.has_read_all(reader) || cluster.phase() == Phase::Done {
             return;
         }
         tokio::select! {
@@ -159,14 +159,15 @@ async fn read_as(cluster: &Cluster, mut consumer: Consumer, reader: &'static str
             fetched = consumer.next() => match fetched {
                 Ok(fetched) => {
                     let partition = fetched.partition.index;
-                    trace.event(format_args!("{partition}: {} up to {}", fetched.records.len(), fetched.next));
+                    trace.event(format_args!("partition {partition}: fetched {} records, next \
+                         offset {}", fetched.records.len(), fetched.next));
                     for record in &fetched.records {
                         let value = record.value.as_deref().unwrap_or_default();
                         let read = cluster.history().on_read(reader, partition, record.offset, value);
-                        cluster.hold(read);
+                        cluster.check(read);
                     }
                 }
-                Err(error) => return cluster.violated(format!("{reader} cannot read on: {error}")),
+                Err(error) => return cluster.report_violation(format!("{reader} failed to fetch: {error}")),
             },
             () = sleep(Duration::from_millis(50)) => {}
         }

@@ -1,5 +1,5 @@
-//! How a consumer of KIP-848 takes part in a group: the coordinator assigns the partitions, and everything is said in
-//! heartbeats.
+//! A group member that uses the KIP-848 consumer protocol. The coordinator assigns the partitions, and heartbeats carry
+//! all membership and assignment changes.
 
 use std::collections::BTreeSet;
 
@@ -10,116 +10,127 @@ use dohle::wire::messages::consumer_group_heartbeat::{Assignment, ConsumerGroupH
 use tokio::time::Instant;
 
 use super::TOPIC;
-use super::groups::{Positions, SESSION};
-use super::members::{GROUP, Member, PATIENCE, Part, REBALANCE_MS, accepted};
+use super::groups::{Positions, SESSION_TIMEOUT};
+use super::members::{GROUP, GroupSession, Member, REBALANCE_MS, REQUEST_TIMEOUT, check_code};
 
-/// The epochs with which a member joins and leaves.
-const JOINS: i32 = 0;
-const LEAVES: i32 = -1;
+/// The member epochs that a heartbeat carries to join or leave the group.
+const JOIN_EPOCH: i32 = 0;
+const LEAVE_EPOCH: i32 = -1;
 
-/// What a heartbeat says besides that the member is alive.
+/// The optional fields to include in a heartbeat request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Says {
-    Nothing,
-    /// Which partitions it has.
+enum HeartbeatFields {
+    Minimal,
+    /// The partitions that the member owns.
     Owned,
-    /// That, and all with which it joined.
+    /// The owned partitions, the subscription and the rebalance timeout.
     All,
 }
 
 impl Member<'_> {
-    /// Joins under a new id. It has no partitions before the next heartbeats.
-    pub async fn join_consumers(&mut self, coordinator: Connection) -> Result<Part, ClientError> {
-        self.id = format!("seat-{}-{:x}", self.seat, self.dice.number()).as_str().into();
-        let mut part = Part { coordinator, generation: JOINS, positions: Positions::new() };
-        self.heartbeat_consumers(&mut part).await?;
-        Ok(part)
+    /// Joins the group with a new member id. Partitions are assigned in later heartbeats.
+    pub async fn join_kip848(&mut self, coordinator: Connection) -> Result<GroupSession, ClientError> {
+        self.id = format!("seat-{}-{:x}", self.slot, self.rng.next_u64()).as_str().into();
+        let mut session = GroupSession { coordinator, generation: JOIN_EPOCH, positions: Positions::new() };
+        self.heartbeat_kip848(&mut session).await?;
+        Ok(session)
     }
 
-    /// Whether it has other partitions now. Where an answer is lost it asks once more and says all that it can, as
-    /// Kafka's clients do.
-    pub async fn heartbeat_consumers(&self, part: &mut Part) -> Result<bool, ClientError> {
-        let before = owned(part);
+    /// Sends a heartbeat and returns whether the assignment changed. If the response is lost, retries once with all
+    /// fields set, as Kafka's clients do.
+    pub async fn heartbeat_kip848(&self, session: &mut GroupSession) -> Result<bool, ClientError> {
+        let before = owned(session);
         let mut sent = Instant::now();
-        let told = match self.beat(part, if part.generation == JOINS { Says::All } else { Says::Nothing }).await {
+        let result = match self
+            .send_heartbeat(
+                session,
+                if session.generation == JOIN_EPOCH { HeartbeatFields::All } else { HeartbeatFields::Minimal },
+            )
+            .await
+        {
             Err(error) if error.code().is_none() => {
-                self.note(format_args!("has heard nothing and asks again: {error}"));
-                part.coordinator = self.find_coordinator().await?;
+                self.log(format_args!("got no heartbeat response, retrying: {error}"));
+                session.coordinator = self.find_coordinator().await?;
                 sent = Instant::now();
-                self.beat(part, Says::All).await?
+                self.send_heartbeat(session, HeartbeatFields::All).await?
             }
-            told => told?,
+            result => result?,
         };
-        self.has(part, &owned(part), sent);
-        let mut assigned = told;
-        while let Some(partitions) = assigned.filter(|partitions| *partitions != owned(part)) {
-            self.note(format_args!("is {} in epoch {} and owns {partitions:?}", self.id, part.generation));
-            self.take(part, &partitions, sent).await?;
+        self.record_assignment(session, &owned(session), sent);
+        let mut assigned = result;
+        while let Some(partitions) = assigned.filter(|partitions| *partitions != owned(session)) {
+            self.log(format_args!("is member {} in epoch {} and owns {partitions:?}", self.id, session.generation));
+            self.reconcile(session, &partitions, sent).await?;
             sent = Instant::now();
-            assigned = self.beat(part, Says::Owned).await?;
+            assigned = self.send_heartbeat(session, HeartbeatFields::Owned).await?;
         }
-        Ok(before != owned(part))
+        Ok(before != owned(session))
     }
 
-    /// Gives up what it no longer owns, and begins with what is new.
-    async fn take(
+    /// Drops the revoked partitions and fetches the committed offsets of the newly assigned ones.
+    async fn reconcile(
         &self,
-        part: &mut Part,
+        session: &mut GroupSession,
         assigned: &BTreeSet<PartitionIndex>,
         sent: Instant,
     ) -> Result<(), ClientError> {
-        part.positions.retain(|index, _| assigned.contains(index));
-        self.has(part, assigned, sent);
-        let new: Vec<_> = assigned.iter().filter(|index| !part.positions.contains_key(index)).copied().collect();
+        session.positions.retain(|index, _| assigned.contains(index));
+        self.record_assignment(session, assigned, sent);
+        let new: Vec<_> = assigned.iter().filter(|index| !session.positions.contains_key(index)).copied().collect();
         if !new.is_empty() {
-            part.positions.extend(self.fetch_offsets(&part.coordinator, &new).await?);
+            session.positions.extend(self.fetch_offsets(&session.coordinator, &new).await?);
         }
         Ok(())
     }
 
-    /// What it has been told with the answer to a heartbeat that was sent then.
-    fn has(&self, part: &Part, owned: &BTreeSet<PartitionIndex>, sent: Instant) {
+    /// Reports the member's assignment to the group checker. `sent` is when the heartbeat was sent.
+    fn record_assignment(&self, session: &GroupSession, owned: &BTreeSet<PartitionIndex>, sent: Instant) {
         let owned: Vec<_> = owned.iter().copied().collect();
-        let told = self.cluster.group().on_assigned(self.seat, &self.id, part.generation, &owned, sent + SESSION);
-        self.cluster.hold(told);
+        let result =
+            self.cluster.group().on_assigned(self.slot, &self.id, session.generation, &owned, sent + SESSION_TIMEOUT);
+        self.cluster.check(result);
     }
 
-    /// Sends a heartbeat, and returns which partitions the member is to have, if it is told that.
-    async fn beat(&self, part: &mut Part, says: Says) -> Result<Option<BTreeSet<PartitionIndex>>, ClientError> {
-        let (says_all, says_owned) = (says == Says::All, says != Says::Nothing);
+    /// Sends one heartbeat and returns the new assignment, if the response contains one.
+    async fn send_heartbeat(
+        &self,
+        session: &mut GroupSession,
+        fields: HeartbeatFields,
+    ) -> Result<Option<BTreeSet<PartitionIndex>>, ClientError> {
+        let (is_full, with_owned) = (fields == HeartbeatFields::All, fields != HeartbeatFields::Minimal);
         let request = ConsumerGroupHeartbeatRequest {
             group_id: GROUP,
             member_id: self.id.clone(),
-            member_epoch: part.generation,
-            rebalance_timeout_ms: if says_all { REBALANCE_MS } else { -1 },
-            subscribed_topic_names: says_all.then(|| vec![Text::from_static(TOPIC)]),
-            topic_partitions: says_owned.then(|| self.named(&owned(part))),
+            member_epoch: session.generation,
+            rebalance_timeout_ms: if is_full { REBALANCE_MS } else { -1 },
+            subscribed_topic_names: is_full.then(|| vec![Text::from_static(TOPIC)]),
+            topic_partitions: with_owned.then(|| self.topic_partitions(&owned(session))),
             ..Default::default()
         };
-        let answer = part.coordinator.call(&request, PATIENCE).await?;
-        accepted("ConsumerGroupHeartbeat", answer.error_code)?;
-        part.generation = answer.member_epoch;
-        Ok(answer.assignment.map(partitions))
+        let response = session.coordinator.call(&request, REQUEST_TIMEOUT).await?;
+        check_code("ConsumerGroupHeartbeat", response.error_code)?;
+        session.generation = response.member_epoch;
+        Ok(response.assignment.map(assigned_partitions))
     }
 
-    pub async fn leave_consumers(&self) -> Result<(), ClientError> {
-        let (member_id, member_epoch) = (self.id.clone(), LEAVES);
+    pub async fn leave_kip848(&self) -> Result<(), ClientError> {
+        let (member_id, member_epoch) = (self.id.clone(), LEAVE_EPOCH);
         let request = ConsumerGroupHeartbeatRequest { group_id: GROUP, member_id, member_epoch, ..Default::default() };
-        let answer = self.find_coordinator().await?.call(&request, PATIENCE).await?;
-        accepted("ConsumerGroupHeartbeat", answer.error_code)
+        let response = self.find_coordinator().await?.call(&request, REQUEST_TIMEOUT).await?;
+        check_code("ConsumerGroupHeartbeat", response.error_code)
     }
 
-    fn named(&self, owned: &BTreeSet<PartitionIndex>) -> Vec<TopicPartitions> {
+    fn topic_partitions(&self, owned: &BTreeSet<PartitionIndex>) -> Vec<TopicPartitions> {
         let partitions: Vec<i32> = owned.iter().map(|index| index.0).collect();
         let topic = TopicPartitions { topic_id: self.topic_id(), partitions, ..Default::default() };
         if owned.is_empty() { Vec::new() } else { vec![topic] }
     }
 }
 
-fn owned(part: &Part) -> BTreeSet<PartitionIndex> {
-    part.positions.keys().copied().collect()
+fn owned(session: &GroupSession) -> BTreeSet<PartitionIndex> {
+    session.positions.keys().copied().collect()
 }
 
-fn partitions(assignment: Assignment) -> BTreeSet<PartitionIndex> {
+fn assigned_partitions(assignment: Assignment) -> BTreeSet<PartitionIndex> {
     assignment.topic_partitions.into_iter().flat_map(|topic| topic.partitions).map(PartitionIndex).collect()
 }

@@ -1,98 +1,100 @@
-//! What befalls the cluster, by seed: processes and machines die, disks fail, are full or wiped, links are cut, slow or
-//! held up, in one direction or both, clocks are set, processes stand still, leaders and replicas are moved.
+//! Injects random faults into the simulated cluster.
 //!
-//! Every fault is a few acts on an agenda, the last of which mend what the first have broken; several may last at the
-//! same time. Each seed has its own preferences among them, or none would be seen together with itself often enough.
+//! Processes and machines crash. Disks fail, fill up or are wiped. Links are cut, slowed or held, in one or both
+//! directions. Clocks jump, processes pause, and leaders and replicas move.
 //!
-//! A machine crash loses what was not synced, which `durability=replicated` survives as long as one replica of each
-//! partition keeps all that was committed: a machine whose crash would take the last one is spared. With
-//! `durability=fsync` the power of all may fail at once. A disk is wiped only while all three vote: the node on it has
-//! to become a controller again before the next one may lose its own.
+//! Each fault is a schedule of actions, whose last actions undo the first. Faults can overlap. Each seed weights the
+//! kinds of fault differently, because otherwise two faults of the same kind would rarely overlap.
+//!
+//! A machine crash loses unsynced data. `durability=replicated` survives that only if one replica of each partition
+//! keeps all committed records, so a crash that would lose the last such replica is skipped. With `durability=fsync`,
+//! all machines may lose power at once. A disk is wiped only while all three nodes are voters, so the wiped node must
+//! become a controller again before the next wipe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dohle::base::ids::{BrokerEpoch, NodeId, PartitionIndex};
-use dohle::base::limits::HEIR_AWAITED_MS;
+use dohle::base::limits::VOTER_REPLACEMENT_WAIT_MS;
 use dohle::metadata::configs::{ConfigScope, QUORUM_MEMBER};
 use dohle::metadata::partitions::Partition;
 use turmoil::Sim;
 
 use super::drills;
-use super::node::{NAMES, Order};
-use super::watch::{Watch, place_of};
+use super::node::{AdminOp, NAMES};
+use super::watch::{Monitor, host_of};
 use super::{CLIENTS, Cluster, MIN_INSYNC, PARTITIONS};
-use crate::world::dice::Dice;
-use crate::world::disk::Call;
+use crate::world::dice::Rng;
+use crate::world::disk::DiskOp;
 use crate::world::trace::Trace;
 
-/// From whom to whom.
+/// A directed network link, as the host names `(from, to)`.
 pub type Link = (&'static str, &'static str);
 
-/// Something that is done to the cluster at one moment.
+/// One step of a fault. Nodes are identified by their index in `NAMES`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Act {
+pub enum Action {
     Kill(usize),
-    /// With the loss of what was not synced.
+    /// Crashes the machine, which loses unsynced data.
     CrashMachine(usize),
     Wipe(usize),
     Start(usize),
-    /// It is asked to stop.
+    /// Shuts the node down gracefully.
     Stop(usize),
-    /// The next sync of its disk fails.
+    /// Makes the next sync of the node's disk fail.
     FailSync(usize),
-    /// Its disk has room for so many bytes more.
-    Fill(usize, u64),
-    /// There is room again; a process that could not do without it is started.
-    MakeRoom(usize),
+    /// Limits the free space on the node's disk to this many bytes.
+    FillDisk(usize, u64),
+    /// Lifts the disk space limit, and restarts the process if it has exited.
+    FreeDisk(usize),
     Cut(Link),
     CutOneWay(Link),
-    Join(Link),
-    /// What is sent arrives when the link is released.
+    Repair(Link),
+    /// Queues the messages on the link until the link is released.
     Hold(Link),
     HoldOneWay(Link),
     Release(Link),
     Slow(Link, u64),
-    Hurry(Link),
+    ResetLatency(Link),
     Pause(usize),
     Resume(usize),
-    /// Each sync of its disk takes this many milliseconds more.
+    /// Adds this many milliseconds to each sync of the node's disk.
     SetSyncLatency(usize, u64),
     SetClock(usize, i64),
-    /// Others are to lead what it leads.
+    /// Moves all partition leaders off the node.
     Drain(usize),
-    /// It leads again what it should.
+    /// Ends the drain and elects the preferred leaders.
     Undrain(usize),
-    /// It is to vote in the quorum no longer.
-    TakeVote(usize),
-    /// It is to vote again.
-    GiveVote(usize),
-    /// This partition of the topic is to have no replica there.
-    MoveAway(usize, usize),
-    /// This partition is to have a replica everywhere.
-    Spread(usize),
-    /// The move of this partition is called off.
+    /// Removes the node from the voters of the controller quorum.
+    RemoveVoter(usize),
+    /// Allows the node to become a voter again.
+    AddVoter(usize),
+    /// Reassigns a partition (first index) to every node but one (second index).
+    RemoveReplica(usize, usize),
+    /// Reassigns the partition to all nodes.
+    RestoreReplicas(usize),
+    /// Cancels the partition's reassignment.
     CancelMove(usize),
 }
 
-/// What is to be done when: so many milliseconds from now.
-pub type Acts = Vec<(u64, Act)>;
+/// The actions of a fault, each with its delay from now in milliseconds.
+pub type Schedule = Vec<(u64, Action)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum FaultKind {
     ProcessCrash,
     MachineCrash,
     Wipe,
     Stop,
-    /// First nobody hears of it any more, then its process dies.
-    Vanish,
-    /// From all, clients too.
+    /// Cuts all links of a node and then kills it, so that peers do not see its connections close.
+    SilentCrash,
+    /// Cuts a node off from all other nodes and all clients.
     Isolate,
-    /// It hears nobody.
-    Deafen,
-    /// Nobody hears it.
-    Mute,
-    /// From one other node.
+    /// Drops all messages sent to a node.
+    DropInbound,
+    /// Drops all messages sent by a node.
+    DropOutbound,
+    /// Cuts the link between two nodes.
     CutLink,
     CutLinkOneWay,
     CutClients,
@@ -102,13 +104,13 @@ enum Kind {
     Pause,
     SetClock,
     Drain,
-    TakeVote,
-    /// A replica moves away, and comes back.
+    RemoveVoter,
+    /// Moves a replica off a node and later back again.
     Move,
-    DiskFails,
+    DiskFailure,
     DiskFull,
     AllProcessesCrash,
-    PowerFails,
+    PowerFailure,
     LateProposal,
     LateAcks,
     UncleanElection,
@@ -116,364 +118,395 @@ enum Kind {
     SwappedReplica,
     /// A process stops for longer than every timeout, while requests keep arriving in its socket buffers.
     Freeze,
-    /// The disks of one node or of all nodes.
+    /// Slows down the disk of one node or of all nodes.
     SlowDisks,
-    /// All links between nodes.
+    /// Slows down all links between nodes.
     SlowNetwork,
 }
 
-/// How often each is chosen, of the sum of all; a seed may double that, or leave it out.
-const ODDS: [(u64, Kind); 31] = [
-    (6, Kind::ProcessCrash),
-    (6, Kind::MachineCrash),
-    (3, Kind::Wipe),
-    (3, Kind::Stop),
-    (3, Kind::Vanish),
-    (4, Kind::Isolate),
-    (3, Kind::Deafen),
-    (3, Kind::Mute),
-    (3, Kind::CutLink),
-    (3, Kind::CutLinkOneWay),
-    (1, Kind::CutClients),
-    (2, Kind::HoldLink),
-    (3, Kind::HoldLinkOneWay),
-    (3, Kind::SlowLink),
-    (3, Kind::Pause),
-    (2, Kind::SetClock),
-    (3, Kind::Drain),
-    (3, Kind::TakeVote),
-    (4, Kind::Move),
-    (1, Kind::DiskFails),
-    (3, Kind::DiskFull),
-    (1, Kind::AllProcessesCrash),
-    (2, Kind::PowerFails),
-    (2, Kind::LateProposal),
-    (4, Kind::LateAcks),
-    (4, Kind::UncleanElection),
-    (2, Kind::LostLeader),
-    (4, Kind::SwappedReplica),
-    (3, Kind::Freeze),
-    (3, Kind::SlowDisks),
-    (2, Kind::SlowNetwork),
+/// The relative weight of each kind of fault. A seed may double a weight or set it to zero.
+const WEIGHTS: [(u64, FaultKind); 31] = [
+    (6, FaultKind::ProcessCrash),
+    (6, FaultKind::MachineCrash),
+    (3, FaultKind::Wipe),
+    (3, FaultKind::Stop),
+    (3, FaultKind::SilentCrash),
+    (4, FaultKind::Isolate),
+    (3, FaultKind::DropInbound),
+    (3, FaultKind::DropOutbound),
+    (3, FaultKind::CutLink),
+    (3, FaultKind::CutLinkOneWay),
+    (1, FaultKind::CutClients),
+    (2, FaultKind::HoldLink),
+    (3, FaultKind::HoldLinkOneWay),
+    (3, FaultKind::SlowLink),
+    (3, FaultKind::Pause),
+    (2, FaultKind::SetClock),
+    (3, FaultKind::Drain),
+    (3, FaultKind::RemoveVoter),
+    (4, FaultKind::Move),
+    (1, FaultKind::DiskFailure),
+    (3, FaultKind::DiskFull),
+    (1, FaultKind::AllProcessesCrash),
+    (2, FaultKind::PowerFailure),
+    (2, FaultKind::LateProposal),
+    (4, FaultKind::LateAcks),
+    (4, FaultKind::UncleanElection),
+    (2, FaultKind::LostLeader),
+    (4, FaultKind::SwappedReplica),
+    (3, FaultKind::Freeze),
+    (3, FaultKind::SlowDisks),
+    (2, FaultKind::SlowNetwork),
 ];
 
-/// What can be wrong with a link; each is mended by itself.
+/// The ways in which a link can be faulty. Each is repaired independently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Harm {
+enum LinkFault {
     Cut,
     Held,
     Slow,
 }
 
-pub struct Faults {
-    dice: Dice,
+pub struct FaultInjector {
+    rng: Rng,
     trace: Trace,
-    odds: Vec<(u64, Kind)>,
-    agenda: Vec<(Duration, Act)>,
+    weights: Vec<(u64, FaultKind)>,
+    pending: Vec<(Duration, Action)>,
     next: Duration,
-    /// Machines that lost something, and the registration their broker had: until it is in sync again as another, what
-    /// it kept does not count.
+    /// Hosts that lost data, with their broker epoch at the time. Such a host does not count as a complete copy until
+    /// its broker is back in sync under a newer epoch.
     lossy: BTreeMap<usize, Option<BrokerEpoch>>,
-    /// What was sent this way is held up, and what was sent the other way is not.
+    /// Links on which messages are held in this direction only.
     held_one_way: Vec<Link>,
-    /// What is wrong between two of them, in whichever direction.
-    harms: BTreeSet<(Link, Harm)>,
+    /// The active faults on each link, regardless of direction.
+    link_faults: BTreeSet<(Link, LinkFault)>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-impl Faults {
-    pub fn new(dice: Dice, trace: Trace, start: Duration) -> Self {
-        let next = start + Duration::from_millis(dice.between(1_000, 4_000));
-        let prefer = |(odds, kind)| (odds * *dice.pick(&[0, 1, 1, 2]), kind);
-        let mut odds: Vec<_> = ODDS.into_iter().map(prefer).collect();
-        odds[0].0 = odds[0].0.max(1); // something is always possible
+impl FaultInjector {
+    pub fn new(rng: Rng, trace: Trace, start: Duration) -> Self {
+        let next = start + Duration::from_millis(rng.between(1_000, 4_000));
+        let scale = |(weight, kind)| (weight * *rng.pick(&[0, 1, 1, 2]), kind);
+        let mut weights: Vec<_> = WEIGHTS.into_iter().map(scale).collect();
+        weights[0].0 = weights[0].0.max(1); // keep the total weight above zero
         Self {
-            dice,
+            rng,
             trace,
-            odds,
-            agenda: Vec::new(),
+            weights,
+            pending: Vec::new(),
             next,
             lossy: BTreeMap::new(),
             held_one_way: Vec::new(),
-            harms: BTreeSet::new(),
+            link_faults: BTreeSet::new(),
             counts: BTreeMap::new(),
         }
     }
 
-    /// Does what the agenda says, and puts something new on it when it is time.
-    pub fn step(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch) {
+    /// Runs the scheduled actions that are due, and starts a new fault when the next one is due.
+    pub fn step(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor) {
         let now = sim.elapsed();
-        let due: Vec<_> = self.agenda.extract_if(.., |(at, _)| *at <= now).collect();
-        due.into_iter().for_each(|(_, act)| self.act(sim, cluster, watch, act));
+        let due: Vec<_> = self.pending.extract_if(.., |(time, _)| *time <= now).collect();
+        due.into_iter().for_each(|(_, action)| self.apply(sim, cluster, monitor, action));
         if self.next <= now {
-            let quiet = self.strike(sim, cluster, watch);
-            self.next = now + quiet + Duration::from_millis(self.dice.between(300, 5_000));
+            let quiet = self.start_fault(sim, cluster, monitor);
+            self.next = now + quiet + Duration::from_millis(self.rng.between(300, 5_000));
         }
-        self.let_the_other_way_pass(sim);
+        self.deliver_reverse_traffic(sim);
     }
 
-    /// Mends everything.
-    pub fn heal(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch) {
-        self.note(sim, "all heal");
-        let agenda = std::mem::take(&mut self.agenda);
-        let mends = agenda.into_iter().map(|(_, act)| act).filter(|act| act.mends());
-        mends.for_each(|act| self.act(sim, cluster, watch, act));
-        for (at, place) in cluster.places.iter().enumerate() {
-            if place.slot().has_ended || !sim.is_host_running(NAMES[at]) {
-                self.act(sim, cluster, watch, Act::Start(at));
+    /// Repairs all active faults and restarts the nodes that are down.
+    pub fn heal(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor) {
+        self.log(sim, "healing all faults");
+        let pending = std::mem::take(&mut self.pending);
+        let repairs = pending.into_iter().map(|(_, action)| action).filter(|action| action.is_repair());
+        repairs.for_each(|action| self.apply(sim, cluster, monitor, action));
+        for (i, host) in cluster.hosts.iter().enumerate() {
+            if host.process().has_exited || !sim.is_host_running(NAMES[i]) {
+                self.apply(sim, cluster, monitor, Action::Start(i));
             }
         }
     }
 
-    /// Whoever leads a partition dies: a run in which nobody else ever had to lead says little.
-    pub fn depose(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch) {
-        let leader = watch.partitions().find_map(|(_, partition)| partition.state.leader);
-        if let Some(at) = leader.map(place_of) {
-            self.crash_and_restart(sim, cluster, watch, at);
+    /// Crashes and restarts a partition leader, so that every run tests at least one leader change.
+    pub fn crash_leader(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor) {
+        let leader = monitor.partitions().find_map(|(_, partition)| partition.state.leader);
+        if let Some(host) = leader.map(host_of) {
+            self.crash_and_restart(sim, cluster, monitor, host);
         }
     }
 
     /// Kills the process of a node now and restarts it two seconds later.
-    pub fn crash_and_restart(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch, at: usize) {
-        self.act(sim, cluster, watch, Act::Kill(at));
-        self.agenda.push((sim.elapsed() + Duration::from_secs(2), Act::Start(at)));
+    pub fn crash_and_restart(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) {
+        self.apply(sim, cluster, monitor, Action::Kill(host));
+        self.pending.push((sim.elapsed() + Duration::from_secs(2), Action::Start(host)));
     }
 
-    /// Begins a new fault, and says for how long there should be no other.
-    fn strike(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch) -> Duration {
-        let at = self.dice.below(NAMES.len() as u64) as usize;
-        let kind = self.choose();
-        let other = (at + 1 + self.dice.below(NAMES.len() as u64 - 1) as usize) % NAMES.len();
-        let lasts = *self.dice.pick(&[self.dice.between(100, 1_000), self.dice.between(500, 8_000)]);
-        self.note(sim, format_args!("{kind:?} {} ({}), for {lasts} ms", NAMES[at], NAMES[other]));
-        let acts = self.acts(kind, cluster, watch, (at, other), lasts);
-        // Who is kept in the dark shows only after seconds in which nothing else excuses it.
-        let quiet = acts.iter().map(|(in_ms, _)| *in_ms).max().filter(|_| kind == Kind::LostLeader);
-        for (in_ms, act) in acts {
-            match in_ms {
-                0 => self.act(sim, cluster, watch, act),
-                _ => self.agenda.push((sim.elapsed() + Duration::from_millis(in_ms), act)),
+    /// Starts a random fault and returns the extra time to wait before the next one.
+    fn start_fault(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor) -> Duration {
+        let host = self.rng.below(NAMES.len() as u64) as usize;
+        let kind = self.choose_kind();
+        let other = (host + 1 + self.rng.below(NAMES.len() as u64 - 1) as usize) % NAMES.len();
+        let duration_ms = *self.rng.pick(&[self.rng.between(100, 1_000), self.rng.between(500, 8_000)]);
+        self.log(sim, format_args!("{kind:?} {} ({}), for {duration_ms} ms", NAMES[host], NAMES[other]));
+        let actions = self.schedule_for(kind, cluster, monitor, (host, other), duration_ms);
+        // Stale metadata is only detected after several seconds without any other fault that could explain it.
+        let quiet = actions.iter().map(|(delay_ms, _)| *delay_ms).max().filter(|_| kind == FaultKind::LostLeader);
+        for (delay_ms, action) in actions {
+            match delay_ms {
+                0 => self.apply(sim, cluster, monitor, action),
+                _ => self.pending.push((sim.elapsed() + Duration::from_millis(delay_ms), action)),
             }
         }
         Duration::from_millis(quiet.unwrap_or_default())
     }
 
-    fn choose(&self) -> Kind {
-        let mut throw = self.dice.below(self.odds.iter().map(|(odds, _)| odds).sum());
-        let chosen = self.odds.iter().find(|(odds, _)| {
-            let is_it = throw < *odds;
-            throw = throw.saturating_sub(*odds);
-            is_it
+    fn choose_kind(&self) -> FaultKind {
+        let mut roll = self.rng.below(self.weights.iter().map(|(weight, _)| weight).sum());
+        let chosen = self.weights.iter().find(|(weight, _)| {
+            let is_chosen = roll < *weight;
+            roll = roll.saturating_sub(*weight);
+            is_chosen
         });
-        chosen.expect("a throw is below the sum of the odds").1
+        chosen.expect("the random value is below the total weight").1
     }
 
-    /// What a fault consists of.
-    fn acts(&self, kind: Kind, cluster: &Cluster, watch: &Watch, (at, other): (usize, usize), lasts: u64) -> Acts {
-        let name = NAMES[at];
+    /// Returns the schedule of actions for a fault of this kind.
+    fn schedule_for(
+        &self,
+        kind: FaultKind,
+        cluster: &Cluster,
+        monitor: &Monitor,
+        (host, other): (usize, usize),
+        duration_ms: u64,
+    ) -> Schedule {
+        let name = NAMES[host];
         let link = (name, NAMES[other]);
         let others = || NAMES.into_iter().chain(CLIENTS).filter(|other| *other != name);
-        let links = |act: fn(Link) -> Act, in_ms: u64| others().map(move |other| (in_ms, act((name, other))));
-        let deaf = || others().map(|other| (0, Act::CutOneWay((other, name))));
+        let links =
+            |action: fn(Link) -> Action, delay_ms: u64| others().map(move |other| (delay_ms, action((name, other))));
+        let cut_inbound = || others().map(|other| (0, Action::CutOneWay((other, name))));
         match kind {
-            Kind::ProcessCrash => vec![(0, Act::Kill(at)), (lasts, Act::Start(at))],
-            Kind::MachineCrash => vec![(0, Act::CrashMachine(at)), (lasts, Act::Start(at))],
-            Kind::Wipe => vec![(0, Act::Wipe(at)), (lasts, Act::Start(at))],
-            Kind::Stop => vec![(0, Act::Stop(at)), (lasts, Act::Start(at))],
-            Kind::Vanish => links(Act::Cut, 0)
-                .chain([(0, Act::Kill(at))])
-                .chain(links(Act::Join, lasts))
-                .chain([(lasts, Act::Start(at))])
+            FaultKind::ProcessCrash => vec![(0, Action::Kill(host)), (duration_ms, Action::Start(host))],
+            FaultKind::MachineCrash => vec![(0, Action::CrashMachine(host)), (duration_ms, Action::Start(host))],
+            FaultKind::Wipe => vec![(0, Action::Wipe(host)), (duration_ms, Action::Start(host))],
+            FaultKind::Stop => vec![(0, Action::Stop(host)), (duration_ms, Action::Start(host))],
+            FaultKind::SilentCrash => links(Action::Cut, 0)
+                .chain([(0, Action::Kill(host))])
+                .chain(links(Action::Repair, duration_ms))
+                .chain([(duration_ms, Action::Start(host))])
                 .collect(),
-            Kind::Isolate => links(Act::Cut, 0).chain(links(Act::Join, lasts)).collect(),
-            Kind::Mute => links(Act::CutOneWay, 0).chain(links(Act::Join, lasts)).collect(),
-            Kind::Deafen => deaf().chain(links(Act::Join, lasts)).collect(),
-            Kind::CutLink => vec![(0, Act::Cut(link)), (lasts, Act::Join(link))],
-            Kind::CutLinkOneWay => vec![(0, Act::CutOneWay(link)), (lasts, Act::Join(link))],
-            Kind::CutClients => {
+            FaultKind::Isolate => links(Action::Cut, 0).chain(links(Action::Repair, duration_ms)).collect(),
+            FaultKind::DropOutbound => links(Action::CutOneWay, 0).chain(links(Action::Repair, duration_ms)).collect(),
+            FaultKind::DropInbound => cut_inbound().chain(links(Action::Repair, duration_ms)).collect(),
+            FaultKind::CutLink => vec![(0, Action::Cut(link)), (duration_ms, Action::Repair(link))],
+            FaultKind::CutLinkOneWay => vec![(0, Action::CutOneWay(link)), (duration_ms, Action::Repair(link))],
+            FaultKind::CutClients => {
                 let client = CLIENTS.map(|client| (name, client));
                 client
-                    .map(|link| (0, Act::Cut(link)))
+                    .map(|link| (0, Action::Cut(link)))
                     .into_iter()
-                    .chain(client.map(|link| (lasts, Act::Join(link))))
+                    .chain(client.map(|link| (duration_ms, Action::Repair(link))))
                     .collect()
             }
-            Kind::HoldLink => vec![(0, Act::Hold(link)), (lasts, Act::Release(link))],
-            Kind::HoldLinkOneWay => vec![(0, Act::HoldOneWay(link)), (lasts, Act::Release(link))],
-            Kind::SlowLink => vec![(0, Act::Slow(link, self.dice.between(20, 300))), (lasts, Act::Hurry(link))],
-            Kind::Pause => {
-                let held = links(Act::Hold, 0).chain([(0, Act::Pause(at)), (lasts, Act::Resume(at))]);
-                held.chain(links(Act::Release, lasts)).collect()
+            FaultKind::HoldLink => vec![(0, Action::Hold(link)), (duration_ms, Action::Release(link))],
+            FaultKind::HoldLinkOneWay => vec![(0, Action::HoldOneWay(link)), (duration_ms, Action::Release(link))],
+            FaultKind::SlowLink => {
+                vec![(0, Action::Slow(link, self.rng.between(20, 300))), (duration_ms, Action::ResetLatency(link))]
             }
-            Kind::SetClock => {
-                let ms = *self.dice.pick(&[1_000, 60_000, 3_600_000, 200_000_000]) as i64;
-                vec![(0, Act::SetClock(at, if self.dice.chance(50) { ms } else { -ms }))]
+            FaultKind::Pause => {
+                let held =
+                    links(Action::Hold, 0).chain([(0, Action::Pause(host)), (duration_ms, Action::Resume(host))]);
+                held.chain(links(Action::Release, duration_ms)).collect()
             }
-            Kind::Drain => vec![(0, Act::Drain(at)), (lasts, Act::Undrain(at))],
-            Kind::TakeVote => vec![(0, Act::TakeVote(at)), (HEIR_AWAITED_MS + lasts, Act::GiveVote(at))],
-            Kind::Move => {
-                let partition = self.dice.below(PARTITIONS as u64) as usize;
-                vec![(0, Act::MoveAway(partition, at)), (lasts, Act::Spread(partition))]
+            FaultKind::SetClock => {
+                let ms = *self.rng.pick(&[1_000, 60_000, 3_600_000, 200_000_000]) as i64;
+                vec![(0, Action::SetClock(host, if self.rng.chance(50) { ms } else { -ms }))]
             }
-            Kind::DiskFails => vec![(0, Act::FailSync(at)), (lasts, Act::Start(at))],
-            Kind::DiskFull => {
-                vec![(0, Act::Fill(at, *self.dice.pick(&[0, 1_000, 20_000]))), (lasts, Act::MakeRoom(at))]
+            FaultKind::Drain => vec![(0, Action::Drain(host)), (duration_ms, Action::Undrain(host))],
+            FaultKind::RemoveVoter => {
+                vec![(0, Action::RemoveVoter(host)), (VOTER_REPLACEMENT_WAIT_MS + duration_ms, Action::AddVoter(host))]
             }
-            Kind::AllProcessesCrash => all(Act::Kill, 0).chain(all(Act::Start, lasts)).collect(),
-            Kind::PowerFails if cluster.plan.is_fsync => {
-                all(Act::CrashMachine, 0).chain(all(Act::Start, lasts)).collect()
+            FaultKind::Move => {
+                let partition = self.rng.below(PARTITIONS as u64) as usize;
+                vec![(0, Action::RemoveReplica(partition, host)), (duration_ms, Action::RestoreReplicas(partition))]
             }
-            Kind::PowerFails => all(Act::Kill, 0).chain(all(Act::Start, lasts)).collect(),
-            Kind::LateProposal => drills::late_proposal(&self.dice, watch),
-            Kind::LateAcks => drills::late_acks(&self.dice, watch),
-            Kind::UncleanElection => drills::unclean_election(&self.dice, watch),
-            Kind::SwappedReplica => drills::swapped_replica(&self.dice, at, other),
-            Kind::Freeze => vec![(0, Act::Pause(at)), (lasts + 4_000, Act::Resume(at))],
-            Kind::SlowDisks => drills::slow_disks(&self.dice, at, lasts),
-            Kind::SlowNetwork => drills::slow_network(&self.dice, lasts),
-            Kind::LostLeader => drills::lost_leader(&self.dice, watch),
+            FaultKind::DiskFailure => vec![(0, Action::FailSync(host)), (duration_ms, Action::Start(host))],
+            FaultKind::DiskFull => {
+                vec![
+                    (0, Action::FillDisk(host, *self.rng.pick(&[0, 1_000, 20_000]))),
+                    (duration_ms, Action::FreeDisk(host)),
+                ]
+            }
+            FaultKind::AllProcessesCrash => {
+                on_all_hosts(Action::Kill, 0).chain(on_all_hosts(Action::Start, duration_ms)).collect()
+            }
+            FaultKind::PowerFailure if cluster.plan.is_fsync => {
+                on_all_hosts(Action::CrashMachine, 0).chain(on_all_hosts(Action::Start, duration_ms)).collect()
+            }
+            FaultKind::PowerFailure => {
+                on_all_hosts(Action::Kill, 0).chain(on_all_hosts(Action::Start, duration_ms)).collect()
+            }
+            FaultKind::LateProposal => drills::late_proposal(&self.rng, monitor),
+            FaultKind::LateAcks => drills::late_acks(&self.rng, monitor),
+            FaultKind::UncleanElection => drills::unclean_election(&self.rng, monitor),
+            FaultKind::SwappedReplica => drills::swapped_replica(&self.rng, host, other),
+            FaultKind::Freeze => vec![(0, Action::Pause(host)), (duration_ms + 4_000, Action::Resume(host))],
+            FaultKind::SlowDisks => drills::slow_disks(&self.rng, host, duration_ms),
+            FaultKind::SlowNetwork => drills::slow_network(&self.rng, duration_ms),
+            FaultKind::LostLeader => drills::lost_leader(&self.rng, monitor),
         }
     }
 
-    fn act(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch, act: Act) {
-        self.note(sim, format_args!("  {act:?}"));
-        self.count(act);
-        self.harm(act);
-        match act {
-            Act::Kill(at) => self.kill(sim, cluster, at),
-            Act::CrashMachine(at) => self.crash_machine(sim, cluster, watch, at),
-            Act::Wipe(at) => self.wipe(sim, cluster, watch, at),
-            Act::Start(at) => {
-                self.kill(sim, cluster, at);
-                sim.bounce(NAMES[at]);
+    fn apply(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, action: Action) {
+        self.log(sim, format_args!("  {action:?}"));
+        self.count(action);
+        self.track_link_fault(action);
+        match action {
+            Action::Kill(host) => self.kill(sim, cluster, host),
+            Action::CrashMachine(host) => self.crash_machine(sim, cluster, monitor, host),
+            Action::Wipe(host) => self.wipe(sim, cluster, monitor, host),
+            Action::Start(host) => {
+                self.kill(sim, cluster, host);
+                sim.bounce(NAMES[host]);
             }
-            Act::Stop(at) => cluster.places[at].stop(),
-            Act::FailSync(at) => self.fail_sync(sim, cluster, watch, at),
-            Act::Fill(at, bytes) => {
-                cluster.places[at].slot().is_excused = true;
-                cluster.places[at].machine.disk.fill(bytes);
+            Action::Stop(host) => cluster.hosts[host].stop(),
+            Action::FailSync(host) => self.fail_sync(sim, cluster, monitor, host),
+            Action::FillDisk(host, bytes) => {
+                cluster.hosts[host].process().may_fail = true;
+                cluster.hosts[host].machine.disk.set_free_space(bytes);
             }
-            Act::MakeRoom(at) => {
-                cluster.places[at].machine.disk.limit(u64::MAX);
-                if cluster.places[at].slot().has_ended {
-                    self.act(sim, cluster, watch, Act::Start(at));
+            Action::FreeDisk(host) => {
+                cluster.hosts[host].machine.disk.set_capacity(u64::MAX);
+                if cluster.hosts[host].process().has_exited {
+                    self.apply(sim, cluster, monitor, Action::Start(host));
                 }
             }
-            Act::Cut((from, to)) => sim.partition(from, to),
-            Act::CutOneWay((from, to)) => sim.partition_oneway(from, to),
-            Act::Join((from, to)) => sim.repair(from, to),
-            Act::Hold(link) => self.hold(sim, link),
-            Act::HoldOneWay(link) => {
+            Action::Cut((from, to)) => sim.partition(from, to),
+            Action::CutOneWay((from, to)) => sim.partition_oneway(from, to),
+            Action::Repair((from, to)) => sim.repair(from, to),
+            Action::Hold(link) => self.hold(sim, link),
+            Action::HoldOneWay(link) => {
                 self.hold(sim, link);
                 self.held_one_way.push(link);
             }
-            Act::Release((from, to)) => {
+            Action::Release((from, to)) => {
                 self.hold(sim, (from, to));
                 sim.release(from, to);
             }
-            Act::Slow((from, to), ms) => sim.set_link_latency(from, to, Duration::from_millis(ms)),
-            Act::Hurry((from, to)) => {
-                sim.set_link_latency(from, to, super::LATENCY_MIN);
-                sim.set_link_max_message_latency(from, to, super::LATENCY_MAX);
+            Action::Slow((from, to), ms) => sim.set_link_latency(from, to, Duration::from_millis(ms)),
+            Action::ResetLatency((from, to)) => {
+                sim.set_link_latency(from, to, super::MIN_LATENCY);
+                sim.set_link_max_message_latency(from, to, super::MAX_LATENCY);
             }
-            Act::Pause(at) => cluster.places[at].machine.gate.close(),
-            Act::Resume(at) => cluster.places[at].machine.gate.open(),
-            Act::SetSyncLatency(at, ms) => cluster.places[at].machine.set_sync_latency(ms),
-            Act::SetClock(at, ms) => cluster.places[at].machine.set_clock_by(ms),
-            Act::TakeVote(at) => order(cluster, watch, Order::Vote { node: node_at(at), votes: false }),
-            Act::GiveVote(at) => give_vote(cluster, watch, at),
-            Act::Drain(at) => order(cluster, watch, Order::Drain { node: node_at(at), draining: true }),
-            Act::Undrain(at) => order(cluster, watch, Order::Drain { node: node_at(at), draining: false }),
-            Act::MoveAway(partition, at) => reassign(cluster, watch, partition, Some(at)),
-            Act::CancelMove(partition) => {
-                order(cluster, watch, Order::Reassign { partition: PartitionIndex(partition as i32), replicas: None })
-            }
-            Act::Spread(partition) => reassign(cluster, watch, partition, None),
+            Action::Pause(host) => cluster.hosts[host].machine.gate.close(),
+            Action::Resume(host) => cluster.hosts[host].machine.gate.open(),
+            Action::SetSyncLatency(host, ms) => cluster.hosts[host].machine.set_sync_latency(ms),
+            Action::SetClock(host, ms) => cluster.hosts[host].machine.shift_clock(ms),
+            Action::RemoveVoter(host) => submit(cluster, monitor, AdminOp::Vote { node: node_at(host), votes: false }),
+            Action::AddVoter(host) => add_voter(cluster, monitor, host),
+            Action::Drain(host) => submit(cluster, monitor, AdminOp::Drain { node: node_at(host), draining: true }),
+            Action::Undrain(host) => submit(cluster, monitor, AdminOp::Drain { node: node_at(host), draining: false }),
+            Action::RemoveReplica(partition, host) => reassign(cluster, monitor, partition, Some(host)),
+            Action::CancelMove(partition) => submit(
+                cluster,
+                monitor,
+                AdminOp::Reassign { partition: PartitionIndex(partition as i32), replicas: None },
+            ),
+            Action::RestoreReplicas(partition) => reassign(cluster, monitor, partition, None),
         }
     }
 
-    /// Notes what an act does to a link.
-    fn harm(&mut self, act: Act) {
-        let (link, harm) = match act {
-            Act::Cut(link) | Act::CutOneWay(link) | Act::Join(link) => (link, Harm::Cut),
-            Act::Hold(link) | Act::HoldOneWay(link) | Act::Release(link) => (link, Harm::Held),
-            Act::Slow(link, _) | Act::Hurry(link) => (link, Harm::Slow),
+    /// Updates the set of active link faults for an action.
+    fn track_link_fault(&mut self, action: Action) {
+        let (link, fault) = match action {
+            Action::Cut(link) | Action::CutOneWay(link) | Action::Repair(link) => (link, LinkFault::Cut),
+            Action::Hold(link) | Action::HoldOneWay(link) | Action::Release(link) => (link, LinkFault::Held),
+            Action::Slow(link, _) | Action::ResetLatency(link) => (link, LinkFault::Slow),
             _ => return,
         };
-        self.harms.remove(&(either_way(link), harm));
-        if !act.mends() {
-            self.harms.insert((either_way(link), harm));
+        self.link_faults.remove(&(undirected(link), fault));
+        if !action.is_repair() {
+            self.link_faults.insert((undirected(link), fault));
         }
     }
 
-    /// Whether nothing is wrong between two of them.
-    pub fn is_whole(&self, one: &'static str, other: &'static str) -> bool {
-        !self.harms.iter().any(|(link, _)| *link == either_way((one, other)))
+    /// Returns whether the link between two hosts is free of faults.
+    pub fn is_link_healthy(&self, one: &'static str, other: &'static str) -> bool {
+        !self.link_faults.iter().any(|(link, _)| *link == undirected((one, other)))
     }
 
-    /// In both directions, whatever was held before.
+    /// Holds a link in both directions, replacing any one-way hold.
     fn hold(&mut self, sim: &Sim<'_>, (from, to): Link) {
         self.held_one_way.retain(|held| *held != (from, to) && *held != (to, from));
         sim.hold(from, to);
     }
 
-    fn kill(&self, sim: &mut Sim<'_>, cluster: &Cluster, at: usize) {
-        cluster.places[at].forget();
-        if sim.is_host_running(NAMES[at]) {
-            sim.crash(NAMES[at]);
+    fn kill(&self, sim: &mut Sim<'_>, cluster: &Cluster, host: usize) {
+        cluster.hosts[host].drop_handle();
+        if sim.is_host_running(NAMES[host]) {
+            sim.crash(NAMES[host]);
         }
     }
 
-    fn crash_machine(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch, at: usize) {
-        self.kill(sim, cluster, at);
+    fn crash_machine(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) {
+        self.kill(sim, cluster, host);
         if !cluster.plan.is_fsync {
-            if !self.is_survived(watch, at) {
-                return self.note(sim, format_args!("{} is spared", NAMES[at]));
+            if !self.can_lose_data(monitor, host) {
+                return self.log(
+                    sim,
+                    format_args!("skipped the machine crash of {}: it could lose committed records", NAMES[host]),
+                );
             }
-            self.lossy.insert(at, watch.epoch_of(at));
+            self.lossy.insert(host, monitor.broker_epoch(host));
         }
-        cluster.places[at].machine.disk.crash_machine();
-        watch.forget(at, false);
+        cluster.hosts[host].machine.disk.crash_machine();
+        monitor.on_data_loss(host, false);
         *self.counts.entry("machine crashes").or_default() += 1;
     }
 
-    /// What a disk that has failed kept counts as little as after a crash of its machine.
-    fn fail_sync(&mut self, sim: &Sim<'_>, cluster: &Cluster, watch: &Watch, at: usize) {
+    /// Makes the next sync fail. As after a machine crash, the host may then have lost unsynced data.
+    fn fail_sync(&mut self, sim: &Sim<'_>, cluster: &Cluster, monitor: &Monitor, host: usize) {
         if !cluster.plan.is_fsync {
-            if !self.is_survived(watch, at) {
-                return self.note(sim, format_args!("{} is spared", NAMES[at]));
+            if !self.can_lose_data(monitor, host) {
+                return self.log(
+                    sim,
+                    format_args!("skipped the sync failure on {}: it could lose committed records", NAMES[host]),
+                );
             }
-            self.lossy.insert(at, watch.epoch_of(at));
+            self.lossy.insert(host, monitor.broker_epoch(host));
         }
         *self.counts.entry("failed syncs").or_default() += 1;
-        cluster.places[at].slot().is_excused = true;
-        cluster.places[at].machine.disk.break_next(Call::Sync);
+        cluster.hosts[host].process().may_fail = true;
+        cluster.hosts[host].machine.disk.fail_next(DiskOp::Sync);
     }
 
-    fn wipe(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, watch: &mut Watch, at: usize) {
-        // Where one is about to lose its vote, two are left, and two survive no failure.
+    fn wipe(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) {
+        // If a voter is about to be removed, only two remain, and a quorum of two tolerates no failure.
         let is_leaving =
-            |at| watch.newest().configs().value(&ConfigScope::Node(node_at(at)), QUORUM_MEMBER) == Some("never");
-        let do_all_vote = do_all_vote(cluster, watch) && !(0..NAMES.len()).any(is_leaving);
-        self.kill(sim, cluster, at);
-        if !do_all_vote || !self.is_survived(watch, at) {
-            return self.note(sim, format_args!("{} is spared", NAMES[at]));
+            |host| monitor.newest().configs().value(&ConfigScope::Node(node_at(host)), QUORUM_MEMBER) == Some("never");
+        let all_nodes_vote = all_nodes_vote(cluster, monitor) && !(0..NAMES.len()).any(is_leaving);
+        self.kill(sim, cluster, host);
+        if !all_nodes_vote || !self.can_lose_data(monitor, host) {
+            return self.log(
+                sim,
+                format_args!("skipped the disk wipe of {}: it could lose the quorum or committed records", NAMES[host]),
+            );
         }
-        self.lossy.insert(at, watch.epoch_of(at));
-        cluster.places[at].machine.disk.wipe();
-        watch.forget(at, true);
+        self.lossy.insert(host, monitor.broker_epoch(host));
+        cluster.hosts[host].machine.disk.wipe();
+        monitor.on_data_loss(host, true);
         *self.counts.entry("wiped disks").or_default() += 1;
     }
 
-    /// Whether somebody else keeps what is committed, of every partition.
-    fn is_survived(&mut self, watch: &Watch, at: usize) -> bool {
-        self.lossy.retain(|place, before| !is_back(watch, *place, *before));
-        let keeps_all = |node: NodeId| place_of(node) != at && !self.lossy.contains_key(&place_of(node));
-        watch.safe_partitions().all(|it| it.isr().chain(it.elr()).any(keeps_all))
+    /// Returns whether every partition has all its committed records on some host other than this one.
+    fn can_lose_data(&mut self, monitor: &Monitor, host: usize) -> bool {
+        self.lossy.retain(|lossy, before| !has_recovered(monitor, *lossy, *before));
+        let is_complete = |node: NodeId| host_of(node) != host && !self.lossy.contains_key(&host_of(node));
+        monitor.durable_partitions().all(|it| it.isr().chain(it.elr()).any(is_complete))
     }
 
-    /// turmoil holds a link in both directions: what was sent against the held one is delivered here.
-    fn let_the_other_way_pass(&self, sim: &Sim<'_>) {
+    /// Delivers the messages sent in the opposite direction of each one-way hold, because turmoil always holds both.
+    fn deliver_reverse_traffic(&self, sim: &Sim<'_>) {
         if self.held_one_way.is_empty() {
             return;
         }
@@ -488,95 +521,96 @@ impl Faults {
         });
     }
 
-    fn count(&mut self, act: Act) {
-        let name = match act {
-            Act::Pause(_) => "pauses",
-            Act::SetSyncLatency(_, 1..) => "slow disks",
-            Act::Slow(..) => "slow links",
-            Act::SetClock(..) => "clock jumps",
-            Act::Hold(_) | Act::HoldOneWay(_) => "held links",
-            Act::Drain(_) => "drains",
-            Act::TakeVote(_) => "votes taken",
-            Act::MoveAway(..) => "reassignments",
-            Act::CancelMove(_) => "cancelled moves",
-            Act::Fill(..) => "full disks",
+    fn count(&mut self, action: Action) {
+        let name = match action {
+            Action::Pause(_) => "pauses",
+            Action::SetSyncLatency(_, 1..) => "slow disks",
+            Action::Slow(..) => "slow links",
+            Action::SetClock(..) => "clock jumps",
+            Action::Hold(_) | Action::HoldOneWay(_) => "held links",
+            Action::Drain(_) => "drains",
+            Action::RemoveVoter(_) => "voter removals",
+            Action::RemoveReplica(..) => "reassignments",
+            Action::CancelMove(_) => "cancelled moves",
+            Action::FillDisk(..) => "full disks",
             _ => return,
         };
         *self.counts.entry(name).or_default() += 1;
     }
 
-    fn note(&self, sim: &Sim<'_>, what: impl std::fmt::Display) {
-        self.trace.at(sim.elapsed().as_micros(), what);
+    fn log(&self, sim: &Sim<'_>, event: impl std::fmt::Display) {
+        self.trace.event_at(sim.elapsed().as_micros(), event);
     }
 }
 
-impl Act {
-    /// Whether it undoes another.
-    fn mends(self) -> bool {
+impl Action {
+    /// Returns whether this action undoes an earlier one.
+    fn is_repair(self) -> bool {
         matches!(
             self,
             Self::Start(_)
-                | Self::MakeRoom(_)
-                | Self::Join(_)
+                | Self::FreeDisk(_)
+                | Self::Repair(_)
                 | Self::Release(_)
-                | Self::Hurry(_)
+                | Self::ResetLatency(_)
                 | Self::Resume(_)
                 | Self::SetSyncLatency(_, 0)
                 | Self::Undrain(_)
-                | Self::GiveVote(_)
+                | Self::AddVoter(_)
         )
     }
 }
 
-/// The same link, whoever names it.
-fn either_way((from, to): Link) -> Link {
+/// Sorts the two ends of a link, so that both directions compare equal.
+fn undirected((from, to): Link) -> Link {
     if from <= to { (from, to) } else { (to, from) }
 }
 
-fn all(act: fn(usize) -> Act, in_ms: u64) -> impl Iterator<Item = (u64, Act)> {
-    (0..NAMES.len()).map(move |at| (in_ms, act(at)))
+fn on_all_hosts(action: fn(usize) -> Action, delay_ms: u64) -> impl Iterator<Item = (u64, Action)> {
+    (0..NAMES.len()).map(move |host| (delay_ms, action(host)))
 }
 
-/// Has some broker that is up tell the controller; the active one's, if it can.
-fn order(cluster: &Cluster, watch: &Watch, order: Order) {
-    let active = watch.newest().cluster().controller.map(|controller| place_of(controller.node));
-    let places = active.into_iter().chain(0..NAMES.len());
-    if let Some(place) = places.map(|place| &cluster.places[place]).find(|place| place.inside().is_some()) {
-        place.order(order);
+/// Submits an admin operation through a running broker, preferably the one on the active controller's node.
+fn submit(cluster: &Cluster, monitor: &Monitor, op: AdminOp) {
+    let active = monitor.newest().cluster().controller.map(|controller| host_of(controller.node));
+    let hosts = active.into_iter().chain(0..NAMES.len());
+    if let Some(host) = hosts.map(|host| &cluster.hosts[host]).find(|host| host.node().is_some()) {
+        host.submit(op);
     }
 }
 
-fn node_at(place: usize) -> NodeId {
-    NodeId(place as i32 + 1)
+fn node_at(host: usize) -> NodeId {
+    NodeId(host as i32 + 1)
 }
 
-/// Has a node vote again.
-pub fn give_vote(cluster: &Cluster, watch: &Watch, at: usize) {
-    order(cluster, watch, Order::Vote { node: node_at(at), votes: true });
+/// Allows a node to become a quorum voter again.
+pub fn add_voter(cluster: &Cluster, monitor: &Monitor, host: usize) {
+    submit(cluster, monitor, AdminOp::Vote { node: node_at(host), votes: true });
 }
 
-/// Has a partition have a replica everywhere, or everywhere but at one place; each is preferred somewhere.
-pub fn reassign(cluster: &Cluster, watch: &Watch, partition: usize, without: Option<usize>) {
-    let places = (0..NAMES.len()).map(|place| (place + partition) % NAMES.len());
-    let replicas = Some(places.filter(|place| Some(*place) != without).map(node_at).collect());
-    order(cluster, watch, Order::Reassign { partition: PartitionIndex(partition as i32), replicas });
+/// Reassigns a partition to all hosts except `without`. Each partition gets a different preferred leader.
+pub fn reassign(cluster: &Cluster, monitor: &Monitor, partition: usize, without: Option<usize>) {
+    let hosts = (0..NAMES.len()).map(|host| (host + partition) % NAMES.len());
+    let replicas = Some(hosts.filter(|host| Some(*host) != without).map(node_at).collect());
+    submit(cluster, monitor, AdminOp::Reassign { partition: PartitionIndex(partition as i32), replicas });
 }
 
-/// Whether every node is a controller with a vote, and has all metadata. Nobody is asked how long ago another was
-/// heard: outside of the simulated machines that would be told by the real clock.
-pub fn do_all_vote(cluster: &Cluster, watch: &Watch) -> bool {
-    let newest = watch.newest().applied();
-    cluster.places.iter().all(|place| {
-        let inside = place.inside();
-        let controller = inside.as_ref().and_then(|inside| inside.controller.get().ok());
-        controller.is_some_and(|it| it.voters().len() == NAMES.len() && it.votes() && it.image().applied() >= newest)
+/// Returns whether every node is a voting controller with the latest metadata.
+///
+/// This does not query the time since a peer's last contact, which would use the real clock outside a simulated host.
+pub fn all_nodes_vote(cluster: &Cluster, monitor: &Monitor) -> bool {
+    let newest = monitor.newest().applied();
+    cluster.hosts.iter().all(|host| {
+        let node = host.node();
+        let controller = node.as_ref().and_then(|node| node.controller.get().ok());
+        controller.is_some_and(|it| it.voters().len() == NAMES.len() && it.is_voter() && it.image().applied() >= newest)
     })
 }
 
-/// Whether a machine's broker is in sync everywhere, in a later registration than `before`.
-fn is_back(watch: &Watch, place: usize, before: Option<BrokerEpoch>) -> bool {
-    let is_in = |partition: &Partition| partition.isr().any(|node| place_of(node) == place);
-    watch.epoch_of(place) > before && watch.safe_partitions().all(is_in)
+/// Returns whether a host's broker has registered with an epoch newer than `before` and is in every ISR.
+fn has_recovered(monitor: &Monitor, host: usize, before: Option<BrokerEpoch>) -> bool {
+    let is_in = |partition: &Partition| partition.isr().any(|node| host_of(node) == host);
+    monitor.broker_epoch(host) > before && monitor.durable_partitions().all(is_in)
 }
 
-const _: () = assert!(MIN_INSYNC < NAMES.len(), "one replica may be lost at a time");
+const _: () = assert!(MIN_INSYNC < NAMES.len(), "the cluster must tolerate the loss of one replica");

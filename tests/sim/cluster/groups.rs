@@ -1,12 +1,12 @@
-//! What the members of a consumer group were told by its coordinator, and the rules that hold for it:
+//! Checks the coordinator's responses to the members of a consumer group against these invariants:
 //!
-//! - a committed offset stays: whoever asks later is shown it, or a later one (I16);
-//! - no partition has two owners in one generation, nor at one time: an owner is one until it says that it has given
-//!   the partition up, or until its session has ended (I15);
-//! - no offset is committed before all records in front of it were delivered to some member.
+//! - A committed offset is durable: a later fetch returns that offset or a higher one (I16).
+//! - No partition has two owners in one generation, or at the same time. A member owns a partition until it reports the
+//!   revocation or its session expires (I15).
+//! - An offset is committed only after all earlier records were delivered to some member.
 //!
-//! The first holds because an offset never goes back by the members' own doing: only the owner of a partition commits,
-//! one request after the other, and one whose request was not answered comes back as another member.
+//! The first invariant holds because the members never move an offset backwards. Only a partition's owner commits, it
+//! sends one request at a time, and it rejoins as a new member if a request gets no response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,104 +17,111 @@ use tokio::time::Instant;
 
 use super::GroupProtocol;
 
-/// How long a member stays in its group without a word.
-pub const SESSION: Duration = Duration::from_millis(super::members::SESSION_MS as u64);
+/// The time for which a member stays in its group without sending a heartbeat.
+pub const SESSION_TIMEOUT: Duration = Duration::from_millis(super::members::SESSION_MS as u64);
 
-/// Where a group is in each partition.
+/// An offset for each partition.
 pub type Positions = BTreeMap<PartitionIndex, Offset>;
 
-/// What is known of the group.
+/// The state of the consumer group, as observed by its members.
 #[derive(Default)]
-pub struct Group {
-    /// The highest offsets whose commit was acknowledged, or that were shown as committed.
+pub struct GroupChecker {
+    /// The highest offsets acknowledged by OffsetCommit or returned by OffsetFetch.
     committed: Positions,
-    /// Up to where each partition was delivered, to whichever member.
+    /// The offset up to which each partition was delivered to any member.
     delivered: Positions,
     owners: BTreeMap<(i32, PartitionIndex), Text>,
-    /// Who reads a partition, and until when nobody else may, if nothing more is heard of them.
-    held: BTreeMap<PartitionIndex, (usize, Instant)>,
-    /// The generation that each of those who take part is in, once it has its assignment.
-    present: BTreeMap<usize, Option<i32>>,
+    /// The member slot that owns each partition, and the earliest time at which that member's session can expire.
+    leases: BTreeMap<PartitionIndex, (usize, Instant)>,
+    /// The generation of each active member slot, or `None` until the member has an assignment.
+    members: BTreeMap<usize, Option<i32>>,
     pub commits: u64,
-    /// Whether an empty group may become one of the other protocol, whose generations begin anew, as in Kafka.
-    begins_anew: bool,
+    /// Whether an empty group may switch protocols, which restarts its generation numbers, as in Kafka.
+    generations_may_reset: bool,
 }
 
-impl Group {
-    pub fn of(protocol: GroupProtocol) -> Self {
-        Self { begins_anew: protocol == GroupProtocol::Mixed, ..Self::default() }
+impl GroupChecker {
+    pub fn new(protocol: GroupProtocol) -> Self {
+        Self { generations_may_reset: protocol == GroupProtocol::Mixed, ..Self::default() }
     }
 
-    /// Somebody wants to take part, is in no generation, and reads nothing.
-    pub fn on_outside(&mut self, seat: usize) {
-        self.present.insert(seat, None);
-        self.held.retain(|_, (holder, _)| *holder != seat);
+    /// Records that a member is waiting to join, so it has no generation and owns no partitions.
+    pub fn on_unassigned(&mut self, slot: usize) {
+        self.members.insert(slot, None);
+        self.leases.retain(|_, (holder, _)| *holder != slot);
     }
 
-    /// Nobody will sit there any more.
-    pub fn on_gone(&mut self, seat: usize) {
-        self.present.remove(&seat);
+    /// Records that no member will use this slot again.
+    pub fn on_slot_closed(&mut self, slot: usize) {
+        self.members.remove(&slot);
     }
 
-    /// The coordinator has heard of a member, whose session lasts until then at least.
-    pub fn on_heard(&mut self, seat: usize, until: Instant) {
-        self.held.values_mut().filter(|(holder, _)| *holder == seat).for_each(|(_, end)| *end = until);
+    /// Records a successful heartbeat, which extends the member's session to at least `until`.
+    pub fn on_heartbeat(&mut self, slot: usize, until: Instant) {
+        self.leases.values_mut().filter(|(holder, _)| *holder == slot).for_each(|(_, end)| *end = until);
     }
 
-    /// A member was told which partitions it owns, and that its session lasts until then at least.
+    /// Records and checks a member's assignment. The member's session lasts at least until `until`.
     pub fn on_assigned(
         &mut self,
-        seat: usize,
+        slot: usize,
         member: &Text,
         generation: i32,
         partitions: &[PartitionIndex],
         until: Instant,
     ) -> Result<(), String> {
-        self.present.insert(seat, Some(generation));
-        self.held.retain(|_, (holder, _)| *holder != seat);
-        // An answer that has waited for a commit all that time: the next heartbeat tells how things are now.
-        let may_be_over = until <= Instant::now();
+        self.members.insert(slot, Some(generation));
+        self.leases.retain(|_, (holder, _)| *holder != slot);
+        // The session may have expired while the response waited for a commit. The next heartbeat will show it.
+        let may_have_expired = until <= Instant::now();
         for index in partitions {
             let first = self.owners.entry((generation, *index)).or_insert_with(|| member.clone());
-            if first != member && !self.begins_anew {
-                return Err(format!("in generation {generation}, {first} and {member} own partition {index}"));
+            if first != member && !self.generations_may_reset {
+                return Err(format!("both {first} and {member} own partition {index} in generation {generation}"));
             }
-            if may_be_over {
+            if may_have_expired {
                 continue;
             }
-            let holder = self.held.insert(*index, (seat, until));
+            let holder = self.leases.insert(*index, (slot, until));
             if let Some((other, end)) = holder.filter(|(_, end)| *end > Instant::now()) {
                 let left = end - Instant::now();
-                return Err(format!("{member} owns partition {index}, which seat {other} has for {left:?} more"));
+                return Err(format!(
+                    "{member} was assigned partition {index}, which slot {other} still owns for {left:?}"
+                ));
             }
         }
         Ok(())
     }
 
-    /// What must be shown to whoever asks from now on.
+    /// Returns the minimum offsets that any later OffsetFetch must return.
     pub fn committed(&self) -> Positions {
         self.committed.clone()
     }
 
-    /// A member is shown what is committed, having asked when `before` was.
-    pub fn on_shown(&mut self, before: &Positions, index: PartitionIndex, offset: Offset) -> Result<(), String> {
-        let least = before.get(&index).copied().unwrap_or_default();
-        let most = self.delivered.get(&index).copied().unwrap_or_default();
-        if offset < least {
-            return Err(format!("{index} is shown as committed up to {offset}, it was up to {least} before"));
+    /// Checks an offset returned by OffsetFetch. `before` holds the committed offsets when the request was sent.
+    pub fn on_offset_fetched(
+        &mut self,
+        before: &Positions,
+        index: PartitionIndex,
+        offset: Offset,
+    ) -> Result<(), String> {
+        let min = before.get(&index).copied().unwrap_or_default();
+        let max = self.delivered.get(&index).copied().unwrap_or_default();
+        if offset < min {
+            return Err(format!("committed offset of partition {index} went back from {min} to {offset}"));
         }
-        if offset > most {
-            return Err(format!("{index} is shown as committed up to {offset}, but was delivered up to {most} only"));
+        if offset > max {
+            return Err(format!("committed offset {offset} of partition {index} is past the delivered offset {max}"));
         }
         advance(&mut self.committed, index, offset);
         Ok(())
     }
 
-    /// A member was given the records between two offsets.
+    /// Records that a member received the records in `from..next`, and checks that none were skipped.
     pub fn on_delivered(&mut self, index: PartitionIndex, (from, next): (Offset, Offset)) -> Result<(), String> {
         let before = self.delivered.get(&index).copied().unwrap_or_default();
         advance(&mut self.delivered, index, next);
-        if from > before { Err(format!("{index} is delivered from {from} on after {before}")) } else { Ok(()) }
+        if from > before { Err(format!("partition {index} skipped offsets {before}..{from}")) } else { Ok(()) }
     }
 
     pub fn on_committed(&mut self, positions: &Positions) {
@@ -122,25 +129,27 @@ impl Group {
         positions.iter().for_each(|(index, offset)| advance(&mut self.committed, *index, *offset));
     }
 
-    /// The last generation that had an assignment.
+    /// Returns the latest generation that had an assignment.
     pub fn generation(&self) -> Option<i32> {
         self.owners.keys().next_back().map(|(generation, _)| *generation)
     }
 
-    /// How many generations had an assignment.
+    /// Returns the number of generations that had an assignment.
     pub fn generations(&self) -> usize {
         self.owners.keys().map(|(generation, _)| *generation).collect::<BTreeSet<_>>().len()
     }
 
-    /// Why the group is not done yet: all are in one generation then, and everything is consumed.
-    pub fn unsettled(&self, ends: &Positions) -> Option<String> {
-        let generations: BTreeSet<_> = self.present.values().copied().collect();
+    /// Returns why the group has not converged, or `None` if all members share a generation and committed all records.
+    pub fn convergence_blocker(&self, ends: &Positions) -> Option<String> {
+        let generations: BTreeSet<_> = self.members.values().copied().collect();
         if generations.len() != 1 || generations.contains(&None) {
-            return Some(format!("the members of the group are in generations {:?}", self.present));
+            return Some(format!("the group members are not all in one generation: {:?}", self.members));
         }
         let committed = |index| self.committed.get(index).copied().unwrap_or_default();
         let behind = ends.iter().find(|(index, end)| committed(*index) < **end);
-        behind.map(|(index, end)| format!("the group has committed {:?}, {index} ends at {end}", self.committed))
+        behind.map(|(index, end)| {
+            format!("partition {index} ends at {end}, but the group committed {:?}", self.committed)
+        })
     }
 }
 

@@ -1,9 +1,8 @@
-//! What clients were promised and what they saw, and the rules that hold for it at every moment.
+//! Records what producers sent and consumers read, and checks these invariants after every event:
 //!
-//! - an acknowledged record stays where it was acknowledged (I1), and a place never shows two records (I2);
-//! - a record stands in one place only, however often it was sent (I4);
-//! - a reader sees every place in order, none twice, none left out, and a writer's records in the order of writing
-//!   (I3).
+//! - An acknowledged record stays at its offset (I1), and an offset never holds two different records (I2).
+//! - A record appears at only one offset, however often it was retried (I4).
+//! - A reader sees each offset once, in order and without gaps, and each writer's records in the order sent (I3).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,65 +10,65 @@ use std::fmt;
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
 
-/// One record that a writer wrote: no two are the same.
+/// The unique identity of a produced record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Written {
+pub struct RecordId {
     pub writer: u16,
     pub partition: PartitionIndex,
-    /// Counts the records of one writer.
-    pub number: u32,
+    /// The position of this record among those sent by its writer.
+    pub sequence: u32,
 }
 
-impl fmt::Display for Written {
+impl fmt::Display for RecordId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "w{}:{}", self.writer, self.number)
+        write!(f, "w{}:{}", self.writer, self.sequence)
     }
 }
 
-impl Written {
-    /// The record's value, of this many bytes beyond what says which it is.
-    pub fn value(self, padding: usize) -> Bytes {
+impl RecordId {
+    /// Encodes this id as a record value, followed by `padding` bytes.
+    pub fn encode(self, padding: usize) -> Bytes {
         let mut value = self.writer.to_be_bytes().to_vec();
         value.extend((self.partition.0 as u16).to_be_bytes());
-        value.extend(self.number.to_be_bytes());
-        value.extend(std::iter::repeat_n(self.number as u8, padding));
+        value.extend(self.sequence.to_be_bytes());
+        value.extend(std::iter::repeat_n(self.sequence as u8, padding));
         value.into()
     }
 
-    /// The record a value is of, if it is one of ours and whole.
-    pub fn of(value: &[u8]) -> Option<Self> {
+    /// Decodes the id from a record value. Returns `None` if the value is corrupt or no writer produced it.
+    pub fn decode(value: &[u8]) -> Option<Self> {
         let (head, padding) = value.split_first_chunk::<8>()?;
-        let [w0, w1, p0, p1, number @ ..] = *head;
-        let number = u32::from_be_bytes(number);
-        let written = Self {
+        let [w0, w1, p0, p1, sequence @ ..] = *head;
+        let sequence = u32::from_be_bytes(sequence);
+        let id = Self {
             writer: u16::from_be_bytes([w0, w1]),
             partition: PartitionIndex(i32::from(u16::from_be_bytes([p0, p1]))),
-            number,
+            sequence,
         };
-        padding.iter().all(|byte| *byte == number as u8).then_some(written)
+        padding.iter().all(|byte| *byte == sequence as u8).then_some(id)
     }
 }
 
-/// Where in the topic.
-type Spot = (PartitionIndex, Offset);
+/// The location of a record in the topic.
+type Location = (PartitionIndex, Offset);
 
-/// Everything clients know.
+/// All acknowledgements and reads that the clients have observed.
 #[derive(Default)]
 pub struct History {
-    acknowledged: BTreeMap<Written, Offset>,
-    /// Acknowledged since the nodes were last looked at.
-    pub fresh: Vec<Spot>,
-    given_up: usize,
-    pub outstanding: usize,
-    /// What was seen at a place, by whoever saw it first.
-    at: BTreeMap<Spot, Written>,
-    place_of: BTreeMap<Written, Offset>,
-    readers: BTreeMap<&'static str, Reader>,
+    acknowledged: BTreeMap<RecordId, Offset>,
+    /// The records acknowledged since the last check of the nodes.
+    pub unchecked: Vec<Location>,
+    failed_sends: usize,
+    pub in_flight: usize,
+    /// The first record observed at each location.
+    records: BTreeMap<Location, RecordId>,
+    offsets: BTreeMap<RecordId, Offset>,
+    readers: BTreeMap<&'static str, ReaderProgress>,
 }
 
-/// What one reader has seen.
+/// The progress of one reader.
 #[derive(Default)]
-struct Reader {
+struct ReaderProgress {
     next: BTreeMap<PartitionIndex, Offset>,
     last: BTreeMap<(PartitionIndex, u16), u32>,
 }
@@ -79,19 +78,19 @@ impl History {
         self.acknowledged.len()
     }
 
-    pub fn given_up(&self) -> usize {
-        self.given_up
+    pub fn failed_sends(&self) -> usize {
+        self.failed_sends
     }
 
-    pub fn on_acknowledged(&mut self, written: Written, offset: Offset) -> Result<(), String> {
-        self.acknowledged.insert(written, offset);
-        self.fresh.push((written.partition, offset));
-        self.stands_at(written, offset).map_err(|why| format!("acknowledged: {why}"))
+    pub fn on_acknowledged(&mut self, id: RecordId, offset: Offset) -> Result<(), String> {
+        self.acknowledged.insert(id, offset);
+        self.unchecked.push((id.partition, offset));
+        self.check_location(id, offset).map_err(|reason| format!("invalid acknowledgement: {reason}"))
     }
 
-    /// Whether it was written is not known; it may turn up, once.
-    pub fn on_given_up(&mut self) {
-        self.given_up += 1;
+    /// Counts a failed send. The record may still have been written, but at most once.
+    pub fn on_send_failed(&mut self) {
+        self.failed_sends += 1;
     }
 
     pub fn on_read(
@@ -101,49 +100,49 @@ impl History {
         offset: Offset,
         value: &[u8],
     ) -> Result<(), String> {
-        let Some(written) = Written::of(value) else {
-            return Err(format!("{reader} read a value at {partition}:{offset} that nobody wrote"));
+        let Some(id) = RecordId::decode(value) else {
+            return Err(format!("{reader} read a value at {partition}:{offset} that no writer produced"));
         };
-        if written.partition != partition {
-            return Err(format!("{reader} read {written} in partition {partition}, it was sent to another"));
+        if id.partition != partition {
+            return Err(format!("{reader} read {id} in partition {partition}, but it was sent to another one"));
         }
-        let seen = self.readers.entry(reader).or_default();
-        let next = seen.next.insert(partition, offset.plus(1)).unwrap_or_default();
+        let progress = self.readers.entry(reader).or_default();
+        let next = progress.next.insert(partition, offset.plus(1)).unwrap_or_default();
         if next != offset {
-            return Err(format!("{reader} read {partition}:{offset} after it had read up to {next}"));
+            return Err(format!("{reader} read {partition}:{offset}, expected offset {next}"));
         }
-        let last = seen.last.insert((partition, written.writer), written.number);
-        if last.is_some_and(|last| last >= written.number) {
-            return Err(format!("{reader} read {written} at {partition}:{offset} after the writer's {last:?}"));
+        let last = progress.last.insert((partition, id.writer), id.sequence);
+        if last.is_some_and(|last| last >= id.sequence) {
+            return Err(format!("{reader} read {id} at {partition}:{offset}, out of order after record {last:?}"));
         }
-        self.stands_at(written, offset).map_err(|why| format!("{reader}: {why}"))
+        self.check_location(id, offset).map_err(|reason| format!("{reader}: {reason}"))
     }
 
-    /// How far a reader has read a partition.
+    /// Returns the next offset that a reader will read from a partition.
     pub fn next(&self, reader: &str, partition: PartitionIndex) -> Offset {
-        self.readers.get(reader).and_then(|seen| seen.next.get(&partition)).copied().unwrap_or_default()
+        self.readers.get(reader).and_then(|progress| progress.next.get(&partition)).copied().unwrap_or_default()
     }
 
-    fn stands_at(&mut self, written: Written, offset: Offset) -> Result<(), String> {
-        let partition = written.partition;
-        let there = *self.at.entry((partition, offset)).or_insert(written);
-        if there != written {
-            return Err(format!("{written} at {partition}:{offset}, where {there} was seen"));
+    fn check_location(&mut self, id: RecordId, offset: Offset) -> Result<(), String> {
+        let partition = id.partition;
+        let existing = *self.records.entry((partition, offset)).or_insert(id);
+        if existing != id {
+            return Err(format!("two records at {partition}:{offset}: {existing} and {id}"));
         }
-        let place = *self.place_of.entry(written).or_insert(offset);
-        if place != offset {
-            return Err(format!("{written} at {partition}:{offset} and at {place}"));
+        let first_offset = *self.offsets.entry(id).or_insert(offset);
+        if first_offset != offset {
+            return Err(format!("duplicate record: {id} is at both {partition}:{offset} and offset {first_offset}"));
         }
         Ok(())
     }
 
-    /// What is missing for a reader that has read everything.
+    /// Reports the acknowledged records that a reader did not see. Call this after the reader has finished.
     pub fn missing(&self, reader: &str) -> Vec<String> {
-        let lost = |(written, offset): &(&Written, &Offset)| self.next(reader, written.partition) <= **offset;
+        let lost = |(id, offset): &(&RecordId, &Offset)| self.next(reader, id.partition) <= **offset;
         let lost: Vec<_> = self.acknowledged.iter().filter(lost).collect();
-        let first = lost.first().map(|(written, offset)| {
-            let partition = written.partition;
-            format!("{} acknowledged records are gone, the first is {written} at {partition}:{offset}", lost.len())
+        let first = lost.first().map(|(id, offset)| {
+            let partition = id.partition;
+            format!("lost {} acknowledged records, starting with {id} at {partition}:{offset}", lost.len())
         });
         first.into_iter().collect()
     }

@@ -1,15 +1,16 @@
-//! Members of a consumer group: they find the coordinator, join, consume and commit. They come and go by seed, with and
-//! without a word. By seed too, they speak the classic protocol (`classic_member`), that of KIP-848
-//! (`consumer_member`), or some the one and some the other.
+//! Simulated consumer group members, which find the coordinator, join, consume and commit.
 //!
-//! Where the clients' workload is transactions, they also process what they consume, and commit their offsets with the
-//! results (KIP-447): whoever gets a partition next has to wait until it is decided how far the one before has come.
+//! Members join and leave at random, with or without notifying the coordinator. Depending on the seed, they use the
+//! classic protocol (`classic_member`), the KIP-848 protocol (`consumer_member`), or a mix of both.
+//!
+//! In the transactional workload, members also process the records and commit their offsets in the same transaction as
+//! the results (KIP-447). A partition's next owner must then wait until the previous owner's transaction has ended.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex, Uuid};
-use dohle::client::{ClientError, Cluster as Client, Connection, Consumer, Fetched, TopicPartition};
+use dohle::client::{ClientError, Cluster as Client, Connection, Consumer, FetchedRecords, TopicPartition};
 use dohle::wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
 use dohle::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -21,65 +22,65 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::client;
-use super::groups::{Positions, SESSION};
-use super::transactions::{OF_GROUPS, Seat, Span, Work, find_coordinator};
+use super::groups::{Positions, SESSION_TIMEOUT};
+use super::transactions::{GROUP_KEY_TYPE, GroupIdentity, InputRange, TxnWriter, find_coordinator};
 use super::{Cluster, GroupProtocol, Phase, TOPIC, Workload};
 use crate::world::Machine;
-use crate::world::dice::Dice;
+use crate::world::dice::Rng;
 
 pub(super) const GROUP: Text = Text::from_static("group");
 
-/// How many take part at most.
-const SEATS: usize = 3;
-/// Nodes are configured to have the same for members that do not name theirs.
+/// The maximum number of concurrent members. Each slot runs one member at a time.
+const SLOTS: usize = 3;
+/// The session timeout. The nodes are configured with the same value for KIP-848 members, which do not send one.
 pub(super) const SESSION_MS: i32 = 2_000;
 pub(super) const REBALANCE_MS: i32 = 3_000;
-/// How long the transactions of members may take.
-const TIMEOUTS_MS: [i32; 2] = [1_000, 3_000];
-const HEARTBEAT: Duration = Duration::from_millis(300);
-/// How long a coordinator may take that answers at once, and one that waits for others.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-pub(super) const REBALANCE_PATIENCE: Duration = Duration::from_secs(5);
+/// The transaction timeouts that members choose from.
+const TXN_TIMEOUTS_MS: [i32; 2] = [1_000, 3_000];
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
+/// The timeouts for requests that the coordinator handles immediately, and for those that wait for a rebalance.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Has members consume the topic until all is consumed.
-pub async fn consume(cluster: Arc<Cluster>, machine: Machine, dice: Dice) -> turmoil::Result {
+/// Waits for the topics to be created, then runs the consumer group until it has consumed every record.
+pub async fn consume(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmoil::Result {
     let client = client(&machine, "group");
-    while cluster.phase() < Phase::Storm {
+    while cluster.phase() < Phase::Faults {
         sleep(Duration::from_millis(50)).await;
     }
-    take_seats(&cluster, &client, &dice).await;
+    run_group(&cluster, &client, &rng).await;
     Ok(())
 }
 
-/// Has a group consume the topic until all is consumed.
-pub async fn take_seats(cluster: &Cluster, client: &Client, dice: &Dice) {
-    let seats = (0..SEATS).map(|seat| one_after_another(cluster, client, seat, dice.fork()));
-    seats.collect::<FuturesUnordered<_>>().collect::<Vec<()>>().await;
+/// Runs all member slots concurrently until the group has consumed every record.
+pub async fn run_group(cluster: &Cluster, client: &Client, rng: &Rng) {
+    let slots = (0..SLOTS).map(|slot| run_slot(cluster, client, slot, rng.fork()));
+    slots.collect::<FuturesUnordered<_>>().collect::<Vec<()>>().await;
 }
 
-/// Whoever goes is followed by another, but for the last one; the first seat is always taken again.
-async fn one_after_another(cluster: &Cluster, client: &Client, seat: usize, dice: Dice) {
+/// Runs one member after another in a slot. A slot may close at random, except for the first.
+async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: Rng) {
     while cluster.phase() <= Phase::Draining {
-        cluster.group().on_outside(seat);
-        sleep(Duration::from_millis(dice.between(0, 2_000))).await;
-        let goes_at = Instant::now() + Duration::from_millis(dice.between(500, 12_000));
+        cluster.group().on_unassigned(slot);
+        sleep(Duration::from_millis(rng.between(0, 2_000))).await;
+        let exit_at = Instant::now() + Duration::from_millis(rng.between(500, 12_000));
         let is_classic = match cluster.plan.group_protocol {
             GroupProtocol::Classic => true,
             GroupProtocol::Consumer => false,
-            GroupProtocol::Mixed => dice.chance(50),
+            GroupProtocol::Mixed => rng.chance(50),
         };
         let id = Text::default();
-        let mut member = Member { cluster, client, dice: &dice, seat, goes_at, is_classic, id, work: None };
-        member.live().await;
-        cluster.group().on_outside(seat);
-        if member.vanishes() {
-            return cluster.group().on_gone(seat);
+        let mut member = Member { cluster, client, rng: &rng, slot, exit_at, is_classic, id, writer: None };
+        member.run().await;
+        cluster.group().on_unassigned(slot);
+        if member.exits_silently() {
+            return cluster.group().on_slot_closed(slot);
         }
-        if cluster.phase() <= Phase::Draining && dice.chance(50) {
-            drop(member.leave().await); // if that fails too, its session ends by itself
+        if cluster.phase() <= Phase::Draining && rng.chance(50) {
+            drop(member.leave().await); // if this fails, the session times out instead
         }
-        if seat > 0 && dice.chance(20) {
-            return cluster.group().on_gone(seat);
+        if slot > 0 && rng.chance(20) {
+            return cluster.group().on_slot_closed(slot);
         }
     }
 }
@@ -87,30 +88,30 @@ async fn one_after_another(cluster: &Cluster, client: &Client, seat: usize, dice
 pub(super) struct Member<'a> {
     pub cluster: &'a Cluster,
     client: &'a Client,
-    pub dice: &'a Dice,
-    pub seat: usize,
-    goes_at: Instant,
+    pub rng: &'a Rng,
+    pub slot: usize,
+    exit_at: Instant,
     is_classic: bool,
-    /// As the coordinator calls it; empty until it has joined.
+    /// The member id, which is empty until the member has joined.
     pub id: Text,
-    /// With what it processes, if it does.
-    work: Option<Work<'a>>,
+    /// The member's transactional writer, in the transactional workload only.
+    writer: Option<TxnWriter<'a>>,
 }
 
-/// A member's part in the group.
-pub(super) struct Part {
+/// A member's state for one stay in the group, from joining until it must rejoin.
+pub(super) struct GroupSession {
     pub coordinator: Connection,
-    /// The generation of the group, or the member's epoch.
+    /// The group generation (classic protocol) or the member epoch (KIP-848).
     pub generation: i32,
     pub positions: Positions,
 }
 
 impl<'a> Member<'a> {
-    async fn live(&mut self) {
-        while !self.is_over() {
-            let Err(error) = self.take_part().await else { return };
-            self.note(format_args!("is out of the group: {error}"));
-            self.cluster.group().on_outside(self.seat);
+    async fn run(&mut self) {
+        while !self.should_exit() {
+            let Err(error) = self.join_and_consume().await else { return };
+            self.log(format_args!("dropped out of the group: {error}"));
+            self.cluster.group().on_unassigned(self.slot);
             match error.code() {
                 Some(ErrorCode::RebalanceInProgress) => continue,
                 Some(ErrorCode::UnknownMemberId) => self.id = Text::default(),
@@ -120,54 +121,56 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// One goes without a word when no other comes any more: only the end of its session frees its partitions.
-    fn vanishes(&self) -> bool {
-        self.seat == SEATS - 1 && self.cluster.phase() == Phase::Draining
+    /// Returns whether this member should now exit without leaving the group. The last slot does so after all joins, so
+    /// that only a session timeout can free its partitions.
+    fn exits_silently(&self) -> bool {
+        self.slot == SLOTS - 1 && self.cluster.phase() == Phase::Draining
     }
 
-    /// Nobody else goes once all is calm.
-    fn is_over(&self) -> bool {
+    /// Returns whether the member should exit. Random exits happen only during the fault phase.
+    fn should_exit(&self) -> bool {
         let phase = self.cluster.phase();
-        phase > Phase::Draining || self.vanishes() || phase <= Phase::Storm && self.goes_at <= Instant::now()
+        phase > Phase::Draining || self.exits_silently() || phase <= Phase::Faults && self.exit_at <= Instant::now()
     }
 
-    /// Takes part until it has to join again, or goes.
-    async fn take_part(&mut self) -> Result<(), ClientError> {
+    /// Joins the group and consumes until the member must rejoin or exit.
+    async fn join_and_consume(&mut self) -> Result<(), ClientError> {
         if self.cluster.workload == Workload::Transactions {
-            self.work = Some(self.begin_work().await?);
+            self.writer = Some(self.init_writer().await?);
         }
         let coordinator = self.find_coordinator().await?;
-        let part = match self.is_classic {
+        let session = match self.is_classic {
             true => self.join_classic(coordinator).await?,
-            false => self.join_consumers(coordinator).await?,
+            false => self.join_kip848(coordinator).await?,
         };
-        self.consume(part).await
+        self.consume(session).await
     }
 
-    /// What its last transaction has left open is aborted now if it takes the same id, and else when its time is over.
-    async fn begin_work(&self) -> Result<Work<'a>, ClientError> {
-        let mut id = format!("seat-{}", self.seat);
-        if self.dice.chance(50) {
-            id = format!("{id}-{:x}", self.dice.number());
+    /// Starts a transactional producer. Reusing the slot's transactional id aborts the previous open transaction
+    /// immediately. With a new id, that transaction has to time out.
+    async fn init_writer(&self) -> Result<TxnWriter<'a>, ClientError> {
+        let mut id = format!("seat-{}", self.slot);
+        if self.rng.chance(50) {
+            id = format!("{id}-{:x}", self.rng.next_u64());
         }
-        Work::begin(self.cluster, self.client, self.dice, id.as_str().into(), *self.dice.pick(&TIMEOUTS_MS)).await
+        TxnWriter::init(self.cluster, self.client, self.rng, id.as_str().into(), *self.rng.pick(&TXN_TIMEOUTS_MS)).await
     }
 
     pub async fn find_coordinator(&self) -> Result<Connection, ClientError> {
-        let found = find_coordinator(self.client, OF_GROUPS, &GROUP).await?;
+        let found = find_coordinator(self.client, GROUP_KEY_TYPE, &GROUP).await?;
         self.client.refresh(&[Text::from_static(TOPIC)]).await?;
         self.client.dial(found).await
     }
 
-    /// Where the group is in these partitions. Waits a while for whoever had them and is about to commit.
+    /// Fetches the committed offsets of these partitions, retrying briefly while a transactional commit is pending.
     pub async fn fetch_offsets(
         &self,
-        from: &Connection,
+        coordinator: &Connection,
         assigned: &[PartitionIndex],
     ) -> Result<Positions, ClientError> {
-        let deadline = Instant::now() + SESSION / 2;
+        let deadline = Instant::now() + SESSION_TIMEOUT / 2;
         loop {
-            match self.fetch_offsets_once(from, assigned).await {
+            match self.fetch_offsets_once(coordinator, assigned).await {
                 Err(error) if error.code() == Some(ErrorCode::UnstableOffsetCommit) && Instant::now() < deadline => {
                     sleep(Duration::from_millis(50)).await;
                 }
@@ -178,7 +181,7 @@ impl<'a> Member<'a> {
 
     async fn fetch_offsets_once(
         &self,
-        from: &Connection,
+        coordinator: &Connection,
         assigned: &[PartitionIndex],
     ) -> Result<Positions, ClientError> {
         let topic = OffsetFetchRequestTopics {
@@ -189,96 +192,100 @@ impl<'a> Member<'a> {
         };
         let group = OffsetFetchRequestGroup { group_id: GROUP, topics: Some(vec![topic]), ..Default::default() };
         let before = self.cluster.group().committed();
-        let require_stable = self.work.is_some();
+        let require_stable = self.writer.is_some();
         let request = OffsetFetchRequest { groups: vec![group], require_stable, ..Default::default() };
-        let answer = from.call(&request, PATIENCE).await?;
-        let group = answer.groups.first().ok_or(ClientError::Unanswered)?;
-        accepted("OffsetFetch", group.error_code)?;
+        let response = coordinator.call(&request, REQUEST_TIMEOUT).await?;
+        let group = response.groups.first().ok_or(ClientError::NoResponse)?;
+        check_code("OffsetFetch", group.error_code)?;
         let mut positions = Positions::new();
-        for shown in group.topics.iter().flat_map(|topic| &topic.partitions) {
-            accepted("OffsetFetch", shown.error_code)?;
-            // Where nothing is committed, which is said with -1, one begins at the start.
-            let (index, offset) = (PartitionIndex(shown.partition_index), Offset(shown.committed_offset.max(0)));
-            self.cluster.hold(self.cluster.group().on_shown(&before, index, offset));
+        for fetched in group.topics.iter().flat_map(|topic| &topic.partitions) {
+            check_code("OffsetFetch", fetched.error_code)?;
+            // An offset of -1 means that nothing is committed, so start from 0.
+            let (index, offset) = (PartitionIndex(fetched.partition_index), Offset(fetched.committed_offset.max(0)));
+            self.cluster.check(self.cluster.group().on_offset_fetched(&before, index, offset));
             positions.insert(index, offset);
         }
-        self.note(format_args!("begins at {positions:?}"));
+        self.log(format_args!("starts at offsets {positions:?}"));
         Ok(positions)
     }
 
-    async fn consume(&mut self, mut part: Part) -> Result<(), ClientError> {
-        let mut consumer = self.consumer(&part);
-        let mut committed = part.positions.clone();
-        let mut heartbeat_at = Instant::now() + HEARTBEAT;
-        while !self.is_over() {
+    async fn consume(&mut self, mut session: GroupSession) -> Result<(), ClientError> {
+        let mut consumer = self.consumer(&session);
+        let mut committed = session.positions.clone();
+        let mut heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        while !self.should_exit() {
             tokio::select! {
                 biased;
                 () = sleep_until(heartbeat_at) => {
-                    self.stand_still().await;
-                    heartbeat_at = Instant::now() + HEARTBEAT;
-                    if committed != part.positions {
-                        match self.work.is_some() {
-                            true => self.process(&part, &committed).await?,
-                            false => self.commit_as_member(&part).await?,
+                    self.maybe_pause().await;
+                    heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+                    if committed != session.positions {
+                        match self.writer.is_some() {
+                            true => self.process(&session, &committed).await?,
+                            false => self.commit_as_member(&session).await?,
                         }
-                        self.note(format_args!("has committed {:?}", part.positions));
-                        self.cluster.group().on_committed(&part.positions);
-                        committed.clone_from(&part.positions);
+                        self.log(format_args!("committed offsets {:?}", session.positions));
+                        self.cluster.group().on_committed(&session.positions);
+                        committed.clone_from(&session.positions);
                     }
-                    if self.heartbeat(&mut part).await? {
-                        consumer = self.consumer(&part);
-                        committed.clone_from(&part.positions);
+                    if self.heartbeat(&mut session).await? {
+                        consumer = self.consumer(&session);
+                        committed.clone_from(&session.positions);
                     }
                 }
-                fetched = consumer.next(), if !part.positions.is_empty() => {
-                    let cannot_read = |error: &_| self.cluster.violated(format!("the group cannot read on: {error}"));
-                    self.on_fetched(&mut part.positions, &fetched.inspect_err(cannot_read)?);
+                fetched = consumer.next(), if !session.positions.is_empty() => {
+                    let report_error = |error: &_| self.cluster.report_violation(format!(
+                        "the group failed to fetch: {error}"
+                    ));
+                    self.on_fetched(&mut session.positions, &fetched.inspect_err(report_error)?);
                 }
             }
         }
         Ok(())
     }
 
-    fn consumer(&self, part: &Part) -> Consumer {
-        Consumer::assign(self.client, part.positions.iter().map(|(index, offset)| (partition(*index), *offset)))
+    fn consumer(&self, session: &GroupSession) -> Consumer {
+        Consumer::assign(self.client, session.positions.iter().map(|(index, offset)| (partition(*index), *offset)))
     }
 
-    /// Whether it has other partitions now.
-    async fn heartbeat(&self, part: &mut Part) -> Result<bool, ClientError> {
+    /// Sends a heartbeat and returns whether the assignment changed.
+    async fn heartbeat(&self, session: &mut GroupSession) -> Result<bool, ClientError> {
         match self.is_classic {
-            true => self.heartbeat_classic(part).await.map(|()| false),
-            false => self.heartbeat_consumers(part).await,
+            true => self.heartbeat_classic(session).await.map(|()| false),
+            false => self.heartbeat_kip848(session).await,
         }
     }
 
-    /// Now and then it does nothing for longer than its session lasts, and then goes on as if nothing had happened.
-    async fn stand_still(&self) {
-        if self.cluster.phase() <= Phase::Storm && self.dice.chance(3) {
-            self.note(format_args!("stands still"));
-            sleep(Duration::from_millis(self.dice.between(500, 8_000))).await;
+    /// Occasionally sleeps, possibly past the session timeout, after which the member continues with its old state.
+    async fn maybe_pause(&self) {
+        if self.cluster.phase() <= Phase::Faults && self.rng.chance(3) {
+            self.log(format_args!("pauses"));
+            sleep(Duration::from_millis(self.rng.between(500, 8_000))).await;
         }
     }
 
-    fn on_fetched(&self, positions: &mut Positions, fetched: &Fetched) {
+    fn on_fetched(&self, positions: &mut Positions, fetched: &FetchedRecords) {
         let index = fetched.partition.index;
         let Some(first) = fetched.records.first() else { return };
-        self.cluster.hold(self.cluster.group().on_delivered(index, (first.offset, fetched.next)));
+        self.cluster.check(self.cluster.group().on_delivered(index, (first.offset, fetched.next)));
         positions.insert(index, fetched.next);
     }
 
-    /// In a classic group, nobody commits whose generation is known to be over.
-    async fn commit_as_member(&mut self, part: &Part) -> Result<(), ClientError> {
-        let is_over = self.cluster.group().generation() > Some(part.generation);
-        self.commit(part).await?;
-        if is_over && self.cluster.plan.group_protocol == GroupProtocol::Classic {
-            self.cluster
-                .violated(format!("{} has committed in generation {}, which was over", self.id, part.generation));
+    /// Commits the offsets, and checks that a classic group rejects a commit from a stale generation.
+    async fn commit_as_member(&mut self, session: &GroupSession) -> Result<(), ClientError> {
+        let is_stale = self.cluster.group().generation() > Some(session.generation);
+        self.commit(session).await?;
+        if is_stale && self.cluster.plan.group_protocol == GroupProtocol::Classic {
+            self.cluster.report_violation(format!(
+                "member {} committed offsets in stale generation {}",
+                self.id, session.generation
+            ));
         }
         Ok(())
     }
 
-    /// A request that was not answered may arrive later than the next one, as long as this is the same member.
-    async fn commit(&mut self, part: &Part) -> Result<(), ClientError> {
+    /// Sends OffsetCommit. Without a response, the member drops its id, or the request could arrive after the next one.
+    async fn commit(&mut self, session: &GroupSession) -> Result<(), ClientError> {
         let position = |(index, offset): (&PartitionIndex, &Offset)| OffsetCommitRequestPartition {
             partition_index: index.0,
             committed_offset: offset.0,
@@ -287,50 +294,53 @@ impl<'a> Member<'a> {
         let topic = OffsetCommitRequestTopic {
             name: Text::from_static(TOPIC),
             topic_id: self.topic_id(),
-            partitions: part.positions.iter().map(position).collect(),
+            partitions: session.positions.iter().map(position).collect(),
             ..Default::default()
         };
         let request = OffsetCommitRequest {
             group_id: GROUP,
-            generation_id_or_member_epoch: part.generation,
+            generation_id_or_member_epoch: session.generation,
             member_id: self.id.clone(),
             topics: vec![topic],
             ..Default::default()
         };
-        let answer =
-            part.coordinator.call(&request, REBALANCE_PATIENCE).await.inspect_err(|_| self.id = Text::default())?;
-        let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-        partitions.try_for_each(|partition| accepted("OffsetCommit", partition.error_code))
+        let response = session
+            .coordinator
+            .call(&request, SLOW_REQUEST_TIMEOUT)
+            .await
+            .inspect_err(|_| self.id = Text::default())?;
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.try_for_each(|partition| check_code("OffsetCommit", partition.error_code))
     }
 
-    /// Processes what was delivered since the last commit, and commits that.
-    async fn process(&mut self, part: &Part, committed: &Positions) -> Result<(), ClientError> {
+    /// Processes the records delivered since the last commit, retrying until the transaction commits.
+    async fn process(&mut self, session: &GroupSession, committed: &Positions) -> Result<(), ClientError> {
         let span = |(input, next): (&PartitionIndex, &Offset)| {
             let from = committed.get(input).copied().filter(|from| from < next)?;
-            Some(Span { input: *input, from, next: *next })
+            Some(InputRange { input: *input, from, next: *next })
         };
-        let spans: Vec<_> = part.positions.iter().filter_map(span).collect();
-        let seat = Seat { group: GROUP, member: self.id.clone(), generation: part.generation };
-        let work = self.work.as_mut().expect("only those who can process do");
-        while !work.process(&spans, &seat).await? {}
+        let spans: Vec<_> = session.positions.iter().filter_map(span).collect();
+        let member = GroupIdentity { group: GROUP, member: self.id.clone(), generation: session.generation };
+        let writer = self.writer.as_mut().expect("the member has a transactional writer");
+        while !writer.process(&spans, &member).await? {}
         Ok(())
     }
 
     async fn leave(&self) -> Result<(), ClientError> {
         if !self.is_classic {
-            return self.leave_consumers().await;
+            return self.leave_kip848().await;
         }
         let member = MemberIdentity { member_id: self.id.clone(), ..Default::default() };
         let request = LeaveGroupRequest { group_id: GROUP, members: vec![member], ..Default::default() };
-        accepted("LeaveGroup", self.find_coordinator().await?.call(&request, PATIENCE).await?.error_code)
+        check_code("LeaveGroup", self.find_coordinator().await?.call(&request, REQUEST_TIMEOUT).await?.error_code)
     }
 
     pub fn topic_id(&self) -> Uuid {
         self.client.topic(TOPIC).map(|topic| topic.id.0).unwrap_or_default()
     }
 
-    pub fn note(&self, what: std::fmt::Arguments<'_>) {
-        self.cluster.trace.of("group").event(format_args!("seat {} {what}", self.seat));
+    pub fn log(&self, event: std::fmt::Arguments<'_>) {
+        self.cluster.trace.with_source("group").event(format_args!("slot {} {event}", self.slot));
     }
 }
 
@@ -338,7 +348,7 @@ fn partition(index: PartitionIndex) -> TopicPartition {
     TopicPartition::new(&Text::from_static(TOPIC), index)
 }
 
-pub(super) fn accepted(what: &str, code: ErrorCode) -> Result<(), ClientError> {
-    let refused = || ClientError::Refused { what: what.to_owned(), code, message: code.message().to_owned() };
-    if code.is_error() { Err(refused()) } else { Ok(()) }
+pub(super) fn check_code(operation: &str, code: ErrorCode) -> Result<(), ClientError> {
+    let error = || ClientError::Rejected { resource: operation.to_owned(), code, message: code.message().to_owned() };
+    if code.is_error() { Err(error()) } else { Ok(()) }
 }

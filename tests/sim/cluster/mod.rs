@@ -1,14 +1,14 @@
-//! Three whole nodes and their clients, tormented by seed, with everything that must hold checked while it runs.
+//! Simulates three complete nodes and their clients under random faults, and checks invariants after every step.
 //!
 //! ```text
-//!   FOUNDING ─► STORM: faults, writing, reading ─► CALM: all heal ─► DRAINING ─► READING anew ─► OVER
-//!                                                                    converged?
+//!   BOOTSTRAP ─► FAULTS: produce, consume ─► RECOVERY: faults healed ─► DRAINING ─► FINAL READ ─► DONE
+//!                                                                       converged?
 //! ```
 //!
-//! The nodes are `dohle::node::Node` as the command line starts it, on simulated seams; clients come through the Kafka
-//! port. Checks look from outside: at the clients' history (`history`), at what the nodes say of themselves (`watch`),
-//! at the bytes on the disks (`replicas`). A consumer group reads along (`members`), and what its coordinator tells is
-//! judged (`groups`). Beside the topic that all of these are about, others come and go (`namesakes`).
+//! Each node is the real `dohle::node::Node`, running on a simulated disk, network and clock. Clients connect to the
+//! Kafka port. The checks inspect the clients' history (`history.rs`), the nodes' in-memory state (`watch.rs`) and the
+//! logs on disk (`replicas.rs`). A consumer group (`members.rs`) also reads the topic, and `groups.rs` checks its
+//! coordinator's responses. Another topic is repeatedly created and deleted (`namesakes.rs`).
 
 mod classic_member;
 mod clients;
@@ -31,100 +31,100 @@ use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::ClientError;
-use dohle::metadata::partitions::Partition as Assigned;
+use dohle::metadata::partitions::Partition as PartitionInfo;
 use turmoil::Sim;
 
-use crate::runner::{Figures, Report, Worth, shortfall};
+use crate::runner::{Coverage, Report, Stats, find_shortfall};
 use crate::world::Machine;
-use crate::world::dice::Dice;
-use crate::world::logs::{self, Alarms};
+use crate::world::dice::Rng;
+use crate::world::logs::{self, CapturedErrors};
 use crate::world::trace::Trace;
-use faults::Faults;
-use groups::{Group, Positions};
-use history::{History, Written};
-use namesakes::Namesakes;
-use news::News;
-use node::{NAMES, Place};
+use faults::FaultInjector;
+use groups::{GroupChecker, Positions};
+use history::{History, RecordId};
+use namesakes::RecreatedTopic;
+use news::PropagationChecker;
+use node::{NAMES, NodeHost};
 pub use plan::{GroupProtocol, Plan, Workload};
-use replicas::Committed;
-use transactions::{CommitOrder, Outcomes};
-use watch::Watch;
+use replicas::LogChecker;
+use transactions::{CommitOrder, TxnChecker};
+use watch::Monitor;
 
 const TOPIC: &str = "t";
 const PARTITIONS: i32 = 3;
-/// A topic of one partition that is rather led than complete: unclean elections may take from it what they like. All
-/// that has to hold for it is that its replicas are the same in the end.
+/// A single-partition topic that allows unclean elections, and so may lose records. The only check is that its replicas
+/// are identical at the end.
 const UNCLEAN: &str = "unclean";
 const MIN_INSYNC: usize = 2;
 const CLIENTS: [&str; 3] = ["writer", "reader", "group"];
 
 const STEP: Duration = Duration::from_millis(1);
-const LATENCY_MIN: Duration = Duration::from_millis(1);
-const LATENCY_MAX: Duration = Duration::from_millis(5);
+const MIN_LATENCY: Duration = Duration::from_millis(1);
+const MAX_LATENCY: Duration = Duration::from_millis(5);
 
-const FOUNDING_MAX: Duration = Duration::from_secs(20);
-const STORM: Duration = Duration::from_secs(28);
-/// When somebody else has to have led something.
-const DEPOSITION: Duration = Duration::from_secs(22);
-/// From this point of the storm on, the next node to be sent a transaction marker is killed, once. The fault comes last
-/// because any later change of coordinator would resend the marker and hide a missing retry.
-const MARKER_CRASH: Duration = Duration::from_secs(27);
-/// The minimum length of the calm phase. It lasts longer if the clients have not done enough work yet.
-const CALM: Duration = Duration::from_secs(3);
-/// The figures that grow as long as clients work on a healthy cluster.
-const WORKLOAD_FIGURES: [&str; 3] = ["acknowledged", "offset commits", "committed transactions"];
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
+const FAULT_DURATION: Duration = Duration::from_secs(28);
+/// The time into the fault phase at which a leader is crashed, if no leader has changed yet.
+const LEADER_CRASH_AT: Duration = Duration::from_secs(22);
+/// The time into the fault phase after which the next node to be sent a transaction marker is killed, once. This fault
+/// comes last because any later coordinator change would resend the marker and hide a missing retry.
+const MARKER_CRASH_AT: Duration = Duration::from_secs(27);
+/// The minimum length of the recovery phase. It lasts longer if the clients have not done enough work yet.
+const MIN_RECOVERY: Duration = Duration::from_secs(3);
+/// The counters that keep growing while clients use a healthy cluster.
+const WORKLOAD_COUNTERS: [&str; 3] = ["acknowledged", "offset commits", "committed transactions"];
 /// The longest time for which clients may make no progress after the faults have healed.
-const STALL_MAX: Duration = Duration::from_secs(15);
-const CONVERGENCE_MAX: Duration = Duration::from_secs(30);
-const READING_MAX: Duration = Duration::from_secs(10);
-/// How often the logs are read from the disks.
-const LOGS_EVERY: Duration = Duration::from_millis(250);
-/// After so many violations a run is not worth going on with.
-const VIOLATIONS_MAX: usize = 10;
+const MAX_STALL: Duration = Duration::from_secs(15);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between checks of the logs on disk.
+const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of violations after which a run stops early.
+const MAX_VIOLATIONS: usize = 10;
 
-/// Where a run is.
+/// The phases of a simulation run, in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Phase {
-    Founding,
-    Storm,
-    Calm,
-    /// Nothing new is written.
+    Bootstrap,
+    Faults,
+    Recovery,
+    /// Producers have stopped, and the run waits for the cluster to converge.
     Draining,
-    Reading,
-    Over,
+    FinalRead,
+    Done,
 }
 
-/// What is shared between the simulated hosts and the checks. Nothing of it is visible to the code under test.
+/// The state shared by the simulated hosts and the checks. The code under test cannot see it.
 pub struct Cluster {
-    pub places: Vec<Place>,
+    pub hosts: Vec<NodeHost>,
     pub workload: Workload,
     pub plan: Plan,
     pub trace: Trace,
     phase: Mutex<(Phase, Duration)>,
     history: Mutex<History>,
-    namesakes: Mutex<Namesakes>,
-    group: Mutex<Group>,
-    outcomes: Mutex<Outcomes>,
-    /// How far each partition reaches in the end.
+    recreated: Mutex<RecreatedTopic>,
+    group: Mutex<GroupChecker>,
+    outcomes: Mutex<TxnChecker>,
+    /// The final end offset of each partition of the main topic.
     ends: Mutex<Positions>,
-    /// The same of the topic that transactions write to.
+    /// The final end offset of each partition of the transactional output topic.
     output_ends: Mutex<Positions>,
     violations: Mutex<Vec<String>>,
 }
 
 impl Cluster {
-    fn new(dice: &Dice, trace: &Trace, workload: Workload) -> Self {
-        let places = NAMES.map(|name| Place::new(name, Machine::new(name, &dice.fork(), trace).paced()));
-        let plan = Plan::throw(dice);
+    fn new(rng: &Rng, trace: &Trace, workload: Workload) -> Self {
+        let hosts = NAMES.map(|name| NodeHost::new(name, Machine::new(name, &rng.fork(), trace).with_disk_stalls()));
+        let plan = Plan::random(rng);
         Self {
-            places: places.into(),
+            hosts: hosts.into(),
             workload,
-            group: Mutex::new(Group::of(plan.group_protocol)),
+            group: Mutex::new(GroupChecker::new(plan.group_protocol)),
             plan,
             trace: trace.clone(),
-            phase: Mutex::new((Phase::Founding, Duration::ZERO)),
+            phase: Mutex::new((Phase::Bootstrap, Duration::ZERO)),
             history: Mutex::default(),
-            namesakes: Mutex::default(),
+            recreated: Mutex::default(),
             outcomes: Mutex::default(),
             ends: Mutex::default(),
             output_ends: Mutex::default(),
@@ -133,91 +133,91 @@ impl Cluster {
     }
 
     pub fn phase(&self) -> Phase {
-        self.phase.lock().expect("no check panics").0
+        self.phase.lock().expect("lock poisoned").0
     }
 
-    /// When the present phase began.
-    fn phase_began(&self) -> Duration {
-        self.phase.lock().expect("no check panics").1
+    /// Returns the time at which the current phase began.
+    fn phase_start(&self) -> Duration {
+        self.phase.lock().expect("lock poisoned").1
     }
 
     pub fn enter(&self, phase: Phase) {
-        self.enter_at(phase, turmoil::sim_elapsed().expect("hosts live in simulated time"));
+        self.enter_at(phase, turmoil::sim_elapsed().expect("called from a simulated host"));
     }
 
     fn enter_at(&self, phase: Phase, now: Duration) {
-        self.trace.of("phase").at(now.as_micros(), format_args!("{phase:?}"));
-        *self.phase.lock().expect("no check panics") = (phase, now);
+        self.trace.with_source("phase").event_at(now.as_micros(), format_args!("{phase:?}"));
+        *self.phase.lock().expect("lock poisoned") = (phase, now);
     }
 
     pub fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().expect("no check panics")
+        self.history.lock().expect("lock poisoned")
     }
 
-    pub fn namesakes(&self) -> MutexGuard<'_, Namesakes> {
-        self.namesakes.lock().expect("no check panics")
+    pub fn recreated(&self) -> MutexGuard<'_, RecreatedTopic> {
+        self.recreated.lock().expect("lock poisoned")
     }
 
-    pub fn group(&self) -> MutexGuard<'_, Group> {
-        self.group.lock().expect("no check panics")
+    pub fn group(&self) -> MutexGuard<'_, GroupChecker> {
+        self.group.lock().expect("lock poisoned")
     }
 
-    pub fn outcomes(&self) -> MutexGuard<'_, Outcomes> {
-        self.outcomes.lock().expect("no check panics")
+    pub fn outcomes(&self) -> MutexGuard<'_, TxnChecker> {
+        self.outcomes.lock().expect("lock poisoned")
     }
 
-    pub fn violated(&self, what: String) {
-        self.trace.of("CHECK").event(&what);
-        self.violations.lock().expect("no check panics").push(what);
+    pub fn report_violation(&self, message: String) {
+        self.trace.with_source("CHECK").event(&message);
+        self.violations.lock().expect("lock poisoned").push(message);
     }
 
-    pub fn hold(&self, rule: Result<(), String>) {
-        if let Err(what) = rule {
-            self.violated(what);
+    pub fn check(&self, result: Result<(), String>) {
+        if let Err(message) = result {
+            self.report_violation(message);
         }
     }
 
     fn violations(&self) -> Vec<String> {
-        self.violations.lock().expect("no check panics").clone()
+        self.violations.lock().expect("lock poisoned").clone()
     }
 
-    /// A writer has been told what became of a record.
-    pub fn on_told(&self, written: Written, told: Result<Offset, ClientError>) {
+    /// Records the result of a send in the history.
+    pub fn on_send_result(&self, id: RecordId, result: Result<Offset, ClientError>) {
         let mut history = self.history();
-        history.outstanding -= 1;
-        let kept = match told {
-            Ok(offset) => history.on_acknowledged(written, offset),
+        history.in_flight -= 1;
+        let checked = match result {
+            Ok(offset) => history.on_acknowledged(id, offset),
             Err(_) => {
-                history.on_given_up();
+                history.on_send_failed();
                 Ok(())
             }
         };
         drop(history);
-        self.hold(kept);
+        self.check(checked);
     }
 
     pub fn has_read_all(&self, reader: &str) -> bool {
-        let ends = self.ends.lock().expect("no check panics");
+        let ends = self.ends.lock().expect("lock poisoned");
         let history = self.history();
-        self.phase() >= Phase::Reading && ends.iter().all(|(index, end)| history.next(reader, *index) >= *end)
+        self.phase() >= Phase::FinalRead && ends.iter().all(|(index, end)| history.next(reader, *index) >= *end)
     }
 
-    /// The same of a partition that transactions write to.
+    /// Returns whether a reader has reached the final end offset of a partition of the output topic.
     pub fn has_read_output(&self, reader: &'static str, index: PartitionIndex) -> bool {
-        let end = self.output_ends.lock().expect("no check panics").get(&index).copied();
-        self.phase() >= Phase::Reading && end.is_none_or(|end| self.outcomes().next(reader, index) >= end)
+        let end = self.output_ends.lock().expect("lock poisoned").get(&index).copied();
+        self.phase() >= Phase::FinalRead && end.is_none_or(|end| self.outcomes().next(reader, index) >= end)
     }
 }
 
-pub const WORTH: Worth = Worth {
-    each: &[
+pub const COVERAGE: Coverage = Coverage {
+    min_per_run: &[
         ("acknowledged", 500),
         ("leader changes", 1),
         ("simulated seconds", 30),
         ("offset commits", 20),
         ("group generations", 3),
     ],
-    somewhere: &[
+    required_in_set: &[
         "truncations",
         "machine crashes",
         "wiped disks",
@@ -227,7 +227,7 @@ pub const WORTH: Worth = Worth {
         "slow links",
         "held links",
         "drains",
-        "votes taken",
+        "voter removals",
         "reassignments",
         "segment rolls",
         "full disks",
@@ -237,46 +237,53 @@ pub const WORTH: Worth = Worth {
     ],
 };
 
-/// The same where transactions are processed.
-pub const WORTH_OF_TRANSACTIONS: Worth = Worth {
-    each: &[("acknowledged", 200), ("leader changes", 1), ("simulated seconds", 30), ("committed transactions", 10)],
-    somewhere: &["aborted transactions", "machine crashes", "segment rolls"],
+/// The minimum activity that runs of the transactional workload must show.
+pub const TXN_COVERAGE: Coverage = Coverage {
+    min_per_run: &[
+        ("acknowledged", 200),
+        ("leader changes", 1),
+        ("simulated seconds", 30),
+        ("committed transactions", 10),
+    ],
+    required_in_set: &["aborted transactions", "machine crashes", "segment rolls"],
 };
 
 pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
-    let dice = Dice::new(seed);
-    let alarms = logs::listen(&trace);
-    let cluster = Arc::new(Cluster::new(&dice, &trace, workload));
+    let rng = Rng::new(seed);
+    let alarms = logs::capture(&trace);
+    let cluster = Arc::new(Cluster::new(&rng, &trace, workload));
     let mut sim = turmoil::Builder::new()
-        .rng_seed(dice.number())
+        .rng_seed(rng.next_u64())
         .simulation_duration(Duration::from_secs(600))
         .tick_duration(STEP)
-        .min_message_latency(LATENCY_MIN)
-        .max_message_latency(LATENCY_MAX)
+        .min_message_latency(MIN_LATENCY)
+        .max_message_latency(MAX_LATENCY)
         .tcp_capacity(1 << 16)
         .build();
-    for (place, name) in NAMES.iter().enumerate() {
+    for (host, name) in NAMES.iter().enumerate() {
         let cluster = Arc::clone(&cluster);
-        sim.host(*name, move || node::run(Arc::clone(&cluster), place));
+        sim.host(*name, move || node::run(Arc::clone(&cluster), host));
     }
-    let client = |name: &str| Machine::new(name, &dice.fork(), &trace);
-    sim.client(CLIENTS[0], clients::write(Arc::clone(&cluster), client(CLIENTS[0]), dice.fork()));
+    let client = |name: &str| Machine::new(name, &rng.fork(), &trace);
+    sim.client(CLIENTS[0], clients::write(Arc::clone(&cluster), client(CLIENTS[0]), rng.fork()));
     sim.client(CLIENTS[1], clients::read(Arc::clone(&cluster), client(CLIENTS[1])));
-    let (machine, throws) = (client(CLIENTS[2]), dice.fork());
+    let (machine, group_rng) = (client(CLIENTS[2]), rng.fork());
     match workload {
-        Workload::Records => sim.client(CLIENTS[2], members::consume(Arc::clone(&cluster), machine, throws)),
-        Workload::Transactions => sim.client(CLIENTS[2], transactions::process(Arc::clone(&cluster), machine, throws)),
+        Workload::Records => sim.client(CLIENTS[2], members::consume(Arc::clone(&cluster), machine, group_rng)),
+        Workload::Transactions => {
+            sim.client(CLIENTS[2], transactions::process(Arc::clone(&cluster), machine, group_rng))
+        }
     }
     let mut driver = Driver {
         cluster: Arc::clone(&cluster),
         alarms,
-        watch: Watch::new(trace.of("facts"), cluster.plan.is_fsync, cluster.plan.is_compacted),
-        committed: Committed::default(),
-        news: News::default(),
+        monitor: Monitor::new(trace.with_source("metadata"), cluster.plan.is_fsync, cluster.plan.is_compacted),
+        committed: LogChecker::default(),
+        propagation: PropagationChecker::default(),
         commit_order: CommitOrder::default(),
         faults: None,
-        dice: dice.fork(),
-        logs_at: Duration::ZERO,
+        rng: rng.fork(),
+        next_log_check: Duration::ZERO,
         is_marker_crash_done: false,
         progress: None,
     };
@@ -284,277 +291,290 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
     driver.report(&sim)
 }
 
-/// Steps the simulation, hurts it, and checks what must hold.
+/// Steps the simulation, injects faults and checks the invariants.
 struct Driver {
     cluster: Arc<Cluster>,
-    alarms: Alarms,
-    watch: Watch,
-    committed: Committed,
-    news: News,
+    alarms: CapturedErrors,
+    monitor: Monitor,
+    committed: LogChecker,
+    propagation: PropagationChecker,
     commit_order: CommitOrder,
-    faults: Option<Faults>,
-    dice: Dice,
-    logs_at: Duration,
+    faults: Option<FaultInjector>,
+    rng: Rng,
+    next_log_check: Duration,
     is_marker_crash_done: bool,
-    /// The last reported shortfall of work in the calm phase, and when it last changed.
+    /// The last reported shortfall of work in the recovery phase, and when it last changed.
     progress: Option<(String, Duration)>,
 }
 
 impl Driver {
     fn drive(&mut self, sim: &mut Sim<'_>) {
-        while self.cluster.violations().len() < VIOLATIONS_MAX {
+        while self.cluster.violations().len() < MAX_VIOLATIONS {
             match sim.step() {
                 Ok(true) => return,
                 Ok(false) => self.after_step(sim),
-                Err(error) => return self.violated(sim, format!("the simulation broke: {error}")),
+                Err(error) => return self.report_violation(sim, format!("the simulation failed: {error}")),
             }
         }
     }
 
     fn after_step(&mut self, sim: &mut Sim<'_>) {
         let now = sim.elapsed();
-        for place in &self.cluster.places {
-            // What a process that has ended leaves behind is a port that refuses.
-            if place.slot().has_ended && sim.is_host_running(place.name) {
-                sim.crash(place.name);
+        for host in &self.cluster.hosts {
+            // Crash the host of an exited process, so that its ports refuse connections.
+            if host.process().has_exited && sim.is_host_running(host.name) {
+                sim.crash(host.name);
             }
         }
         self.check(sim);
-        let lasted = now - self.cluster.phase_began();
+        let elapsed = now - self.cluster.phase_start();
         match self.cluster.phase() {
-            Phase::Founding if lasted > FOUNDING_MAX => self.give_up(sim, "there is no cluster"),
-            Phase::Storm => self.storm(sim, lasted),
-            Phase::Calm if lasted >= CALM && lasted.as_millis().is_multiple_of(100) => self.finish_workload(sim),
-            Phase::Draining if self.restores_replicas(lasted) || self.restores_votes(lasted) => {}
-            Phase::Draining => match self.unsettled() {
-                None => self.settle(sim),
-                Some(why) if lasted > CONVERGENCE_MAX => self.give_up(sim, &format!("it did not converge: {why}")),
+            Phase::Bootstrap if elapsed > BOOTSTRAP_TIMEOUT => {
+                self.abort(sim, "timed out waiting for the cluster to bootstrap")
+            }
+            Phase::Faults => self.inject_faults(sim, elapsed),
+            Phase::Recovery if elapsed >= MIN_RECOVERY && elapsed.as_millis().is_multiple_of(100) => {
+                self.finish_workload(sim)
+            }
+            Phase::Draining if self.restore_replicas(elapsed) || self.restore_voters(elapsed) => {}
+            Phase::Draining => match self.convergence_blocker() {
+                None => self.start_final_read(sim),
+                Some(reason) if elapsed > CONVERGENCE_TIMEOUT => {
+                    self.abort(sim, &format!("the cluster did not converge: {reason}"))
+                }
                 Some(_) => {}
             },
-            Phase::Reading if lasted > READING_MAX => self.give_up(sim, "not everything could be read"),
+            Phase::FinalRead if elapsed > FINAL_READ_TIMEOUT => {
+                self.abort(sim, "timed out reading the topics to the end")
+            }
             _ => {}
         }
     }
 
-    /// Ends the calm phase once the clients have done the minimum of work for a run, and fails the run if they stall.
-    /// Overlapping faults can keep the cluster unavailable for most of the storm.
+    /// Ends the recovery phase once the clients have done the minimum work for a run, or fails the run if they stall.
+    /// Overlapping faults can keep the cluster unavailable for most of the fault phase.
     fn finish_workload(&mut self, sim: &Sim<'_>) {
-        let worth = match self.cluster.workload {
-            Workload::Records => WORTH,
-            Workload::Transactions => WORTH_OF_TRANSACTIONS,
+        let coverage = match self.cluster.workload {
+            Workload::Records => COVERAGE,
+            Workload::Transactions => TXN_COVERAGE,
         };
-        let minimums = worth.each.iter().filter(|(name, _)| WORKLOAD_FIGURES.contains(name));
-        let Some(shortfall) = shortfall(minimums, &self.figures(sim)) else {
+        let minimums = coverage.min_per_run.iter().filter(|(name, _)| WORKLOAD_COUNTERS.contains(name));
+        let Some(shortfall) = find_shortfall(minimums, &self.counters(sim)) else {
             return self.cluster.enter_at(Phase::Draining, sim.elapsed());
         };
         match &self.progress {
             Some((last, since)) if *last == shortfall => {
-                if sim.elapsed() - *since > STALL_MAX {
-                    self.give_up(sim, &format!("no progress for {STALL_MAX:?} after the faults healed: {shortfall}"));
+                if sim.elapsed() - *since > MAX_STALL {
+                    self.abort(sim, &format!("no progress for {MAX_STALL:?} after the faults healed: {shortfall}"));
                 }
             }
             _ => self.progress = Some((shortfall, sim.elapsed())),
         }
     }
 
-    /// Has partitions whose move has ended get their replicas back, once a second: an order to do so may have found no
-    /// controller. A move that is under way has to end by itself.
-    fn restores_replicas(&self, lasted: Duration) -> bool {
-        let is_moved = |partition: &Assigned| partition.replicas.len() < NAMES.len() && !partition.is_reassigned();
+    /// Reassigns partitions with too few replicas back to all nodes, and returns whether to keep waiting for that.
+    ///
+    /// Retries every second, because a request may find no controller. Ongoing reassignments must finish by themselves.
+    fn restore_replicas(&self, elapsed: Duration) -> bool {
+        let is_moved =
+            |partition: &PartitionInfo| partition.replicas.len() < NAMES.len() && !partition.is_reassigning();
         let moved: Vec<_> =
-            self.watch.partitions().filter(|(_, partition)| is_moved(partition)).map(|(index, _)| index).collect();
-        if lasted.as_millis().is_multiple_of(1_000) {
-            moved.iter().for_each(|index| faults::reassign(&self.cluster, &self.watch, index.0 as usize, None));
+            self.monitor.partitions().filter(|(_, partition)| is_moved(partition)).map(|(index, _)| index).collect();
+        if elapsed.as_millis().is_multiple_of(1_000) {
+            moved.iter().for_each(|index| faults::reassign(&self.cluster, &self.monitor, index.0 as usize, None));
         }
-        !moved.is_empty() && lasted <= CONVERGENCE_MAX
+        !moved.is_empty() && elapsed <= CONVERGENCE_TIMEOUT
     }
 
-    /// Asks for the votes that were taken until every node votes, also one whose disk was wiped; false once all do.
-    fn restores_votes(&self, lasted: Duration) -> bool {
-        let do_all_vote = faults::do_all_vote(&self.cluster, &self.watch);
-        if !do_all_vote && lasted.as_millis().is_multiple_of(1_000) {
-            (0..NAMES.len()).for_each(|place| faults::give_vote(&self.cluster, &self.watch, place));
+    /// Requests every second that all nodes become voters, including wiped ones. Returns whether to keep waiting.
+    fn restore_voters(&self, elapsed: Duration) -> bool {
+        let all_vote = faults::all_nodes_vote(&self.cluster, &self.monitor);
+        if !all_vote && elapsed.as_millis().is_multiple_of(1_000) {
+            (0..NAMES.len()).for_each(|host| faults::add_voter(&self.cluster, &self.monitor, host));
         }
-        !do_all_vote && lasted <= CONVERGENCE_MAX
+        !all_vote && elapsed <= CONVERGENCE_TIMEOUT
     }
 
-    fn storm(&mut self, sim: &mut Sim<'_>, lasted: Duration) {
-        let begun = sim.elapsed() - lasted;
-        let trace = self.cluster.trace.of("faults");
-        let faults = self.faults.get_or_insert_with(|| Faults::new(self.dice.fork(), trace, begun));
-        if lasted == DEPOSITION && self.watch.leader_changes() == 0 {
-            faults.depose(sim, &self.cluster, &mut self.watch);
+    fn inject_faults(&mut self, sim: &mut Sim<'_>, elapsed: Duration) {
+        let start = sim.elapsed() - elapsed;
+        let trace = self.cluster.trace.with_source("faults");
+        let faults = self.faults.get_or_insert_with(|| FaultInjector::new(self.rng.fork(), trace, start));
+        if elapsed == LEADER_CRASH_AT && self.monitor.leader_changes() == 0 {
+            faults.crash_leader(sim, &self.cluster, &mut self.monitor);
         }
-        if lasted >= MARKER_CRASH
+        if elapsed >= MARKER_CRASH_AT
             && !self.is_marker_crash_done
-            && let Some(at) = self.commit_order.marker_recipient
+            && let Some(host) = self.commit_order.marker_recipient
         {
             self.is_marker_crash_done = true;
-            faults.crash_and_restart(sim, &self.cluster, &mut self.watch, at);
+            faults.crash_and_restart(sim, &self.cluster, &mut self.monitor, host);
         }
-        if lasted < STORM {
-            return faults.step(sim, &self.cluster, &mut self.watch);
+        if elapsed < FAULT_DURATION {
+            return faults.step(sim, &self.cluster, &mut self.monitor);
         }
-        faults.heal(sim, &self.cluster, &mut self.watch);
-        self.cluster.enter_at(Phase::Calm, sim.elapsed());
+        faults.heal(sim, &self.cluster, &mut self.monitor);
+        self.cluster.enter_at(Phase::Recovery, sim.elapsed());
     }
 
     fn check(&mut self, sim: &Sim<'_>) {
-        let mut wrong = self.watch.look(&self.cluster.places, sim.elapsed());
-        for (index, offset) in std::mem::take(&mut self.cluster.history().fresh) {
-            let copies = self.watch.copies(index, offset);
+        let mut violations = self.monitor.check(&self.cluster.hosts, sim.elapsed());
+        for (index, offset) in std::mem::take(&mut self.cluster.history().unchecked) {
+            let copies = self.monitor.copies(index, offset);
             if copies < MIN_INSYNC {
-                wrong.push(format!("{index}:{offset} was acknowledged with {copies} copies"));
+                violations.push(format!("record {index}:{offset} was acknowledged with only {copies} copies"));
             }
         }
         if let Some(faults) = &self.faults {
-            let newest = self.watch.newest().applied();
-            wrong.extend(self.news.check(&self.cluster.places, newest, faults, sim.elapsed()));
+            let newest = self.monitor.newest().applied();
+            violations.extend(self.propagation.check(&self.cluster.hosts, newest, faults, sim.elapsed()));
         }
         if self.cluster.workload == Workload::Transactions {
-            wrong.extend(self.commit_order.check(&self.cluster.places, self.watch.newest()));
+            violations.extend(self.commit_order.check(&self.cluster.hosts, self.monitor.newest()));
         }
-        if sim.elapsed() >= self.logs_at {
-            self.logs_at = sim.elapsed() + LOGS_EVERY;
-            wrong.extend(self.committed.check(&self.cluster, &self.watch));
-            wrong.extend(self.cluster.namesakes().check(&self.cluster.places, &self.watch));
+        if sim.elapsed() >= self.next_log_check {
+            self.next_log_check = sim.elapsed() + LOG_CHECK_INTERVAL;
+            violations.extend(self.committed.check(&self.cluster, &self.monitor));
+            violations.extend(self.cluster.recreated().check(&self.cluster.hosts, &self.monitor));
         }
-        for (who, what) in self.alarms.take() {
-            let place = self.cluster.places.iter().find(|place| place.name == who);
-            if !place.is_some_and(|place| place.slot().is_excused) {
-                wrong.push(format!("{who} said: {what}"));
+        for (name, message) in self.alarms.take() {
+            let host = self.cluster.hosts.iter().find(|host| host.name == name);
+            if !host.is_some_and(|host| host.process().may_fail) {
+                violations.push(format!("{name} logged an unexpected error: {message}"));
             }
         }
-        wrong.into_iter().for_each(|what| self.violated(sim, what));
+        violations.into_iter().for_each(|message| self.report_violation(sim, message));
     }
 
-    /// What has not come to rest yet.
-    fn unsettled(&self) -> Option<String> {
-        let outstanding = self.cluster.history().outstanding;
+    /// Returns why the cluster has not converged yet, or `None` if it has.
+    fn convergence_blocker(&self) -> Option<String> {
+        let outstanding = self.cluster.history().in_flight;
         if outstanding > 0 {
-            return Some(format!("{outstanding} records are under way"));
+            return Some(format!("{outstanding} records are still in flight"));
         }
-        if !self.cluster.namesakes().are_over {
-            return Some("a topic is being made or deleted".to_owned());
+        if !self.cluster.recreated().is_done {
+            return Some("a topic is still being created or deleted".to_owned());
         }
-        if !faults::do_all_vote(&self.cluster, &self.watch) {
-            return Some("not every node votes in the quorum".to_owned());
+        if !faults::all_nodes_vote(&self.cluster, &self.monitor) {
+            return Some("not every node is a quorum voter".to_owned());
         }
-        let newest = self.watch.newest().applied();
-        for place in &self.cluster.places {
-            let Some(inside) = place.inside() else { return Some(format!("{} is not up", place.name)) };
-            if inside.broker.image().applied() < newest {
-                return Some(format!("{} has old metadata", place.name));
+        let newest = self.monitor.newest().applied();
+        for host in &self.cluster.hosts {
+            let Some(node) = host.node() else { return Some(format!("{} is not running", host.name)) };
+            if node.broker.image().applied() < newest {
+                return Some(format!("{} has stale metadata", host.name));
             }
         }
-        for (index, partition) in self.watch.partitions() {
-            if partition.state.leader.is_none() || partition.state.isr.len() < NAMES.len() || partition.is_reassigned()
+        for (index, partition) in self.monitor.partitions() {
+            if partition.state.leader.is_none() || partition.state.isr.len() < NAMES.len() || partition.is_reassigning()
             {
-                let replicas = [0, 1, 2].map(|place| self.watch.replica(place, index));
-                return Some(format!("{index} is {:?}, {replicas:#?}", partition.state));
+                let replicas = [0, 1, 2].map(|host| self.monitor.replica(host, index));
+                return Some(format!("partition {index} is not healthy: {:?}, {replicas:#?}", partition.state));
             }
-            let replicas: Vec<_> = (0..NAMES.len()).map(|place| self.watch.replica(place, index)).collect();
+            let replicas: Vec<_> = (0..NAMES.len()).map(|host| self.monitor.replica(host, index)).collect();
             let end = replicas[0].map(|replica| replica.end);
-            let is_level = |replica: &Option<watch::Replica>| {
+            let is_caught_up = |replica: &Option<watch::ReplicaState>| {
                 replica.is_some_and(|replica| Some(replica.end) == end && Some(replica.high_watermark) == end)
             };
-            if !replicas.iter().all(is_level) {
-                return Some(format!("{index} is not level: {replicas:?}"));
+            if !replicas.iter().all(is_caught_up) {
+                return Some(format!("the replicas of partition {index} have not caught up: {replicas:?}"));
             }
         }
-        let is_grouped = self.cluster.workload == Workload::Records || self.cluster.plan.is_shared;
-        let group = || self.cluster.group().unsettled(&self.ends()).filter(|_| is_grouped);
+        let has_group = self.cluster.workload == Workload::Records || self.cluster.plan.uses_group;
+        let group = || self.cluster.group().convergence_blocker(&self.ends()).filter(|_| has_group);
         let output = || match self.cluster.workload {
-            Workload::Records => self.unsettled_unclean(),
+            Workload::Records => self.unclean_topic_blocker(),
             Workload::Transactions => {
-                let open = || transactions::unsettled(&self.cluster.places, self.watch.newest());
-                let unprocessed = || self.cluster.outcomes().unsettled(&self.ends());
+                let open = || transactions::convergence_blocker(&self.cluster.hosts, self.monitor.newest());
+                let unprocessed = || self.cluster.outcomes().convergence_blocker(&self.ends());
                 self.commit_order.incomplete().or_else(unprocessed).or_else(open)
             }
         };
         // Brokers remove directories in the background.
-        let strays = || namesakes::strays(&self.cluster.places, &self.watch).pop();
+        let strays = || namesakes::find_strays(&self.cluster.hosts, &self.monitor).pop();
         output().or_else(group).or_else(strays)
     }
 
-    /// How far each partition reaches; to be asked when all replicas are level.
+    /// Returns the end offset of each partition. Call this only after all replicas have caught up.
     fn ends(&self) -> Positions {
-        let end = |index| self.watch.replica(0, index).expect("all replicas are level").end;
-        self.watch.partitions().map(|(index, _)| (index, end(index))).collect()
+        let end = |index| self.monitor.replica(0, index).expect("all replicas have caught up").end;
+        self.monitor.partitions().map(|(index, _)| (index, end(index))).collect()
     }
 
-    /// The same of the topic that has lost something.
-    fn unsettled_unclean(&self) -> Option<String> {
-        let topic = self.watch.newest().topics().named(UNCLEAN)?;
-        let ends = |place: &Place| {
-            let partition = place.inside()?.broker.partition(topic.id, PartitionIndex(0)).ok()?;
+    /// Returns why the topic with unclean elections has not converged yet, or `None` if it has.
+    fn unclean_topic_blocker(&self) -> Option<String> {
+        let topic = self.monitor.newest().topics().named(UNCLEAN)?;
+        let ends = |host: &NodeHost| {
+            let partition = host.node()?.broker.partition(topic.id, PartitionIndex(0)).ok()?;
             Some((partition.log_ends().end, partition.checkpoint()[0]))
         };
-        let ends: Vec<_> = self.cluster.places.iter().map(ends).collect();
+        let ends: Vec<_> = self.cluster.hosts.iter().map(ends).collect();
         let end = ends[0].map(|(end, _)| end);
         let state = topic.partition(PartitionIndex(0)).map(|partition| partition.state);
-        let is_whole = state.is_some_and(|state| state.isr.len() == NAMES.len());
-        let is_level = ends.iter().all(|it| it.is_some_and(|(its_end, committed)| Some(its_end.min(committed)) == end));
-        (!is_whole || !is_level).then(|| format!("{UNCLEAN} is {state:?}, its replicas end at {ends:?}"))
+        let is_isr_full = state.is_some_and(|state| state.isr.len() == NAMES.len());
+        let is_caught_up =
+            ends.iter().all(|it| it.is_some_and(|(log_end, committed)| Some(log_end.min(committed)) == end));
+        (!is_isr_full || !is_caught_up).then(|| format!("topic {UNCLEAN} has state {state:?} and end offsets {ends:?}"))
     }
 
-    fn settle(&mut self, sim: &Sim<'_>) {
-        if let Err(why) = replicas::all_equal(&self.cluster.places) {
-            self.violated(sim, why);
+    fn start_final_read(&mut self, sim: &Sim<'_>) {
+        if let Err(reason) = replicas::check_identical(&self.cluster.hosts) {
+            self.report_violation(sim, reason);
         }
-        namesakes::strays(&self.cluster.places, &self.watch).into_iter().for_each(|why| self.violated(sim, why));
-        *self.cluster.ends.lock().expect("no check panics") = self.ends();
+        namesakes::find_strays(&self.cluster.hosts, &self.monitor)
+            .into_iter()
+            .for_each(|reason| self.report_violation(sim, reason));
+        *self.cluster.ends.lock().expect("lock poisoned") = self.ends();
         if self.cluster.workload == Workload::Transactions {
-            let ends = transactions::ends(&self.cluster.places[0], self.watch.newest());
-            *self.cluster.output_ends.lock().expect("no check panics") = ends;
+            let ends = transactions::ends(&self.cluster.hosts[0], self.monitor.newest());
+            *self.cluster.output_ends.lock().expect("lock poisoned") = ends;
         }
-        self.cluster.enter_at(Phase::Reading, sim.elapsed());
+        self.cluster.enter_at(Phase::FinalRead, sim.elapsed());
     }
 
-    fn give_up(&self, sim: &Sim<'_>, why: &str) {
-        self.violated(sim, why.to_owned());
-        // Nothing more is to be learned: the clients end, and with them the run.
-        self.cluster.enter_at(Phase::Over, sim.elapsed());
+    fn abort(&self, sim: &Sim<'_>, reason: &str) {
+        self.report_violation(sim, reason.to_owned());
+        // Skip the remaining phases. The clients exit, which ends the run.
+        self.cluster.enter_at(Phase::Done, sim.elapsed());
     }
 
-    fn violated(&self, sim: &Sim<'_>, what: String) {
-        self.cluster.trace.of("CHECK").at(sim.elapsed().as_micros(), &what);
-        self.cluster.violations.lock().expect("no check panics").push(what);
+    fn report_violation(&self, sim: &Sim<'_>, message: String) {
+        self.cluster.trace.with_source("CHECK").event_at(sim.elapsed().as_micros(), &message);
+        self.cluster.violations.lock().expect("lock poisoned").push(message);
     }
 
     fn report(self, sim: &Sim<'_>) -> Report {
-        let figures = self.figures(sim);
+        let counters = self.counters(sim);
         let history = self.cluster.history();
         let mut violations = self.cluster.violations();
         let outcomes = self.cluster.outcomes();
         if violations.is_empty() {
-            violations.extend(history.missing(clients::AFTERWARDS));
+            violations.extend(history.missing(clients::FINAL_READER));
         }
         if violations.is_empty() && self.cluster.workload == Workload::Transactions {
             violations
-                .extend(outcomes.missing(clients::AFTERWARDS, &self.cluster.ends.lock().expect("no check panics")));
+                .extend(outcomes.missing(clients::FINAL_READER, &self.cluster.ends.lock().expect("lock poisoned")));
         }
-        Report { figures, violations }
+        Report { stats: counters, violations }
     }
 
-    fn figures(&self, sim: &Sim<'_>) -> Figures {
+    fn counters(&self, sim: &Sim<'_>) -> Stats {
         let (history, group, outcomes) = (self.cluster.history(), self.cluster.group(), self.cluster.outcomes());
-        let figures = [
+        let counters = [
             ("simulated seconds", sim.elapsed().as_secs()),
             ("acknowledged", history.acknowledged() as u64),
-            ("given up", history.given_up() as u64),
-            ("leader changes", self.watch.leader_changes() as u64),
-            ("truncations", self.watch.truncations as u64),
-            ("segment rolls", replicas::rolls(&self.cluster.places) as u64),
-            ("compacted logs", replicas::compacted(&self.cluster.places) as u64),
-            ("deleted topics", self.cluster.namesakes().deleted),
-            ("unclean elections", self.watch.unclean_elections as u64),
+            ("failed sends", history.failed_sends() as u64),
+            ("leader changes", self.monitor.leader_changes() as u64),
+            ("truncations", self.monitor.truncations as u64),
+            ("segment rolls", replicas::count_rolls(&self.cluster.hosts) as u64),
+            ("compacted logs", replicas::count_compacted(&self.cluster.hosts) as u64),
+            ("deleted topics", self.cluster.recreated().deleted),
+            ("unclean elections", self.monitor.unclean_elections as u64),
             ("offset commits", group.commits),
             ("group generations", group.generations() as u64),
             ("committed transactions", outcomes.commits()),
             ("aborted transactions", outcomes.aborted),
         ];
         let counts = self.faults.iter().flat_map(|faults| faults.counts.iter().map(|(name, count)| (*name, *count)));
-        figures.into_iter().chain(counts).map(|(name, count)| (name.to_owned(), count)).collect()
+        counters.into_iter().chain(counts).map(|(name, count)| (name.to_owned(), count)).collect()
     }
 }

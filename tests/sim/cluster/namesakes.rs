@@ -1,11 +1,10 @@
-//! Topics that come and go under one name while their logs are compacted, and the rules that hold for these logs,
-//! whichever replica has them:
+//! Repeatedly creates and deletes a compacted topic under one name, and checks these invariants on every replica:
 //!
-//! - a log has records of its own topic only, and none of those that had its name before;
-//! - as far as it counts as compacted, every key is there once;
-//! - while nobody writes, whoever may lead shows the last value of every key.
+//! - A log holds only records of its own topic, never those of an earlier topic with the same name.
+//! - The compacted part of a log holds each key at most once.
+//! - While no writes are in flight, every replica that is eligible to lead has the latest value of every key.
 //!
-//! In the end nothing is left on any disk of a topic that is gone.
+//! At the end of the run, no disk may hold files of a deleted topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,90 +20,90 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::clients::OPTIONS;
-use super::node::{NAMES, Place};
-use super::replicas::LOGS;
-use super::watch::{Watch, place_of};
+use super::node::{NAMES, NodeHost};
+use super::replicas::LOG_ROOT;
+use super::watch::{Monitor, host_of};
 use super::{Cluster, Phase, Plan};
-use crate::world::dice::Dice;
+use crate::world::dice::Rng;
 
 const NAME: &str = "again";
-const PATIENCE: Duration = Duration::from_secs(8);
-/// More keys than compaction has memory for, where the plan gives it little.
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// The number of distinct keys. This is more than fits in the cleaner's buffer, in the seeds that shrink the buffer.
 const KEYS: u64 = 80;
-/// Longer than any clock jumps: a replica that was away must hear that a key was deleted.
+/// The tombstone retention. It exceeds any clock jump, so that a replica that was offline still sees the tombstones.
 const DELETE_RETENTION_MS: &str = "31536000000";
 
-/// What is known of these topics.
+/// The expected state of the topic that is repeatedly deleted and recreated.
 #[derive(Default)]
-pub struct Namesakes {
-    /// Which topic each generation of keys was first seen in.
+pub struct RecreatedTopic {
+    /// The id of the topic in which each generation of keys was first seen.
     topics: BTreeMap<u32, TopicId>,
-    /// What the present topic holds, while nobody writes to it.
-    settled: Option<Settled>,
+    /// The expected contents of the current topic, or `None` while they are unknown.
+    expected: Option<ExpectedContents>,
     pub deleted: u64,
-    /// Nobody makes or deletes any more.
-    pub are_over: bool,
+    /// Whether the client has stopped creating and deleting topics.
+    pub is_done: bool,
 }
 
-struct Settled {
+struct ExpectedContents {
     generation: u32,
     end: Offset,
-    view: BTreeMap<Bytes, Option<Bytes>>,
+    values: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-/// Makes a topic, writes to it in rounds, deletes it, and begins anew, until the calm.
-pub async fn come_and_go(cluster: &Cluster, client: &Client, dice: Dice) {
+/// Creates the topic, writes several rounds of records and deletes it, in a loop until the fault phase ends.
+pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: Rng) {
     for generation in 0.. {
-        if cluster.phase() > Phase::Storm {
+        if cluster.phase() > Phase::Faults {
             break;
         }
-        // It may come to nothing, or there may be the old one still, which is as good.
-        if client.create_topic(&topic(&cluster.plan), PATIENCE).await.is_err() {
+        // Creation may fail, or the old topic may still exist. Either is acceptable.
+        if client.create_topic(&topic_spec(&cluster.plan), TIMEOUT).await.is_err() {
             continue;
         }
         let producer = Producer::new(client, OPTIONS);
-        let mut view = BTreeMap::new();
-        for _ in 0..dice.between(2, 6) {
-            if cluster.phase() > Phase::Storm || !write(cluster, &producer, &dice, generation, &mut view).await {
+        let mut values = BTreeMap::new();
+        for _ in 0..rng.between(2, 6) {
+            if cluster.phase() > Phase::Faults || !write(cluster, &producer, &rng, generation, &mut values).await {
                 break;
             }
-            sleep(Duration::from_millis(dice.between(300, 1_500))).await;
+            sleep(Duration::from_millis(rng.between(300, 1_500))).await;
         }
-        if cluster.phase() <= Phase::Storm {
-            cluster.namesakes().on_delete();
+        if cluster.phase() <= Phase::Faults {
+            cluster.recreated().on_delete();
             delete(client).await;
         }
     }
-    cluster.namesakes().are_over = true;
+    cluster.recreated().is_done = true;
 }
 
-fn topic(plan: &Plan) -> TopicSpec {
+fn topic_spec(plan: &Plan) -> TopicSpec {
     let mut configs = plan.topic_configs();
     let others = [("cleanup.policy", "compact"), ("delete.retention.ms", DELETE_RETENTION_MS), ("segment.ms", "200")];
     configs.extend(others.map(|(name, value)| (name, value.to_owned())));
     TopicSpec { name: Text::from_static(NAME), partitions: 1, replication_factor: NAMES.len() as i16, configs }
 }
 
-/// Whether the topic is gone is seen when the next one is made.
+/// Requests deletion of the topic. The result is ignored, because the next creation shows whether it succeeded.
 async fn delete(client: &Client) {
     let topic = DeleteTopicState { name: Some(Text::from_static(NAME)), ..Default::default() };
     let request = DeleteTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() };
-    drop(client.ask(&request, PATIENCE).await);
+    drop(client.call(&request, TIMEOUT).await);
 }
 
-/// Writes some records, and notes what the topic holds then. False if that is not known, because one was not
-/// acknowledged.
+/// Writes random records and stores the expected topic contents. Returns false if a send failed, which leaves the
+/// contents unknown.
 async fn write(
     cluster: &Cluster,
     producer: &Producer,
-    dice: &Dice,
+    rng: &Rng,
     generation: u32,
-    view: &mut BTreeMap<Bytes, Option<Bytes>>,
+    values: &mut BTreeMap<Bytes, Option<Bytes>>,
 ) -> bool {
-    cluster.namesakes().settled = None;
-    let deliveries = (0..dice.between(10, 100)).map(|_| {
-        let key = Bytes::from([&generation.to_be_bytes()[..], &[dice.below(KEYS) as u8]].concat());
-        let value = dice.chance(70).then(|| Bytes::from(vec![dice.below(256) as u8; dice.between(8, 600) as usize]));
+    cluster.recreated().expected = None;
+    let deliveries = (0..rng.between(10, 100)).map(|_| {
+        let key = Bytes::from([&generation.to_be_bytes()[..], &[rng.below(KEYS) as u8]].concat());
+        let value = rng.chance(70).then(|| Bytes::from(vec![rng.below(256) as u8; rng.between(8, 600) as usize]));
         let delivery = producer.send(&Text::from_static(NAME), PartitionIndex(0), Some(key.clone()), value.clone());
         async move { Ok::<_, ClientError>((delivery.await?, key, value)) }
     });
@@ -112,106 +111,109 @@ async fn write(
     written.sort();
     let Some((last, ..)) = written.last() else { return true };
     let end = last.plus(1);
-    view.extend(written.into_iter().map(|(_, key, value)| (key, value)));
-    cluster.namesakes().settled = Some(Settled { generation, end, view: view.clone() });
+    values.extend(written.into_iter().map(|(_, key, value)| (key, value)));
+    cluster.recreated().expected = Some(ExpectedContents { generation, end, values: values.clone() });
     true
 }
 
-impl Namesakes {
+impl RecreatedTopic {
     fn on_delete(&mut self) {
-        self.settled = None;
+        self.expected = None;
         self.deleted += 1;
     }
 
-    /// Looks at the logs on all disks, and says what is wrong with them.
-    pub fn check(&mut self, places: &[Place], watch: &Watch) -> Vec<String> {
-        let Some(topic) = watch.newest().topics().named(NAME) else { return Vec::new() };
+    /// Checks the topic's log on every disk and returns the violations.
+    pub fn check(&mut self, hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
+        let Some(topic) = monitor.newest().topics().named(NAME) else { return Vec::new() };
         let Some(assigned) = topic.partition(PartitionIndex(0)) else { return Vec::new() };
-        let mut wrong = Vec::new();
-        for (at, place) in places.iter().enumerate() {
-            let partition = place.inside().and_then(|node| node.broker.partition(topic.id, PartitionIndex(0)).ok());
-            let Some(partition) = partition.filter(|_| !watch.has_lost_unnoticed(at)) else { continue };
+        let mut violations = Vec::new();
+        for (i, host) in hosts.iter().enumerate() {
+            let partition = host.node().and_then(|node| node.broker.partition(topic.id, PartitionIndex(0)).ok());
+            let Some(partition) = partition.filter(|_| !monitor.has_undetected_loss(i)) else { continue };
             let [.., cleaned_to] = partition.checkpoint();
-            let records = records_in(place, &partition.folder);
-            let may_lead = assigned.isr().chain(assigned.elr()).any(|node| place_of(node) == at);
-            let found = self.belong(topic.id, &records).and_then(|()| are_compacted(&records, cleaned_to));
-            let found = found.and_then(|()| if may_lead { self.are_all_there(&records) } else { Ok(()) });
-            wrong.extend(found.err().map(|why| format!("the log of {NAME}-0 on {}: {why}", place.name)));
+            let records = read_records(host, &partition.dir);
+            let may_lead = assigned.isr().chain(assigned.elr()).any(|node| host_of(node) == i);
+            let result = self.check_topic_id(topic.id, &records).and_then(|()| check_compacted(&records, cleaned_to));
+            let result = result.and_then(|()| if may_lead { self.check_latest_values(&records) } else { Ok(()) });
+            violations.extend(result.err().map(|reason| format!("log {NAME}-0 on {}: {reason}", host.name)));
         }
-        wrong
+        violations
     }
 
-    fn belong(&mut self, topic: TopicId, records: &[Found]) -> Result<(), String> {
-        let generations: BTreeSet<u32> = records.iter().map(|found| (&found.key[..]).get_u32()).collect();
+    fn check_topic_id(&mut self, topic: TopicId, records: &[DiskRecord]) -> Result<(), String> {
+        let generations: BTreeSet<u32> = records.iter().map(|record| (&record.key[..]).get_u32()).collect();
         for generation in generations {
             let first = *self.topics.entry(generation).or_insert(topic);
             if first != topic {
-                return Err(format!("it is of topic {topic} and has records of {first}, which is gone"));
+                return Err(format!("the log of topic {topic} contains records of deleted topic {first}"));
             }
         }
         Ok(())
     }
 
-    fn are_all_there(&self, records: &[Found]) -> Result<(), String> {
-        let Some(settled) = &self.settled else { return Ok(()) };
-        let mut view = BTreeMap::new();
-        for found in records.iter().filter(|found| (&found.key[..]).get_u32() == settled.generation) {
-            view.insert(found.key.clone(), found.value.clone());
+    fn check_latest_values(&self, records: &[DiskRecord]) -> Result<(), String> {
+        let Some(expected) = &self.expected else { return Ok(()) };
+        let mut values = BTreeMap::new();
+        for record in records.iter().filter(|record| (&record.key[..]).get_u32() == expected.generation) {
+            values.insert(record.key.clone(), record.value.clone());
         }
-        if view == settled.view {
+        if values == expected.values {
             return Ok(());
         }
-        let differs = |key: &&Bytes| view.get(*key) != settled.view.get(*key);
-        let key = settled.view.keys().chain(view.keys()).find(differs).expect("the views differ");
-        let (there, written, end) = (view.get(key), settled.view.get(key), settled.end);
-        Err(format!("up to {end}, {key:?} is {there:?}, but was written last as {written:?}"))
+        let differs = |key: &&Bytes| values.get(*key) != expected.values.get(*key);
+        let key = expected.values.keys().chain(values.keys()).find(differs).expect("unequal maps differ in some key");
+        let (actual, written, end) = (values.get(key), expected.values.get(key), expected.end);
+        Err(format!("key {key:?} is {actual:?} at end offset {end}, expected {written:?}"))
     }
 }
 
-fn are_compacted(records: &[Found], cleaned_to: Offset) -> Result<(), String> {
+fn check_compacted(records: &[DiskRecord], cleaned_to: Offset) -> Result<(), String> {
     let mut seen = BTreeMap::new();
-    for found in records.iter().filter(|found| found.offset < cleaned_to) {
-        if let Some(before) = seen.insert(&found.key, found.offset) {
-            let (key, offset) = (&found.key, found.offset);
-            return Err(format!("it is compacted up to {cleaned_to}, and has {key:?} at {before} and at {offset}"));
+    for record in records.iter().filter(|record| record.offset < cleaned_to) {
+        if let Some(before) = seen.insert(&record.key, record.offset) {
+            let (key, offset) = (&record.key, record.offset);
+            return Err(format!(
+                "key {key:?} is at offsets {before} and {offset}, both below compacted offset {cleaned_to}"
+            ));
         }
     }
     Ok(())
 }
 
-/// What was found in a log.
-struct Found {
+/// A record read from a log on disk.
+struct DiskRecord {
     offset: Offset,
     key: Bytes,
     value: Option<Bytes>,
 }
 
-/// All records of a log, as they lie on the disk.
-fn records_in(place: &Place, folder: &Path) -> Vec<Found> {
+/// Reads all records of a log directly from the disk.
+fn read_records(host: &NodeHost, dir: &Path) -> Vec<DiskRecord> {
     let mut records = Vec::new();
-    place.machine.disk.look(folder, |path, bytes| {
+    host.machine.disk.visit_files(dir, |path, bytes| {
         let mut bytes = Bytes::copy_from_slice(bytes);
         while path.extension().is_some_and(|kind| kind == "log")
             && let Ok(batch) = Batch::split_from(&mut bytes)
         {
-            let opened = batch.opened(1 << 20).into_iter().flatten().filter_map(Result::ok);
-            records.extend(opened.filter_map(|it| Some(Found { offset: it.offset, key: it.key?, value: it.value })));
+            let opened = batch.decode_records(1 << 20).into_iter().flatten().filter_map(Result::ok);
+            records
+                .extend(opened.filter_map(|it| Some(DiskRecord { offset: it.offset, key: it.key?, value: it.value })));
         }
     });
     records
 }
 
-/// What is left on the disks of topics that are no more.
-pub fn strays(places: &[Place], watch: &Watch) -> Vec<String> {
-    let mut folders = BTreeSet::new();
-    for place in places {
-        place.machine.disk.look(Path::new(LOGS), |path, _| {
-            let folder = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
-            let topic = folder.rsplit_once('-').map_or("", |(topic, _)| topic);
-            if !topic.is_empty() && watch.newest().topics().named(topic).is_none() {
-                folders.insert(format!("{} keeps {folder}, of a topic that is gone", place.name));
+/// Returns a violation for each partition directory that belongs to a deleted topic.
+pub fn find_strays(hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
+    let mut violations = BTreeSet::new();
+    for host in hosts {
+        host.machine.disk.visit_files(Path::new(LOG_ROOT), |path, _| {
+            let dir = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
+            let topic = dir.rsplit_once('-').map_or("", |(topic, _)| topic);
+            if !topic.is_empty() && monitor.newest().topics().named(topic).is_none() {
+                violations.insert(format!("{} still has directory {dir} of a deleted topic", host.name));
             }
         });
     }
-    folders.into_iter().collect()
+    violations.into_iter().collect()
 }

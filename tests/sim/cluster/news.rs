@@ -1,77 +1,88 @@
-//! Whether news reaches every broker that could have it: who can talk to a controller that knows what was committed
-//! five seconds ago, and could all that time, knows it too.
+//! Checks that metadata updates reach every broker. A broker that could reach an up-to-date controller for the last
+//! five seconds must have applied all metadata that was committed five seconds ago.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use dohle::base::ids::MetadataIndex;
 
-use super::faults::Faults;
-use super::node::{Inside, NAMES, Place};
+use super::faults::FaultInjector;
+use super::node::{NAMES, NodeHandle, NodeHost};
 
-/// How long a broker may take to find somebody who has news.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How far behind a controller may be to count as one who has them.
-const LEVEL: Duration = Duration::from_secs(1);
+/// The time that a broker may take to find an up-to-date controller.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum lag at which a controller still counts as up to date.
+const MAX_CONTROLLER_LAG: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct News {
-    /// Up to where the log was known somewhere, and since when.
+pub struct PropagationChecker {
+    /// The recent values of the highest metadata index on any node, each with the time it was first seen.
     known: VecDeque<(Duration, MetadataIndex)>,
-    /// Since when one node, in this run, could have had all news of another one, in that run.
+    /// For each (broker, controller) pair of hosts, their incarnations and since when the controller has been reachable
+    /// and up to date.
     sources: BTreeMap<(usize, usize), (u64, u64, Duration)>,
 }
 
-impl News {
-    /// Looks at every broker, and says who is kept in the dark.
-    pub fn check(&mut self, places: &[Place], newest: MetadataIndex, faults: &Faults, now: Duration) -> Vec<String> {
+impl PropagationChecker {
+    /// Returns a violation for each broker whose metadata is stale although it can reach an up-to-date controller.
+    pub fn check(
+        &mut self,
+        hosts: &[NodeHost],
+        newest: MetadataIndex,
+        faults: &FaultInjector,
+        now: Duration,
+    ) -> Vec<String> {
         if self.known.back().is_none_or(|(_, last)| *last < newest) {
             self.known.push_back((now, newest));
         }
-        while self.known.get(1).is_some_and(|(since, _)| *since + PATIENCE <= now) {
+        while self.known.get(1).is_some_and(|(since, _)| *since + PROPAGATION_TIMEOUT <= now) {
             self.known.pop_front();
         }
-        let (due, level) = (self.known_for(PATIENCE, now), self.known_for(LEVEL, now));
-        let inside: Vec<Option<Inside>> = places.iter().map(healthy).collect();
-        let mut wrong = Vec::new();
-        for (at, broker) in inside.iter().enumerate() {
-            let mut informed = None;
-            for (other, source) in inside.iter().enumerate().filter(|(other, _)| *other != at) {
-                let is_source = |source: &&Inside| {
+        let (due, recent) = (self.known_for(PROPAGATION_TIMEOUT, now), self.known_for(MAX_CONTROLLER_LAG, now));
+        let nodes: Vec<Option<NodeHandle>> = hosts.iter().map(healthy_node).collect();
+        let mut violations = Vec::new();
+        for (host, broker) in nodes.iter().enumerate() {
+            let mut reachable = None;
+            for (other, source) in nodes.iter().enumerate().filter(|(other, _)| *other != host) {
+                let is_source = |source: &&NodeHandle| {
                     let controller = source.controller.get();
-                    controller.is_ok_and(|it| it.image().applied() >= level) && faults.is_whole(NAMES[at], NAMES[other])
+                    controller.is_ok_and(|it| it.image().applied() >= recent)
+                        && faults.is_link_healthy(NAMES[host], NAMES[other])
                 };
                 let Some((broker, source)) = broker.as_ref().zip(source.as_ref().filter(is_source)) else {
-                    self.sources.remove(&(at, other));
+                    self.sources.remove(&(host, other));
                     continue;
                 };
-                let since = self.sources.entry((at, other)).or_insert((broker.run, source.run, now));
-                if (since.0, since.1) != (broker.run, source.run) {
-                    *since = (broker.run, source.run, now);
+                let since = self.sources.entry((host, other)).or_insert((broker.incarnation, source.incarnation, now));
+                if (since.0, since.1) != (broker.incarnation, source.incarnation) {
+                    *since = (broker.incarnation, source.incarnation, now);
                 }
-                if since.2 + PATIENCE <= now {
-                    informed = Some(other);
+                if since.2 + PROPAGATION_TIMEOUT <= now {
+                    reachable = Some(other);
                 }
             }
             let applied = broker.as_ref().map(|broker| broker.broker.image().applied());
-            if let (Some(other), Some(applied)) = (informed, applied.filter(|applied| *applied < due)) {
-                self.sources.retain(|(who, _), _| *who != at); // said once
-                let (name, other) = (NAMES[at], NAMES[other]);
-                wrong.push(format!("{name} has metadata up to {applied} only, {other} has had {due} for {PATIENCE:?}"));
+            if let (Some(other), Some(applied)) = (reachable, applied.filter(|applied| *applied < due)) {
+                self.sources.retain(|(node, _), _| *node != host); // report this only once
+                let (name, other) = (NAMES[host], NAMES[other]);
+                violations.push(format!(
+                    "{name} has stale metadata at index {applied}, though {other} has had {due} \
+                     for {PROPAGATION_TIMEOUT:?}"
+                ));
             }
         }
-        wrong
+        violations
     }
 
-    /// Up to where the log has been known for so long.
-    fn known_for(&self, long: Duration, now: Duration) -> MetadataIndex {
-        let known = self.known.iter().rev().find(|(since, _)| *since + long <= now);
+    /// Returns the highest metadata index that some node has had for at least `age`.
+    fn known_for(&self, age: Duration, now: Duration) -> MetadataIndex {
+        let known = self.known.iter().rev().find(|(since, _)| *since + age <= now);
         known.map_or(MetadataIndex::default(), |(_, index)| *index)
     }
 }
 
-/// The node, if it is running and nothing is wrong with its disk.
-fn healthy(place: &Place) -> Option<Inside> {
-    let slot = place.slot();
-    slot.inside.clone().filter(|_| !slot.is_excused && !place.machine.gate.is_closed())
+/// Returns the host's node if it is running, is not paused and has no disk fault.
+fn healthy_node(host: &NodeHost) -> Option<NodeHandle> {
+    let process = host.process();
+    process.node.clone().filter(|_| !process.may_fail && !host.machine.gate.is_closed())
 }

@@ -1,4 +1,4 @@
-//! One process of a node, as `dohle server` would run it: started, watched, stopped when it is told to.
+//! Runs a node on a simulated host as `dohle server` would, and exposes the process to the checks and faults.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,13 +8,13 @@ use dohle::base::World;
 use dohle::base::ids::{NodeId, PartitionIndex};
 use dohle::broker::Broker;
 use dohle::config::problem::has_errors;
-use dohle::config::{Given, NodeConfig};
+use dohle::config::{NodeConfig, RawSetting};
 use dohle::controller::{
     AlterConfigs, AlterReassignments, Command, ConfigAlteration, ConfigOperation, ConfigTarget, ElectLeaders,
     ElectionKind, Reassignment,
 };
 use dohle::metadata::configs::QUORUM_MEMBER;
-use dohle::metadata::record::Origin;
+use dohle::metadata::record::RecordOrigin;
 use dohle::node::Node;
 use dohle::quorum::{Controller, SetOnce};
 use tokio::sync::{Notify, mpsc};
@@ -26,49 +26,49 @@ pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 pub const KAFKA_PORT: u16 = 9092;
 const PEER_PORT: u16 = 9093;
 
-/// Where a node runs, and what the simulation knows of its process.
-pub struct Place {
+/// A simulated machine that runs a node, with the state of its current process.
+pub struct NodeHost {
     pub name: &'static str,
     pub machine: Machine,
-    slot: Mutex<Slot>,
+    process: Mutex<ProcessState>,
 }
 
-/// What is known of the process on a machine.
+/// The state of the current process on a host.
 #[derive(Default)]
-pub struct Slot {
-    /// How many processes have run here.
-    pub run: u64,
+pub struct ProcessState {
+    /// The incarnation number, which counts the processes started on this host.
+    pub incarnation: u64,
     /// The node, while it is up.
-    pub inside: Option<Inside>,
-    /// A failing disk was ordered: this process may end, and may say why.
-    pub is_excused: bool,
-    /// It has ended by itself, or could not start.
-    pub has_ended: bool,
+    pub node: Option<NodeHandle>,
+    /// Whether a disk fault was injected, which allows this process to log errors and exit.
+    pub may_fail: bool,
+    /// Whether the process has exited without being killed, or failed to start.
+    pub has_exited: bool,
     stop: Arc<Notify>,
-    orders: Option<mpsc::Sender<Order>>,
+    admin_ops: Option<mpsc::Sender<AdminOp>>,
 }
 
-/// A way into a running node, for checks.
+/// A handle through which the checks inspect a running node.
 #[derive(Clone)]
-pub struct Inside {
-    pub run: u64,
+pub struct NodeHandle {
+    pub incarnation: u64,
     pub broker: Broker,
-    /// Set once the node is a controller: one whose disk was wiped becomes one again.
+    /// The node's controller, once it has one. A node whose disk was wiped becomes a controller again later.
     pub controller: SetOnce<Controller>,
 }
 
-/// What an operator wants.
+/// An administrative operation, as an operator would request it.
 #[derive(Clone, Debug)]
-pub enum Order {
-    /// That a node leads nothing, or what it should.
+pub enum AdminOp {
+    /// Moves all leaders off a node, or lets the node lead its preferred partitions again.
     Drain { node: NodeId, draining: bool },
-    /// That a node has no vote in the quorum, or has one if there is a place.
+    /// Removes a node from the quorum voters, or lets it vote again if the quorum needs another voter.
     Vote { node: NodeId, votes: bool },
-    /// That a partition of the topic has these replicas; without any, that its move is called off.
+    /// Reassigns a partition of the main topic to these replicas. `None` cancels its reassignment.
     Reassign { partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
 }
 
-impl Order {
+impl AdminOp {
     fn commands(self) -> Vec<Command> {
         match self {
             Self::Drain { node, draining: true } => vec![Command::Drain { node, draining: true }],
@@ -77,135 +77,139 @@ impl Order {
                 vec![Command::Drain { node, draining: false }, Command::ElectLeaders(preferred)]
             }
             Self::Vote { node, votes } => {
-                let wish = if votes { ConfigOperation::Delete } else { ConfigOperation::Set("never".to_owned()) };
-                let operations = vec![(QUORUM_MEMBER.to_owned(), wish)];
+                let change = if votes { ConfigOperation::Delete } else { ConfigOperation::Set("never".to_owned()) };
+                let operations = vec![(QUORUM_MEMBER.to_owned(), change)];
                 let resources =
-                    vec![ConfigAlteration { target: ConfigTarget::Node(node), operations, replaces: false }];
+                    vec![ConfigAlteration { target: ConfigTarget::Node(node), operations, replace_all: false }];
                 vec![Command::AlterConfigs(AlterConfigs { resources, validate_only: false })]
             }
             Self::Reassign { partition, replicas } => {
-                let wish = Reassignment { topic: TOPIC.to_owned(), partition, replicas };
-                let partitions = vec![wish];
+                let change = Reassignment { topic: TOPIC.to_owned(), partition, replicas };
+                let partitions = vec![change];
                 vec![Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: false })]
             }
         }
     }
 }
 
-impl Place {
+impl NodeHost {
     pub fn new(name: &'static str, machine: Machine) -> Self {
-        Self { name, machine, slot: Mutex::default() }
+        Self { name, machine, process: Mutex::default() }
     }
 
-    pub fn slot(&self) -> MutexGuard<'_, Slot> {
-        self.slot.lock().expect("no check panics")
+    pub fn process(&self) -> MutexGuard<'_, ProcessState> {
+        self.process.lock().expect("lock poisoned")
     }
 
-    pub fn inside(&self) -> Option<Inside> {
-        self.slot().inside.clone()
+    pub fn node(&self) -> Option<NodeHandle> {
+        self.process().node.clone()
     }
 
-    /// To be called when the process is killed: nobody keeps anything of it alive.
-    pub fn forget(&self) {
-        self.slot().inside = None;
+    /// Drops the node handle. Call this when killing the process, so that the handle does not keep its state alive.
+    pub fn drop_handle(&self) {
+        self.process().node = None;
     }
 
-    /// Has the process tell the controller what an operator wants.
-    pub fn order(&self, order: Order) {
-        if let Some(orders) = &self.slot().orders {
-            let _ = orders.try_send(order); // who has too many of them waits for a controller
+    /// Queues an admin operation for this node's broker to submit to the controller.
+    pub fn submit(&self, op: AdminOp) {
+        if let Some(admin_ops) = &self.process().admin_ops {
+            let _ = admin_ops.try_send(op); // the queue is only full while the broker waits for a controller
         }
     }
 
-    /// Asks the process to stop, as a supervisor does.
+    /// Signals the process to shut down gracefully, as a supervisor would.
     pub fn stop(&self) {
-        self.slot().stop.notify_one();
+        self.process().stop.notify_one();
     }
 }
 
-/// Runs until it is killed; a process that has ended stays down until its machine starts another.
-pub async fn run(cluster: Arc<Cluster>, place: usize) -> turmoil::Result {
-    let place = &cluster.places[place];
+/// Runs one process of a node. If the process exits, the host stays idle until the simulation restarts it.
+pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
+    let host = &cluster.hosts[index];
     let stop = {
-        let mut slot = place.slot();
-        *slot = Slot { run: slot.run + 1, ..Slot::default() };
-        Arc::clone(&slot.stop)
+        let mut process = host.process();
+        *process = ProcessState { incarnation: process.incarnation + 1, ..ProcessState::default() };
+        Arc::clone(&process.stop)
     };
-    let trace = cluster.trace.of(place.name);
-    trace.event("a process starts");
-    let world = place.machine.boot_process();
-    let ended = Box::pin(live(place, &cluster.plan, &world, &stop)).await;
-    trace.event(format_args!("the process ends: {ended:?}"));
-    let is_excused = {
-        let mut slot = place.slot();
-        slot.inside = None;
-        slot.has_ended = true;
-        slot.is_excused
+    let trace = cluster.trace.with_source(host.name);
+    trace.event("process started");
+    let world = host.machine.boot_process();
+    let result = Box::pin(run_node(host, &cluster.plan, &world, &stop)).await;
+    trace.event(format_args!("process exited: {result:?}"));
+    let may_fail = {
+        let mut process = host.process();
+        process.node = None;
+        process.has_exited = true;
+        process.may_fail
     };
-    if let Err(why) = ended
-        && !is_excused
+    if let Err(reason) = result
+        && !may_fail
     {
-        cluster.violated(format!("{} ended by itself: {why}", place.name));
+        cluster.report_violation(format!("{} exited unexpectedly: {reason}", host.name));
     }
     pending().await
 }
 
-async fn live(place: &Place, plan: &Plan, world: &World, stop: &Notify) -> Result<(), String> {
-    let config = config(place.name, plan);
+async fn run_node(host: &NodeHost, plan: &Plan, world: &World, stop: &Notify) -> Result<(), String> {
+    let config = config(host.name, plan);
     let starting = Node::start(world, &config);
     let node = tokio::select! {
         biased;
         started = starting => started.map_err(|error| error.to_string())?,
         () = stop.notified() => return Ok(()),
     };
-    let broker = node.broker().cloned().expect("every node here is a broker");
-    let (orders, taken) = mpsc::channel(ORDERS_MAX);
+    let broker = node.broker().cloned().expect("every simulated node is a broker");
+    let (admin_ops, receiver) = mpsc::channel(MAX_QUEUED_OPS);
     {
-        let mut slot = place.slot();
-        slot.inside = Some(Inside { run: slot.run, broker: broker.clone(), controller: node.controller().clone() });
-        slot.orders = Some(orders);
+        let mut process = host.process();
+        process.node = Some(NodeHandle {
+            incarnation: process.incarnation,
+            broker: broker.clone(),
+            controller: node.controller().clone(),
+        });
+        process.admin_ops = Some(admin_ops);
     }
     tokio::select! {
         biased;
-        why = node.failed() => Err(why),
-        () = obey(&broker, taken) => unreachable!("orders come as long as the process lives"),
+        reason = node.failed() => Err(reason),
+        () = submit_admin_ops(&broker, receiver) => unreachable!("the admin operation loop never returns"),
         () = stop.notified() => {
-            // It is looked at until the end: while others take over, it still appends and answers.
+            // Keep the handle during shutdown, because the node still appends and responds while it hands over.
             node.stop().await;
             Ok(())
         }
     }
 }
 
-/// Passes on what an operator wants.
-async fn obey(broker: &Broker, mut orders: mpsc::Receiver<Order>) {
-    while let Some(order) = orders.recv().await {
-        for command in order.commands() {
-            // It may come to nothing: there may be no controller, and the next order will find one.
-            let _ = broker.submit(&command, &Origin::default(), ORDER_PATIENCE).await;
+/// Submits the queued admin operations to the controller. Never returns.
+async fn submit_admin_ops(broker: &Broker, mut admin_ops: mpsc::Receiver<AdminOp>) {
+    while let Some(op) = admin_ops.recv().await {
+        for command in op.commands() {
+            // Ignore failures. There may be no active controller now, and a later operation will find one.
+            let _ = broker.submit(&command, &RecordOrigin::default(), ADMIN_TIMEOUT).await;
         }
     }
     pending().await
 }
 
-const ORDERS_MAX: usize = 8;
-const ORDER_PATIENCE: Duration = Duration::from_secs(5);
+const MAX_QUEUED_OPS: usize = 8;
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// As the command line would make it.
+/// Builds a node's configuration from the flags that the command line would pass.
 fn config(name: &str, plan: &Plan) -> NodeConfig {
     let seeds = NAMES.map(|name| format!("{name}:{PEER_PORT}")).join(",");
     let mut flags = vec![
-        Given::flag("--data-dir", "/data"),
-        Given::flag("--seeds", &seeds),
-        Given::flag("--advertise", &format!("{name}:{KAFKA_PORT}")),
+        RawSetting::flag("--data-dir", "/data"),
+        RawSetting::flag("--seeds", &seeds),
+        RawSetting::flag("--advertise", &format!("{name}:{KAFKA_PORT}")),
     ];
-    // A follower that has fallen silent is to leave the ISR within a run, and logs are to be compacted; a disk that
-    // fails is one of two.
+    // Use short intervals, so that silent followers leave the ISR and logs are compacted within a run. Use two log
+    // directories, so that a disk failure affects only one of them.
     for setting in ["replica.lag.time.max.ms=3000", "log.cleaner.backoff.ms=700", "log.dirs=/data/log/a,/data/log/b"] {
-        flags.push(Given::set(setting).expect("it has a key and a value"));
+        flags.push(RawSetting::from_set_arg(setting).expect("the setting is a key=value pair"));
     }
-    // Committed offsets are as safe as the workload's records, and their log is compacted while they are. Members that
-    // fall silent are to be missed within a run.
+    // Make committed offsets as durable as the workload's records, and compact their log during the run. Use short
+    // session timeouts, so that silent members expire within a run.
     let durability = format!("dohle.durability={}", plan.durability());
     let snapshots = format!("dohle.quorum.snapshot.entries={}", plan.snapshot_entries);
     for setting in [
@@ -220,15 +224,16 @@ fn config(name: &str, plan: &Plan) -> NodeConfig {
         "group.consumer.min.session.timeout.ms=1000",
         "group.consumer.session.timeout.ms=2000",
     ] {
-        flags.push(Given::set(setting).expect("it has a key and a value"));
+        flags.push(RawSetting::from_set_arg(setting).expect("the setting is a key=value pair"));
     }
     if !plan.is_compacted {
-        // What else is compacted is small: it is to take several passes, and to be under way when its topic goes.
+        // The other compacted logs are small. Limit the cleaner, so that it needs several passes and is still running
+        // when a topic is deleted.
         for setting in ["log.cleaner.dedupe.buffer.size=1024", "log.cleaner.io.max.bytes.per.second=100000"] {
-            flags.push(Given::set(setting).expect("it has a key and a value"));
+            flags.push(RawSetting::from_set_arg(setting).expect("the setting is a key=value pair"));
         }
     }
     let (config, problems) = NodeConfig::load(None, [], &flags);
-    assert!(!has_errors(&problems), "the simulator configures its nodes rightly: {problems:?}");
+    assert!(!has_errors(&problems), "invalid simulated node configuration: {problems:?}");
     config
 }

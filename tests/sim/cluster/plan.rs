@@ -1,53 +1,54 @@
-//! What differs from seed to seed besides the faults.
+//! The settings of a cluster simulation that vary by seed, other than the faults.
 
 use std::collections::BTreeMap;
 
 use super::MIN_INSYNC;
-use crate::world::dice::Dice;
+use crate::world::dice::Rng;
 
-/// What clients do.
+/// The work that the simulated clients do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Workload {
-    /// They write records, read them, and share them in a group; topics come and go.
+    /// Clients produce and consume records, run a consumer group, and create and delete topics.
     Records,
-    /// They write records, process them in transactions, and read the results.
+    /// Clients produce records, process them in transactions, and read the results.
     Transactions,
 }
 
-/// How the members of the group take part in it.
+/// The rebalance protocol that the group's members use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GroupProtocol {
     Classic,
-    /// That of KIP-848.
+    /// The KIP-848 consumer protocol.
     Consumer,
-    /// Each as it likes: the group changes its protocol as they come and go.
+    /// Each member picks a protocol at random, so the group switches protocols as members join and leave.
     Mixed,
 }
 
-/// What differs from seed to seed besides the faults.
+/// The randomly chosen settings of one simulation run.
 pub struct Plan {
     pub is_fsync: bool,
-    pub padding_max: u64,
+    pub max_padding: u64,
     segment_ms: u64,
-    /// Closed segments are compacted all the time. No two records have the same key, so that nothing may go.
+    /// Whether closed segments are compacted continuously. All keys are unique, so compaction must not remove any
+    /// record.
     pub is_compacted: bool,
     pub group_protocol: GroupProtocol,
-    /// Whether the members of a group process the input, or somebody alone each partition.
-    pub is_shared: bool,
+    /// Whether a consumer group processes the transactional input, instead of one standalone processor per partition.
+    pub uses_group: bool,
     /// The number of metadata entries between two Raft snapshots.
     pub snapshot_entries: u64,
 }
 
 impl Plan {
-    pub fn throw(dice: &Dice) -> Self {
+    pub fn random(rng: &Rng) -> Self {
         Self {
-            is_fsync: dice.chance(50),
-            padding_max: *dice.pick(&[20, 500, 4_000]),
-            segment_ms: *dice.pick(&[2_000, 6_000, 3_600_000]),
-            is_compacted: dice.chance(40),
-            group_protocol: *dice.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer, GroupProtocol::Mixed]),
-            is_shared: dice.chance(50),
-            snapshot_entries: *dice.pick(&[1, 3, 10_000]),
+            is_fsync: rng.chance(50),
+            max_padding: *rng.pick(&[20, 500, 4_000]),
+            segment_ms: *rng.pick(&[2_000, 6_000, 3_600_000]),
+            is_compacted: rng.chance(40),
+            group_protocol: *rng.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer, GroupProtocol::Mixed]),
+            uses_group: rng.chance(50),
+            snapshot_entries: *rng.pick(&[1, 3, 10_000]),
         }
     }
 
@@ -72,7 +73,7 @@ impl Plan {
             ("cleanup.policy", if self.is_compacted { "compact" } else { "delete" }.to_owned()),
             ("min.cleanable.dirty.ratio", "0".to_owned()),
             ("file.delete.delay.ms", "500".to_owned()),
-            // Clocks jump; records that seem to come from the future are as good as others.
+            // Clocks jump, so accept records with timestamps in the future.
             ("message.timestamp.after.max.ms", i64::MAX.to_string()),
         ])
     }

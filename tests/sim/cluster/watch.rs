@@ -1,18 +1,18 @@
-//! What every node says of itself, looked at after every step, and the rules that hold for it.
+//! Inspects the in-memory state of every node after each simulation step, and checks these invariants:
 //!
-//! - nodes that have applied as much metadata have the same; epochs of partitions only grow; who is fenced is in no ISR
-//!   (I8, I20);
-//! - nobody is fenced again and again;
-//! - controllers that go by the same entry of the log count the same votes; nobody votes as who it was before its
-//!   disk was wiped;
-//! - no move takes a partition below min ISR;
-//! - one leader per leader epoch (I7);
-//! - while a process runs, its high watermarks do not go back, and its logs are not cut below them (I5, I9);
-//! - a leader commits nothing by what was said in an earlier epoch (R6);
-//! - who joins the ISR of a leader has, as far as it counts, all that the leader's epoch began with (R8);
-//! - what was ever committed is on every member of the ISR and of the ELR (I5, I7), and nothing is committed while the
-//!   ISR is too small;
-//! - what is acknowledged is on as many replicas as `min.insync.replicas` says (I1).
+//! - Nodes at the same metadata index have the same metadata. Partition epochs never decrease, and no fenced broker is
+//!   in an ISR (I8, I20).
+//! - No broker is fenced repeatedly within a short time.
+//! - Controllers that use the same membership entry agree on the voters. No node votes under the identity that it had
+//!   before its disk was wiped.
+//! - No reassignment shrinks an ISR below `min.insync.replicas`.
+//! - Each leader epoch has one leader (I7).
+//! - Within a process run, high watermarks never decrease and logs are never truncated below them (I5, I9).
+//! - A leader never commits based on acknowledgements from an earlier epoch (R6).
+//! - A replica that joins the ISR has every record up to the start of the leader's epoch (R8). With `durability=fsync`,
+//!   only flushed records count.
+//! - Every ISR and ELR member has all committed records (I5, I7), and nothing is committed while the ISR is too small.
+//! - Every acknowledged record is on at least `min.insync.replicas` replicas (I1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,53 +20,53 @@ use std::time::Duration;
 
 use dohle::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex};
 use dohle::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-use dohle::metadata::partitions::{Partition as Assigned, Recovery};
+use dohle::metadata::partitions::{LeaderRecovery, Partition as PartitionInfo};
 use dohle::metadata::topics::Topic;
 use dohle::metadata::{Image, StateHash};
 use dohle::quorum::{RaftId, VoterSets};
 
-use super::node::{Inside, NAMES, Place};
+use super::node::{NAMES, NodeHandle, NodeHost};
 use super::transactions::OUTPUT;
 use super::{MIN_INSYNC, PARTITIONS, STEP, TOPIC, UNCLEAN};
 use crate::world::trace::Trace;
 
-/// Who is fenced so often in so long is let in when it should not be.
-const FENCED_MAX: usize = 5;
-const FLAPPING: Duration = Duration::from_secs(1);
+/// A broker that is fenced more often than this within `FENCING_WINDOW` is being unfenced too early.
+const MAX_FENCINGS: usize = 5;
+const FENCING_WINDOW: Duration = Duration::from_secs(1);
 
-/// How long an answer to a client may take.
-const ON_ITS_WAY: Duration = Duration::from_secs(3);
+/// The longest time that a response may take to reach a client.
+const MAX_RESPONSE_DELAY: Duration = Duration::from_secs(3);
 
-/// What is remembered from step to step.
+/// The observed state of all nodes, kept between simulation steps.
 #[derive(Default)]
-pub struct Watch {
+pub struct Monitor {
     trace: Trace,
     metadata: BTreeMap<MetadataIndex, StateHash>,
     newest: Arc<Image>,
-    /// As they were first seen, for each entry that has changed them.
+    /// The voter sets first observed for each log entry that changed the membership.
     voters: Vec<VoterSets>,
-    /// Who the controller of each machine was last, and those that have forgotten their votes with their disks.
+    /// The latest controller id on each host, and the ids of the controllers whose votes were lost in a disk wipe.
     controllers: BTreeMap<usize, RaftId>,
     wiped_controllers: BTreeSet<RaftId>,
     leaders: BTreeMap<(PartitionIndex, LeaderEpoch), usize>,
-    replicas: BTreeMap<(usize, PartitionIndex), Replica>,
+    replicas: BTreeMap<(usize, PartitionIndex), ReplicaState>,
     /// The metadata entries that removed a replica, until its broker has applied them.
     removals: BTreeSet<(usize, PartitionIndex, MetadataIndex)>,
-    /// Where the log of a leader ended before its epoch began; or earlier.
+    /// A lower bound on the leader's log end offset at the start of each leader epoch.
     epoch_starts: BTreeMap<(PartitionIndex, LeaderEpoch), Offset>,
-    /// Who was taken into an ISR just now, by the leader of that epoch.
+    /// The hosts that joined an ISR in this step, with the partition and leader epoch.
     joined: Vec<(PartitionIndex, LeaderEpoch, usize)>,
-    /// Who has moved a high watermark just now, in which epoch.
+    /// The leaders that advanced a high watermark in this step, with the partition and leader epoch.
     committing: Vec<(PartitionIndex, LeaderEpoch, usize)>,
     is_fsync: bool,
     is_compacted: bool,
-    /// Machines that may have lost something, the registration their broker had, and whether all is gone.
+    /// The hosts that may have lost data, each with its broker epoch at the time and whether its disk was wiped.
     losses: BTreeMap<usize, (Option<BrokerEpoch>, bool)>,
-    /// When the cluster could last not know yet that a machine had lost something.
-    unnoticed_at: BTreeMap<usize, Duration>,
-    /// How far anything was ever said to be committed.
+    /// The last time at which each host had a data loss that the cluster could not have detected yet.
+    undetected_at: BTreeMap<usize, Duration>,
+    /// The highest high watermark ever observed for each partition.
     committed: BTreeMap<PartitionIndex, Offset>,
-    /// When each node was fenced of late.
+    /// The times at which each node was recently fenced.
     fenced: BTreeMap<NodeId, Vec<Duration>>,
     pub truncations: usize,
     pub unclean_elections: usize,
@@ -74,10 +74,10 @@ pub struct Watch {
     now: Duration,
 }
 
-/// One replica, as it was seen last.
+/// The last observed state of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Replica {
-    run: u64,
+pub struct ReplicaState {
+    incarnation: u64,
     seen_at: Duration,
     pub end: Offset,
     flushed_end: Offset,
@@ -85,149 +85,159 @@ pub struct Replica {
     pub led_epoch: Option<LeaderEpoch>,
     /// The newest leader epoch that this node knows. A replica takes its role before the metadata is published.
     known_epoch: Option<LeaderEpoch>,
-    /// Whether the ISR was large enough to commit anything, to the knowledge of anybody who counts.
+    /// Whether the ISR was large enough to commit, in either this node's metadata or the newest metadata.
     may_commit: bool,
-    /// A reassignment is adding this replica, and its log is unchanged in this run. It may start its copy again.
+    /// Whether a reassignment is adding this replica and its log is unchanged in this process run. Such a replica may
+    /// restart its copy.
     may_start_over: bool,
 }
 
-impl Watch {
+impl Monitor {
     pub fn new(trace: Trace, is_fsync: bool, is_compacted: bool) -> Self {
         Self { trace, is_fsync, is_compacted, ..Self::default() }
     }
 
-    /// The newest metadata that any node has applied.
+    /// Returns the newest metadata that any node has applied.
     pub fn newest(&self) -> &Arc<Image> {
         &self.newest
     }
 
-    /// The topic's partitions, in the newest metadata.
-    pub fn partitions(&self) -> impl Iterator<Item = (PartitionIndex, &Assigned)> {
+    /// Returns the partitions of the main topic, from the newest metadata.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionIndex, &PartitionInfo)> {
         self.newest.topics().named(TOPIC).into_iter().flat_map(Topic::partitions)
     }
 
-    /// All partitions that must not lose what is committed: the topic's, what transactions write to, and what
-    /// coordinators know.
-    pub fn safe_partitions(&self) -> impl Iterator<Item = &Assigned> {
+    /// Returns all partitions that must not lose committed records: those of the main, output and internal topics.
+    pub fn durable_partitions(&self) -> impl Iterator<Item = &PartitionInfo> {
         let names = [TOPIC, OUTPUT, CONSUMER_OFFSETS.name, TRANSACTION_STATE.name];
         let topics = names.into_iter().filter_map(|name| self.newest.topics().named(name));
         topics.flat_map(Topic::partitions).map(|(_, partition)| partition)
     }
 
-    /// The partition that unclean elections may take records from.
-    pub fn unclean(&self) -> Option<&Assigned> {
+    /// Returns the partition that allows unclean elections.
+    pub fn unclean(&self) -> Option<&PartitionInfo> {
         unclean(&self.newest)
     }
 
-    pub fn replica(&self, place: usize, index: PartitionIndex) -> Option<Replica> {
-        self.replicas.get(&(place, index)).copied()
+    pub fn replica(&self, host: usize, index: PartitionIndex) -> Option<ReplicaState> {
+        self.replicas.get(&(host, index)).copied()
     }
 
-    /// How often another leader took over.
+    /// Returns the number of leader epochs observed after each partition's first.
     pub fn leader_changes(&self) -> usize {
         self.leaders.len().saturating_sub(PARTITIONS as usize)
     }
 
-    /// A machine has crashed, or its disk was wiped: nothing is known of what it kept.
-    pub fn forget(&mut self, place: usize, is_wiped: bool) {
-        self.replicas.retain(|(on, _), _| *on != place);
-        self.wiped_controllers.extend(self.controllers.get(&place).filter(|_| is_wiped));
-        let is_wiped = is_wiped || self.is_wiped_unnoticed(place);
-        self.losses.insert(place, (self.epoch_of(place), is_wiped));
+    /// Discards the observed replicas of a host after a machine crash or disk wipe, and records the possible data loss.
+    pub fn on_data_loss(&mut self, host: usize, is_wiped: bool) {
+        self.replicas.retain(|(other, _), _| *other != host);
+        self.wiped_controllers.extend(self.controllers.get(&host).filter(|_| is_wiped));
+        let is_wiped = is_wiped || self.has_undetected_wipe(host);
+        self.losses.insert(host, (self.broker_epoch(host), is_wiped));
     }
 
-    /// The registration of a machine's broker.
-    pub fn epoch_of(&self, place: usize) -> Option<BrokerEpoch> {
-        self.newest.nodes().iter().find(|node| place_of(node.id) == place).map(|node| node.epoch)
+    /// Returns the epoch with which a host's broker is registered.
+    pub fn broker_epoch(&self, host: usize) -> Option<BrokerEpoch> {
+        self.newest.nodes().iter().find(|node| host_of(node.id) == host).map(|node| node.epoch)
     }
 
-    /// Whether the cluster cannot know yet that a machine has lost something: its broker has not come back.
-    pub fn has_lost_unnoticed(&self, place: usize) -> bool {
-        self.losses.get(&place).is_some_and(|(before, _)| self.epoch_of(place) <= *before)
+    /// Returns whether a host may have lost data that the cluster cannot detect until the broker registers again.
+    pub fn has_undetected_loss(&self, host: usize) -> bool {
+        self.losses.get(&host).is_some_and(|(before, _)| self.broker_epoch(host) <= *before)
     }
 
-    /// The same of a machine that has lost all.
-    pub fn is_wiped_unnoticed(&self, place: usize) -> bool {
-        self.has_lost_unnoticed(place) && self.losses[&place].1
+    /// Returns whether a host's disk was wiped and its broker has not registered again yet.
+    pub fn has_undetected_wipe(&self, host: usize) -> bool {
+        self.has_undetected_loss(host) && self.losses[&host].1
     }
 
-    /// Looks at every node, and says what is wrong.
-    pub fn look(&mut self, places: &[Place], now: Duration) -> Vec<String> {
+    /// Inspects every running node and returns the violations.
+    pub fn check(&mut self, hosts: &[NodeHost], now: Duration) -> Vec<String> {
         self.now = now;
-        let unnoticed = (0..NAMES.len()).filter(|place| self.has_lost_unnoticed(*place));
-        let unnoticed: Vec<_> = unnoticed.map(|place| (place, now)).collect();
-        self.unnoticed_at.extend(unnoticed);
-        let inside: Vec<(usize, Inside)> =
-            places.iter().enumerate().filter_map(|(at, place)| Some((at, place.inside()?))).collect();
-        for (at, node) in &inside {
-            self.on_metadata(*at, &node.broker.image());
+        let undetected = (0..NAMES.len()).filter(|host| self.has_undetected_loss(*host));
+        let undetected: Vec<_> = undetected.map(|host| (host, now)).collect();
+        self.undetected_at.extend(undetected);
+        let nodes: Vec<(usize, NodeHandle)> =
+            hosts.iter().enumerate().filter_map(|(i, host)| Some((i, host.node()?))).collect();
+        for (host, node) in &nodes {
+            self.on_metadata(*host, &node.broker.image());
             if let Ok(controller) = node.controller.get() {
-                self.on_metadata(*at, &controller.image());
-                controller.voter_sets().into_iter().for_each(|voters| self.on_voters(*at, voters));
-                self.controllers.insert(*at, controller.id());
-                if self.wiped_controllers.contains(&controller.id()) && controller.votes() {
-                    self.violated(format!("{} votes as {}, whose disk was wiped", NAMES[*at], controller.id()));
+                self.on_metadata(*host, &controller.image());
+                controller.voter_sets().into_iter().for_each(|voters| self.on_voters(*host, voters));
+                self.controllers.insert(*host, controller.id());
+                if self.wiped_controllers.contains(&controller.id()) && controller.is_voter() {
+                    self.report_violation(format!(
+                        "{} votes as {}, its identity from before the disk wipe",
+                        NAMES[*host],
+                        controller.id()
+                    ));
                 }
             }
         }
-        for (at, node) in &inside {
+        for (host, node) in &nodes {
             for index in (0..PARTITIONS).map(PartitionIndex) {
-                self.on_replica(*at, node, index);
+                self.on_replica(*host, node, index);
             }
         }
-        self.check_joined(&inside);
-        self.check_committing(&inside);
-        self.check_isr(&inside);
+        self.check_joined(&nodes);
+        self.check_committing(&nodes);
+        self.check_isr(&nodes);
         std::mem::take(&mut self.violations)
     }
 
-    fn on_voters(&mut self, at: usize, voters: VoterSets) {
+    fn on_voters(&mut self, host: usize, voters: VoterSets) {
         match self.voters.iter().find(|known| known.entry == voters.entry) {
             None => self.voters.push(voters),
             Some(known) if *known == voters => {}
-            Some(known) => self
-                .violated(format!("{} counts the votes of {:?}, another of {:?}", NAMES[at], voters.sets, known.sets)),
+            Some(known) => self.report_violation(format!(
+                "{} has voters {:?}, but another node has {:?}",
+                NAMES[host], voters.sets, known.sets
+            )),
         }
     }
 
-    fn on_metadata(&mut self, at: usize, image: &Arc<Image>) {
+    fn on_metadata(&mut self, host: usize, image: &Arc<Image>) {
         let first = *self.metadata.entry(image.applied()).or_insert(image.hash());
         if first != image.hash() {
-            self.violated(format!("the metadata of {} at {} differs from another node's", NAMES[at], image.applied()));
+            self.report_violation(format!(
+                "the metadata of {} at index {} differs from another node's",
+                NAMES[host],
+                image.applied()
+            ));
         }
         if image.applied() <= self.newest.applied() {
             return;
         }
         let older = std::mem::replace(&mut self.newest, Arc::clone(image));
-        self.tell(&older, image);
+        self.trace_changes(&older, image);
         let elected = |image: &Image| {
             let state = unclean(image)?.state;
-            (state.recovery == Recovery::Recovering).then_some(state.leader_epoch)
+            (state.recovery == LeaderRecovery::Recovering).then_some(state.leader_epoch)
         };
         self.unclean_elections += usize::from(elected(image) > elected(&older));
         let Some(topic) = image.topics().named(TOPIC) else { return };
         for (index, now) in topic.partitions() {
             let before = older.topics().named(TOPIC).and_then(|topic| topic.partition(index));
-            for why in wrong_with(now, before, image) {
-                self.violated(format!("metadata at {}, partition {index}: {why}", image.applied()));
+            for message in check_partition(now, before, image) {
+                self.report_violation(format!("metadata index {}, partition {index}: {message}", image.applied()));
             }
-            let removed = before.iter().flat_map(|it| it.replicas.iter()).filter(|node| now.place(**node).is_none());
-            self.removals.extend(removed.map(|node| (place_of(*node), index, image.applied())));
+            let removed = before.iter().flat_map(|it| it.replicas.iter()).filter(|node| now.position(**node).is_none());
+            self.removals.extend(removed.map(|node| (host_of(*node), index, image.applied())));
             let epoch = now.state.leader_epoch;
             if let Some(before) = before.filter(|before| before.state.leader_epoch == epoch) {
                 let new = now.isr().filter(|node| !before.isr().any(|old| old == *node));
-                self.joined.extend(new.map(|node| (index, epoch, place_of(node))));
+                self.joined.extend(new.map(|node| (index, epoch, host_of(node))));
             }
         }
     }
 
-    /// Writes down what has become of the nodes and the topic's partitions.
-    fn tell(&mut self, older: &Image, newer: &Image) {
-        let at = newer.applied();
+    /// Traces the changes to nodes and partitions between two metadata images, and checks for repeated fencing.
+    fn trace_changes(&mut self, older: &Image, newer: &Image) {
+        let applied = newer.applied();
         for node in newer.nodes().iter().filter(|node| older.nodes().get(node.id) != Some(node)) {
             let (id, epoch, boot) = (node.id, node.epoch, node.registration.boot);
-            let said = format!("{at}: node {id} of epoch {epoch}, after {boot:?}, is {:?}", node.state);
-            self.trace.at(self.now.as_micros(), said);
+            let event = format!("{applied}: node {id} with epoch {epoch} and boot {boot:?} is {:?}", node.state);
+            self.trace.event_at(self.now.as_micros(), event);
             if node.is_fenced() {
                 self.on_fenced(node.id);
             }
@@ -241,8 +251,10 @@ impl Watch {
                     (new.isr().map(|node| node.0).collect(), new.elr().map(|it| it.0).collect());
                 let leader = new.state.leader.map(|leader| leader.0);
                 let epochs = (new.state.leader_epoch.0, new.state.partition_epoch.0);
-                let said = format!("{at}: {name}-{index} led by {leader:?} in {epochs:?}, isr {isr:?}, elr {elr:?}");
-                self.trace.at(self.now.as_micros(), said);
+                let event = format!(
+                    "{applied}: {name}-{index} has leader {leader:?}, epochs {epochs:?}, isr {isr:?}, elr {elr:?}"
+                );
+                self.trace.event_at(self.now.as_micros(), event);
             }
         }
     }
@@ -250,28 +262,31 @@ impl Watch {
     fn on_fenced(&mut self, node: NodeId) {
         let times = self.fenced.entry(node).or_default();
         times.push(self.now);
-        times.retain(|at| *at + FLAPPING > self.now);
-        if times.len() > FENCED_MAX {
-            self.violated(format!("{} is fenced again and again", NAMES[place_of(node)]));
+        times.retain(|time| *time + FENCING_WINDOW > self.now);
+        if times.len() > MAX_FENCINGS {
+            self.report_violation(format!("{} was fenced too often in a short time", NAMES[host_of(node)]));
         }
     }
 
-    fn on_replica(&mut self, at: usize, node: &Inside, index: PartitionIndex) {
+    fn on_replica(&mut self, host: usize, node: &NodeHandle, index: PartitionIndex) {
         let image = node.broker.image();
         let Some(topic) = image.topics().named(TOPIC) else { return };
         // A broker that catches up may remove a replica and create it again within one step.
-        let applied = (at, index, MetadataIndex(0))..=(at, index, image.applied());
+        let applied = (host, index, MetadataIndex(0))..=(host, index, image.applied());
         if self.removals.extract_if(applied, |_| true).count() > 0 {
-            self.replicas.remove(&(at, index));
+            self.replicas.remove(&(host, index));
         }
-        if topic.partition(index).is_some_and(|assigned| assigned.place(node.broker.node()).is_none()) {
-            self.replicas.remove(&(at, index)); // it has moved away; if it comes back, it begins anew
+        if topic.partition(index).is_some_and(|assigned| assigned.position(node.broker.node()).is_none()) {
+            self.replicas.remove(&(host, index)); // reassigned away; it starts empty if it returns
             return;
         }
         let Ok(partition) = node.broker.partition(topic.id, index) else {
-            // In the step in which its disk failed, it may have written and acknowledged what was never seen here.
-            if self.replica(at, index).is_some_and(|it| it.run == node.run && it.seen_at + STEP >= self.now) {
-                self.unnoticed_at.insert(at, self.now);
+            // In the step in which its disk failed, the replica may have acknowledged records that were never observed.
+            if self
+                .replica(host, index)
+                .is_some_and(|it| it.incarnation == node.incarnation && it.seen_at + STEP >= self.now)
+            {
+                self.undetected_at.insert(host, self.now);
             }
             return;
         };
@@ -282,160 +297,178 @@ impl Watch {
         let ends = partition.log_ends();
         let published_epoch = topic.partition(index).map(|partition| partition.state.leader_epoch);
         let is_being_added = topic.partition(index).is_some_and(|it| it.is_copying_to(node.broker.node()));
-        let last = self.replica(at, index).filter(|last| last.run == node.run);
-        let now = Replica {
+        let last = self.replica(host, index).filter(|last| last.incarnation == node.incarnation);
+        let now = ReplicaState {
             may_start_over: self.is_compacted
                 && is_being_added
                 && last.is_none_or(|last| last.may_start_over && last.end == ends.end),
-            run: node.run,
+            incarnation: node.incarnation,
             seen_at: self.now,
             end: ends.end,
             flushed_end: ends.flushed_end,
             high_watermark: partition.checkpoint()[0],
-            led_epoch: partition.led_epoch(),
+            led_epoch: partition.epoch_if_leader(),
             known_epoch: published_epoch.max(partition.leader().map(|(_, epoch)| epoch)),
             may_commit: may_commit(&image) || may_commit(&self.newest),
         };
         let committed = self.committed.entry(index).or_default();
         *committed = now.high_watermark.max(*committed);
-        let before = self.replicas.insert((at, index), now).filter(|before| before.run == now.run);
+        let before = self.replicas.insert((host, index), now).filter(|before| before.incarnation == now.incarnation);
         if let Some(epoch) = now.led_epoch {
             self.epoch_starts.entry((index, epoch)).or_insert(before.map_or(Offset(0), |before| before.end));
-            let first = *self.leaders.entry((index, epoch)).or_insert(at);
-            if first != at {
-                self.violated(format!("{} and {} lead {index} in epoch {epoch}", NAMES[first], NAMES[at]));
+            let first = *self.leaders.entry((index, epoch)).or_insert(host);
+            if first != host {
+                self.report_violation(format!(
+                    "both {} and {} lead partition {index} in epoch {epoch}",
+                    NAMES[first], NAMES[host]
+                ));
             }
         }
         let Some(before) = before else { return };
         self.truncations += usize::from(now.end < before.end);
-        let name = NAMES[at];
+        let name = NAMES[host];
         if before.may_start_over && now.high_watermark < before.high_watermark {
             return;
         }
         if now.end < before.high_watermark {
-            self.violated(format!("{name} cut {index} at {}, committed up to {}", now.end, before.high_watermark));
+            self.report_violation(format!(
+                "{name} truncated partition {index} to {}, below its high watermark {}",
+                now.end, before.high_watermark
+            ));
         } else if now.high_watermark < before.high_watermark {
-            self.violated(format!("the high watermark of {index} on {name} went back: {before:?}, {now:?}"));
+            self.report_violation(format!(
+                "high watermark of partition {index} on {name} decreased: {before:?}, {now:?}"
+            ));
         }
         let is_committing = now.led_epoch.is_some() && now.high_watermark > before.high_watermark;
         if let Some(epoch) = now.led_epoch.filter(|_| is_committing) {
-            self.committing.push((index, epoch, at));
+            self.committing.push((index, epoch, host));
         }
         if is_committing && before.led_epoch == now.led_epoch && !before.may_commit && !now.may_commit {
-            self.violated(format!("{name} commits {index} up to {} with too small an ISR", now.high_watermark));
+            self.report_violation(format!(
+                "{name} committed partition {index} up to {} while below min ISR",
+                now.high_watermark
+            ));
         }
     }
 
-    fn check_joined(&mut self, inside: &[(usize, Inside)]) {
-        for (index, epoch, place) in std::mem::take(&mut self.joined) {
-            let Some(replica) = self.running(inside, place, index) else { continue };
-            let counted = if self.is_fsync { replica.flushed_end } else { replica.end };
+    fn check_joined(&mut self, nodes: &[(usize, NodeHandle)]) {
+        for (index, epoch, host) in std::mem::take(&mut self.joined) {
+            let Some(replica) = self.live_replica(nodes, host, index) else { continue };
+            let end = if self.is_fsync { replica.flushed_end } else { replica.end };
             let start = self.epoch_starts.get(&(index, epoch)).copied().unwrap_or_default();
-            if counted < start {
-                let name = NAMES[place];
-                self.violated(format!("{name} joined the ISR of {index} at {counted}, epoch {epoch} began at {start}"));
+            if end < start {
+                let name = NAMES[host];
+                self.report_violation(format!(
+                    "{name} joined the ISR of {index} at offset {end}, before epoch {epoch}'s start {start}"
+                ));
             }
         }
     }
 
-    /// A leader commits by what the ISR has told it in its own epoch: a member that does not know of that epoch yet has
-    /// told it nothing.
-    fn check_committing(&mut self, inside: &[(usize, Inside)]) {
+    /// Checks that a leader commits only on acknowledgements from its own epoch. An ISR member that has not learned of
+    /// that epoch cannot have sent one.
+    fn check_committing(&mut self, nodes: &[(usize, NodeHandle)]) {
         for (index, epoch, leader) in std::mem::take(&mut self.committing) {
-            let Some(node) = inside.iter().find(|(at, _)| *at == leader).map(|(_, node)| node) else { continue };
+            let Some(node) = nodes.iter().find(|(host, _)| *host == leader).map(|(_, node)| node) else { continue };
             let isr_in = |image: &Image| -> BTreeSet<usize> {
                 let partition = image.topics().named(TOPIC).and_then(|topic| topic.partition(index));
                 let partition = partition.filter(|partition| partition.state.leader_epoch == epoch);
-                partition.into_iter().flat_map(Assigned::isr).map(place_of).collect()
+                partition.into_iter().flat_map(PartitionInfo::isr).map(host_of).collect()
             };
             let members = &isr_in(&node.broker.image()) & &isr_in(&self.newest);
             for member in members.into_iter().filter(|member| *member != leader) {
-                let known = self.running(inside, member, index).and_then(|replica| replica.known_epoch);
+                let known = self.live_replica(nodes, member, index).and_then(|replica| replica.known_epoch);
                 if let Some(known) = known.filter(|known| *known < epoch) {
                     let (leader, member) = (NAMES[leader], NAMES[member]);
-                    let why =
-                        format!("{leader} commits {index} in epoch {epoch}, {member} of the ISR is in {known} yet");
-                    self.violated(why);
+                    let message =
+                        format!("{leader} committed {index} in epoch {epoch} while ISR member {member} is in {known}");
+                    self.report_violation(message);
                 }
             }
         }
     }
 
-    /// Whoever may lead now or next has all that was ever committed.
-    fn check_isr(&mut self, inside: &[(usize, Inside)]) {
-        let mut wrong = Vec::new();
+    /// Checks that every ISR and ELR member has all committed records.
+    fn check_isr(&mut self, nodes: &[(usize, NodeHandle)]) {
+        let mut violations = Vec::new();
         for (index, assigned) in self.partitions() {
             let committed = self.committed.get(&index).copied().unwrap_or_default();
-            for member in assigned.isr().chain(assigned.elr()).map(place_of) {
-                let end = self.running(inside, member, index).map(|replica| replica.end);
+            for member in assigned.isr().chain(assigned.elr()).map(host_of) {
+                let end = self.live_replica(nodes, member, index).map(|replica| replica.end);
                 if let Some(end) = end.filter(|end| *end < committed) {
-                    wrong
-                        .push(format!("{} may lead {index} and ends at {end} of {committed} committed", NAMES[member]));
+                    violations.push(format!(
+                        "ISR or ELR member {} of {index} ends at {end}, below committed {committed}",
+                        NAMES[member]
+                    ));
                 }
             }
         }
-        wrong.into_iter().for_each(|why| self.violated(why));
+        violations.into_iter().for_each(|message| self.report_violation(message));
     }
 
-    /// What a replica is now. One that its node has given up since, with its disk, is no more.
-    fn running(&self, inside: &[(usize, Inside)], place: usize, index: PartitionIndex) -> Option<Replica> {
-        let node = inside.iter().find(|(at, _)| *at == place).map(|(_, node)| node)?;
-        self.replica(place, index).filter(|replica| replica.run == node.run && replica.seen_at == self.now)
+    /// Returns a replica's state if it was observed in this step. A replica whose disk has failed returns `None`.
+    fn live_replica(&self, nodes: &[(usize, NodeHandle)], host: usize, index: PartitionIndex) -> Option<ReplicaState> {
+        let node = nodes.iter().find(|(i, _)| *i == host).map(|(_, node)| node)?;
+        self.replica(host, index)
+            .filter(|replica| replica.incarnation == node.incarnation && replica.seen_at == self.now)
     }
 
-    /// On how many replicas this place of the partition was when it was acknowledged, as far as is known. A machine
-    /// that has crashed may have had it, and the leader rightly counts it until its broker comes back as another run;
-    /// just after that, the answer may still be on its way.
+    /// Returns the number of replicas that may have had this record when it was acknowledged.
+    ///
+    /// A crashed machine may have had the record, and the leader correctly counts it until its broker registers again.
+    /// It also counts shortly after that, because the response to the client may still be in flight.
     pub fn copies(&self, index: PartitionIndex, offset: Offset) -> usize {
-        let has_it = |place: &usize| self.replica(*place, index).is_some_and(|it| it.end > offset);
-        let had_it = |place: &usize| self.unnoticed_at.get(place).is_some_and(|at| *at + ON_ITS_WAY > self.now);
-        (0..NAMES.len()).filter(|place| has_it(place) || had_it(place)).count()
+        let has_record = |host: &usize| self.replica(*host, index).is_some_and(|it| it.end > offset);
+        let may_have_had =
+            |host: &usize| self.undetected_at.get(host).is_some_and(|time| *time + MAX_RESPONSE_DELAY > self.now);
+        (0..NAMES.len()).filter(|host| has_record(host) || may_have_had(host)).count()
     }
 
-    fn violated(&mut self, what: String) {
-        self.violations.push(what);
+    fn report_violation(&mut self, message: String) {
+        self.violations.push(message);
     }
 }
 
-fn unclean(image: &Image) -> Option<&Assigned> {
+fn unclean(image: &Image) -> Option<&PartitionInfo> {
     image.topics().named(UNCLEAN)?.partition(PartitionIndex(0))
 }
 
-/// Where a node of this number stands among the names.
-pub fn place_of(node: NodeId) -> usize {
-    usize::try_from(node.0).expect("nodes are numbered from 1") - 1
+/// Returns the index of a node's host in `NAMES`.
+pub fn host_of(node: NodeId) -> usize {
+    usize::try_from(node.0).expect("node ids start at 1") - 1
 }
 
-/// What of a partition's metadata cannot be.
-fn wrong_with(now: &Assigned, before: Option<&Assigned>, image: &Image) -> Vec<String> {
+/// Returns the invariant violations in a partition's metadata, given its previous version.
+fn check_partition(now: &PartitionInfo, before: Option<&PartitionInfo>, image: &Image) -> Vec<String> {
     let (isr, elr): (BTreeSet<_>, BTreeSet<_>) = (now.isr().collect(), now.elr().collect());
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     if let Some(node) = isr.iter().find(|node| image.nodes().get(**node).is_none_or(|node| node.is_fenced())) {
-        wrong.push(format!("{node} is in the ISR and fenced"));
+        violations.push(format!("fenced node {node} is in the ISR"));
     }
     if now.state.leader.is_some_and(|leader| !isr.contains(&leader)) {
-        wrong.push(format!("the leader {:?} is not in the ISR {isr:?}", now.state.leader));
+        violations.push(format!("the leader {:?} is not in the ISR {isr:?}", now.state.leader));
     }
     if let Some(node) = isr.intersection(&elr).next() {
-        wrong.push(format!("{node} is in the ISR and in the ELR"));
+        violations.push(format!("node {node} is in both the ISR and the ELR"));
     }
     if let Some(before) = before {
         let (old, new) = (before.state, now.state);
         if (new.leader_epoch, new.partition_epoch) < (old.leader_epoch, old.partition_epoch) {
-            wrong.push(format!("its epochs went back from {old:?} to {new:?}"));
+            violations.push(format!("the epochs decreased from {old:?} to {new:?}"));
         }
         if new.leader != old.leader && new.leader.is_some() && new.leader_epoch == old.leader_epoch {
-            wrong.push(format!("another leader in the same epoch: {old:?}, {new:?}"));
+            violations.push(format!("the leader changed without a new leader epoch: {old:?}, {new:?}"));
         }
-        let only_left = before.isr().all(|node| isr.contains(&node) || now.place(node).is_none());
-        let has_left = before.isr().any(|node| now.place(node).is_none());
+        let only_left = before.isr().all(|node| isr.contains(&node) || now.position(node).is_none());
+        let has_left = before.isr().any(|node| now.position(node).is_none());
         let is_one_change = new.partition_epoch == old.partition_epoch.next();
         if is_one_change && has_left && only_left && isr.len() < MIN_INSYNC {
-            wrong.push(format!("a replica that was in sync has left it to {isr:?} alone"));
+            violations.push(format!("a reassignment shrank the ISR to {isr:?}, below min ISR"));
         }
         if new != old && new.partition_epoch == old.partition_epoch {
-            wrong.push(format!("it changed within one partition epoch: {old:?}, {new:?}"));
+            violations.push(format!("the state changed without a new partition epoch: {old:?}, {new:?}"));
         }
     }
-    wrong
+    violations
 }

@@ -1,18 +1,18 @@
-//! Dice: all randomness of a simulation, from its seed.
+//! The seeded random number generator behind all randomness in a simulation.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A stream of random numbers (SplitMix64). Forks are streams of their own, so that one part of the simulation
-/// throwing more often does not change what another part gets.
+/// A SplitMix64 generator. Forks are independent streams, so extra draws in one part of the simulation do not change
+/// the numbers that another part gets.
 #[derive(Debug)]
-pub struct Dice(AtomicU64);
+pub struct Rng(AtomicU64);
 
-impl Dice {
+impl Rng {
     pub fn new(seed: u64) -> Self {
         Self(AtomicU64::new(seed))
     }
 
-    pub fn number(&self) -> u64 {
+    pub fn next_u64(&self) -> u64 {
         const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
         let state = self.0.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);
         let mixed = (state ^ state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -21,19 +21,19 @@ impl Dice {
     }
 
     pub fn fork(&self) -> Self {
-        Self::new(self.number())
+        Self::new(self.next_u64())
     }
 
-    /// A number below `end`, which must not be 0.
+    /// Returns a number in `0..end`. `end` must not be 0.
     pub fn below(&self, end: u64) -> u64 {
-        ((u128::from(self.number()) * u128::from(end)) >> 64) as u64
+        ((u128::from(self.next_u64()) * u128::from(end)) >> 64) as u64
     }
 
     pub fn between(&self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// True in `percent` of all throws.
+    /// Returns true with a probability of `percent` in 100.
     pub fn chance(&self, percent: u64) -> bool {
         self.below(100) < percent
     }

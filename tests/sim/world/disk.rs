@@ -1,41 +1,41 @@
-//! A simulated disk with two layers: what processes see, and what would survive the machine.
+//! A simulated disk that tracks both the contents visible to processes and the contents that are durable.
 //!
-//! - A *process crash* keeps everything that was written; only open files are gone.
-//! - A *machine crash* keeps what was synced. Of the rest each 4 KiB page survives or not by itself (torn writes), a
-//!   file's length may be the old one, the new one or one between, and names that were created, renamed or removed
-//!   without a sync of their folder survive only up to some moment.
-//! - Reads, writes and syncs can be made to fail (EIO), and room can run out (ENOSPC).
-//! - One in four is *layered*, as a container's own file system is: it cannot tell what is in memory, nor move folders.
+//! - A *process crash* keeps everything that was written. Only open file handles become invalid.
+//! - A *machine crash* keeps synced data. Each unsynced 4 KiB page survives or is lost independently (torn writes), and
+//!   a file's length ends up anywhere between the old and the new one. Of the creations, renames and removals whose
+//!   directory was not synced, only a random prefix survives.
+//! - Reads, writes and syncs can be made to fail (EIO), and the disk can run out of space (ENOSPC).
+//! - One disk in four acts like a container's overlay file system: cache-only reads and directory renames always fail.
 //!
-//! Stricter than most real file systems: syncing a file does not make its name durable.
+//! The disk is stricter than most real file systems: syncing a file does not make its directory entry durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use dohle::base::disk::{BootId, Disk, Entry, File, Lock, Open, Space};
+use dohle::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 use dohle::base::ids::Uuid;
 
-use super::dice::Dice;
+use super::dice::Rng;
 use super::trace::Trace;
 
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
-/// What Linux says to a process that has too many files open.
+/// The Linux error number for "too many open files".
 const EMFILE: i32 = 24;
 
-/// The disk as one process sees it. When the next process has been given its handle, this one is dead.
+/// One process's handle to the disk. It stops working when the next process gets a handle.
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
     process: u64,
 }
 
-/// A call that can be made to fail.
+/// A disk operation that can be made to fail.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Call {
-    /// It fails with EMFILE: the process has too many files open.
+pub enum DiskOp {
+    /// Opening a file, which fails with EMFILE (too many open files).
     Open,
     Read,
     Write,
@@ -43,21 +43,21 @@ pub enum Call {
 }
 
 struct State {
-    dice: Dice,
+    rng: Rng,
     trace: Trace,
     boot: u64,
     process: u64,
     capacity: u64,
-    is_layered: bool,
-    /// The next call of these kinds fails.
-    broken: BTreeSet<Call>,
+    is_overlay: bool,
+    /// The operations whose next call fails.
+    failing_ops: BTreeSet<DiskOp>,
     /// The number of calls after which the current process dies.
     calls_left: Option<u64>,
     names: Names,
     durable_names: Names,
-    /// Changes of names that no sync has made durable yet, oldest first.
+    /// The directory changes that have not been synced yet, oldest first.
     pending: Vec<NameChange>,
-    files: BTreeMap<u64, Content>,
+    files: BTreeMap<u64, FileContent>,
     next_file: u64,
 }
 
@@ -65,7 +65,7 @@ type Names = BTreeMap<PathBuf, Node>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Node {
-    Folder,
+    Dir,
     File(u64),
 }
 
@@ -77,24 +77,24 @@ enum NameChange {
 }
 
 #[derive(Default)]
-struct Content {
-    now: Vec<u8>,
+struct FileContent {
+    current: Vec<u8>,
     synced: Vec<u8>,
     dirty_pages: BTreeSet<usize>,
 }
 
 impl SimDisk {
-    pub fn new(dice: Dice, trace: Trace) -> Self {
-        let root = Names::from([(PathBuf::from("/"), Node::Folder)]);
-        let boot = dice.number();
+    pub fn new(rng: Rng, trace: Trace) -> Self {
+        let root = Names::from([(PathBuf::from("/"), Node::Dir)]);
+        let boot = rng.next_u64();
         let state = State {
             boot,
-            is_layered: boot.is_multiple_of(4),
-            dice,
+            is_overlay: boot.is_multiple_of(4),
+            rng,
             trace,
             process: 0,
             capacity: u64::MAX,
-            broken: BTreeSet::new(),
+            failing_ops: BTreeSet::new(),
             calls_left: None,
             names: root.clone(),
             durable_names: root,
@@ -105,95 +105,94 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)), process: 0 }
     }
 
-    /// The disk for a new process. The machine still runs: everything written is there.
-    pub fn handle_of_next_process(&self) -> Self {
+    /// Returns the handle for a new process. The machine has not crashed, so all earlier writes remain visible.
+    pub fn new_process_handle(&self) -> Self {
         let mut state = self.lock();
         state.process += 1;
         state.calls_left = None;
-        state.broken.clear(); // a failure that was armed and not met is not the next process's
+        state.failing_ops.clear(); // a fault that never triggered does not carry over to the next process
         state.capacity = u64::MAX;
         Self { state: Arc::clone(&self.state), process: state.process }
     }
 
-    /// The machine loses power: what was not synced is at the mercy of the dice.
+    /// Simulates a power loss, which discards a random part of the unsynced changes.
     pub fn crash_machine(&self) {
         let mut state = self.lock();
         state.process += 1;
-        state.boot = state.dice.number();
+        state.boot = state.rng.next_u64();
         state.lose_unsynced_names();
         state.lose_unsynced_pages();
     }
 
-    /// Makes everything durable, as the kernel does by itself after a while.
-    #[allow(dead_code, reason = "the tests of the disk itself do not use it")]
+    /// Makes all changes durable, as the kernel's background writeback eventually does.
+    #[allow(dead_code, reason = "the integration tests do not use this")]
     pub fn write_back(&self) {
         let mut state = self.lock();
         state.pending.clear();
         state.durable_names = state.names.clone();
         for content in state.files.values_mut() {
-            content.synced.clone_from(&content.now);
+            content.synced.clone_from(&content.current);
             content.dirty_pages.clear();
         }
     }
 
     /// Lets the current process make `calls` more calls. All later ones fail, as if it had been killed.
-    #[allow(dead_code, reason = "the tests of the disk itself do not use it")]
+    #[allow(dead_code, reason = "the integration tests do not use this")]
     pub fn die_after(&self, calls: u64) {
         self.lock().calls_left = Some(calls);
     }
 
-    /// Another disk is put into the machine: an empty one.
+    /// Replaces the disk with an empty one.
     pub fn wipe(&self) {
         let mut state = self.lock();
         state.process += 1;
-        let root = Names::from([(PathBuf::from("/"), Node::Folder)]);
+        let root = Names::from([(PathBuf::from("/"), Node::Dir)]);
         (state.names, state.durable_names) = (root.clone(), root);
         state.pending.clear();
         state.files.clear();
     }
 
-    /// Makes it a container's own file system, or an ordinary one.
-    #[allow(dead_code, reason = "in the simulator, the seed decides")]
-    pub fn set_layered(&self, is_layered: bool) {
-        self.lock().is_layered = is_layered;
+    /// Sets whether the disk acts like a container's overlay file system.
+    #[allow(dead_code, reason = "the simulator derives this setting from the seed")]
+    pub fn set_overlay(&self, is_overlay: bool) {
+        self.lock().is_overlay = is_overlay;
     }
 
-    /// Makes the next call of this kind fail with EIO.
-    pub fn break_next(&self, call: Call) {
-        self.lock().broken.insert(call);
+    /// Makes the next call of this operation fail.
+    pub fn fail_next(&self, op: DiskOp) {
+        self.lock().failing_ops.insert(op);
     }
 
-    /// Sets how many bytes all files together may have, until the next process starts.
-    pub fn limit(&self, capacity: u64) {
+    /// Limits the total size of all files to `capacity` bytes, until the next process starts.
+    pub fn set_capacity(&self, capacity: u64) {
         self.lock().capacity = capacity;
     }
 
-    /// Sets that all files together may have so many bytes more than they have.
-    pub fn fill(&self, left: u64) {
+    /// Sets the capacity so that exactly `free` bytes remain available.
+    pub fn set_free_space(&self, free: u64) {
         let mut state = self.lock();
-        state.capacity = state.used() + left;
+        state.capacity = state.used() + free;
     }
 
-    /// Shows every file in a folder and those below it to a check, as a process would see them; also on a machine that
-    /// is down.
-    pub fn look(&self, folder: &Path, mut see: impl FnMut(&Path, &[u8])) {
-        self.lock().files_below(folder, |state| &state.names, |path, content| see(path, &content.now));
+    /// Calls `visit` with the current contents of every file under `dir`. Works even while the machine is down.
+    pub fn visit_files(&self, dir: &Path, mut visit: impl FnMut(&Path, &[u8])) {
+        self.lock().visit_below(dir, |state| &state.names, |path, content| visit(path, &content.current));
     }
 
-    /// The same of what would be there after a crash of the machine that takes all it can.
-    pub fn look_at_durable(&self, folder: &Path, mut see: impl FnMut(&Path, &[u8])) {
-        self.lock().files_below(folder, |state| &state.durable_names, |path, content| see(path, &content.synced));
+    /// Calls `visit` with the contents of every file under `dir` that would survive a worst-case machine crash.
+    pub fn visit_durable_files(&self, dir: &Path, mut visit: impl FnMut(&Path, &[u8])) {
+        self.lock().visit_below(dir, |state| &state.durable_names, |path, content| visit(path, &content.synced));
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("the disk does not panic")
+        self.state.lock().expect("lock poisoned")
     }
 
-    /// The state, for a process that is still alive.
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+    /// Locks the disk state, or fails if this handle's process has died.
+    fn lock_if_alive(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.lock();
         if state.process != self.process || state.calls_left == Some(0) {
-            return Err(io::Error::other("a dead process touched the disk"));
+            return Err(io::Error::other("a killed process accessed the simulated disk"));
         }
         state.calls_left = state.calls_left.map(|calls| calls - 1);
         Ok(state)
@@ -201,25 +200,25 @@ impl SimDisk {
 }
 
 impl State {
-    fn files_below(&self, folder: &Path, names: impl Fn(&Self) -> &Names, mut see: impl FnMut(&Path, &Content)) {
-        let below = names(self).range(folder.to_owned()..).take_while(|(path, _)| path.starts_with(folder));
+    fn visit_below(&self, dir: &Path, names: impl Fn(&Self) -> &Names, mut visit: impl FnMut(&Path, &FileContent)) {
+        let below = names(self).range(dir.to_owned()..).take_while(|(path, _)| path.starts_with(dir));
         for (path, node) in below {
             if let Node::File(file) = node
                 && let Some(content) = self.files.get(file)
             {
-                see(path, content);
+                visit(path, content);
             }
         }
     }
 
     fn lose_unsynced_names(&mut self) {
-        let survive = self.dice.below(self.pending.len() as u64 + 1) as usize;
-        for change in std::mem::take(&mut self.pending).into_iter().take(survive) {
+        let survivors = self.rng.below(self.pending.len() as u64 + 1) as usize;
+        for change in std::mem::take(&mut self.pending).into_iter().take(survivors) {
             apply(&mut self.durable_names, change);
         }
         let reachable = self.durable_names.clone();
-        let is_folder = |path: &Path| reachable.get(path) == Some(&Node::Folder);
-        self.durable_names.retain(|path, _| path.ancestors().skip(1).all(is_folder));
+        let is_dir = |path: &Path| reachable.get(path) == Some(&Node::Dir);
+        self.durable_names.retain(|path, _| path.ancestors().skip(1).all(is_dir));
         self.names = self.durable_names.clone();
     }
 
@@ -231,75 +230,75 @@ impl State {
             .collect();
         self.files.retain(|file, _| kept.contains(file));
         for content in self.files.values_mut() {
-            content.lose_unsynced(&self.dice);
+            content.lose_unsynced(&self.rng);
         }
     }
 
-    fn fails(&mut self, call: Call) -> io::Result<()> {
-        if !self.broken.remove(&call) {
+    fn check_fault(&mut self, op: DiskOp) -> io::Result<()> {
+        if !self.failing_ops.remove(&op) {
             return Ok(());
         }
-        self.trace.event(format_args!("disk {call:?} fails"));
-        Err(match call {
-            Call::Open => io::Error::from_raw_os_error(EMFILE),
-            _ => io::Error::other(format!("simulated EIO on {call:?}")),
+        self.trace.event(format_args!("injected a disk {op:?} failure"));
+        Err(match op {
+            DiskOp::Open => io::Error::from_raw_os_error(EMFILE),
+            _ => io::Error::other(format!("simulated EIO on {op:?}")),
         })
     }
 
     fn used(&self) -> u64 {
-        self.files.values().map(|content| content.now.len() as u64).sum()
+        self.files.values().map(|content| content.current.len() as u64).sum()
     }
 
-    fn change(&mut self, change: NameChange) {
+    fn record_change(&mut self, change: NameChange) {
         apply(&mut self.names, change.clone());
         self.pending.push(change);
     }
 
-    fn folder(&self, path: &Path) -> io::Result<()> {
+    fn require_dir(&self, path: &Path) -> io::Result<()> {
         match self.names.get(path) {
-            Some(Node::Folder) => Ok(()),
+            Some(Node::Dir) => Ok(()),
             Some(Node::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
             None => Err(not_found(path)),
         }
     }
 
-    fn content(&mut self, file: u64) -> &mut Content {
-        // A removed file lives on for those who have it open.
+    fn content(&mut self, file: u64) -> &mut FileContent {
+        // A removed file stays usable through handles that are still open.
         self.files.entry(file).or_default()
     }
 }
 
-impl Content {
-    fn lose_unsynced(&mut self, dice: &Dice) {
-        let odds = *dice.pick(&[0, 50, 50, 100]);
+impl FileContent {
+    fn lose_unsynced(&mut self, rng: &Rng) {
+        let keep_percent = *rng.pick(&[0, 50, 50, 100]);
         let mut survived = self.synced.clone();
         for page in std::mem::take(&mut self.dirty_pages) {
-            let end = self.now.len().min((page + 1) * PAGE);
-            let start = page * PAGE;
-            if start < end && dice.chance(odds) {
+            let end = self.current.len().min((page + 1) * PAGE_BYTES);
+            let start = page * PAGE_BYTES;
+            if start < end && rng.chance(keep_percent) {
                 survived.resize(survived.len().max(end), 0);
-                survived[start..end].copy_from_slice(&self.now[start..end]);
+                survived[start..end].copy_from_slice(&self.current[start..end]);
             }
         }
-        // A length that was not synced may be any between the old and the new one.
-        let (low, high) = (self.now.len().min(self.synced.len()), self.now.len().max(self.synced.len()));
-        survived.resize(*dice.pick(&[low, high, dice.between(low as u64, high as u64) as usize]), 0);
-        self.now.clone_from(&survived);
+        // An unsynced file length may end up anywhere between the old and the new length.
+        let (low, high) = (self.current.len().min(self.synced.len()), self.current.len().max(self.synced.len()));
+        survived.resize(*rng.pick(&[low, high, rng.between(low as u64, high as u64) as usize]), 0);
+        self.current.clone_from(&survived);
         self.synced = survived;
     }
 
     fn sync(&mut self) {
-        self.synced.resize(self.now.len(), 0);
+        self.synced.resize(self.current.len(), 0);
         for page in std::mem::take(&mut self.dirty_pages) {
-            let (start, end) = (page * PAGE, self.now.len().min((page + 1) * PAGE));
+            let (start, end) = (page * PAGE_BYTES, self.current.len().min((page + 1) * PAGE_BYTES));
             if start < end {
-                self.synced[start..end].copy_from_slice(&self.now[start..end]);
+                self.synced[start..end].copy_from_slice(&self.current[start..end]);
             }
         }
     }
 
     fn mark_dirty(&mut self, from: usize, until: usize) {
-        self.dirty_pages.extend(from / PAGE..until.div_ceil(PAGE));
+        self.dirty_pages.extend(from / PAGE_BYTES..until.div_ceil(PAGE_BYTES));
     }
 }
 
@@ -313,7 +312,7 @@ fn apply(names: &mut Names, change: NameChange) {
             let moved: Vec<_> = names.extract_if(.., |name, _| name.starts_with(&from)).collect();
             names.retain(|name, _| moved.is_empty() || !name.starts_with(&to));
             for (name, node) in moved {
-                let rest = name.strip_prefix(&from).expect("it starts with the old name");
+                let rest = name.strip_prefix(&from).expect("the path starts with the rename's source");
                 names.insert(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) }, node);
             }
         }
@@ -321,7 +320,7 @@ fn apply(names: &mut Names, change: NameChange) {
 }
 
 fn not_found(path: &Path) -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, format!("no {} on this disk", path.display()))
+    io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist on the simulated disk", path.display()))
 }
 
 fn parent(path: &Path) -> &Path {
@@ -329,88 +328,88 @@ fn parent(path: &Path) -> &Path {
 }
 
 impl Disk for SimDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        let mut state = self.alive()?;
-        state.fails(Call::Open)?;
-        let file = match (state.names.get(path), how) {
-            (Some(Node::Folder), _) => return Err(io::ErrorKind::IsADirectory.into()),
-            (Some(Node::File(_)), Open::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        let mut state = self.lock_if_alive()?;
+        state.check_fault(DiskOp::Open)?;
+        let file = match (state.names.get(path), mode) {
+            (Some(Node::Dir), _) => return Err(io::ErrorKind::IsADirectory.into()),
+            (Some(Node::File(_)), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(Node::File(file)), _) => *file,
-            (None, Open::Read | Open::Write) => return Err(not_found(path)),
-            (None, Open::Create | Open::CreateNew) => {
-                state.folder(parent(path))?;
+            (None, OpenMode::Read | OpenMode::Write) => return Err(not_found(path)),
+            (None, OpenMode::Create | OpenMode::CreateNew) => {
+                state.require_dir(parent(path))?;
                 let file = state.next_file;
                 state.next_file += 1;
-                state.files.insert(file, Content::default());
-                state.change(NameChange::Add(path.to_owned(), Node::File(file)));
+                state.files.insert(file, FileContent::default());
+                state.record_change(NameChange::Add(path.to_owned(), Node::File(file)));
                 file
             }
         };
-        Ok(Arc::new(SimFile { disk: self.clone(), file, path: path.to_owned(), writable: how != Open::Read }))
+        Ok(Arc::new(SimFile { disk: self.clone(), file, path: path.to_owned(), writable: mode != OpenMode::Read }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>> {
-        let state = self.alive()?;
-        state.folder(folder)?;
-        let within = state.names.iter().filter(|(path, _)| path.parent() == Some(folder));
-        Ok(within
-            .map(|(path, node)| Entry {
-                name: path.file_name().expect("a name in a folder").into(),
-                is_folder: *node == Node::Folder,
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        let state = self.lock_if_alive()?;
+        state.require_dir(dir)?;
+        let children = state.names.iter().filter(|(path, _)| path.parent() == Some(dir));
+        Ok(children
+            .map(|(path, node)| DirEntry {
+                name: path.file_name().expect("a directory entry has a file name").into(),
+                is_dir: *node == Node::Dir,
             })
             .collect())
     }
 
-    fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        let mut state = self.lock_if_alive()?;
         let mut path = PathBuf::new();
-        for part in folder.components() {
+        for part in dir.components() {
             path.push(part);
             match state.names.get(&path) {
-                Some(Node::Folder) => {}
+                Some(Node::Dir) => {}
                 Some(Node::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
-                None => state.change(NameChange::Add(path.clone(), Node::Folder)),
+                None => state.record_change(NameChange::Add(path.clone(), Node::Dir)),
             }
         }
         Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         match state.names.get(from) {
             None => return Err(not_found(from)),
-            Some(Node::Folder) if state.is_layered => return Err(io::ErrorKind::CrossesDevices.into()),
+            Some(Node::Dir) if state.is_overlay => return Err(io::ErrorKind::CrossesDevices.into()),
             Some(_) => {}
         }
-        state.folder(parent(to))?;
-        state.change(NameChange::Rename(from.to_owned(), to.to_owned()));
+        state.require_dir(parent(to))?;
+        state.record_change(NameChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         match state.names.get(path) {
-            Some(Node::File(_)) => state.change(NameChange::Remove(path.to_owned())),
-            Some(Node::Folder) => return Err(io::ErrorKind::IsADirectory.into()),
+            Some(Node::File(_)) => state.record_change(NameChange::Remove(path.to_owned())),
+            Some(Node::Dir) => return Err(io::ErrorKind::IsADirectory.into()),
             None => return Err(not_found(path)),
         }
         Ok(())
     }
 
-    fn remove_folder(&self, folder: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
-        state.folder(folder)?;
-        state.change(NameChange::Remove(folder.to_owned()));
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        let mut state = self.lock_if_alive()?;
+        state.require_dir(dir)?;
+        state.record_change(NameChange::Remove(dir.to_owned()));
         Ok(())
     }
 
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
-        state.fails(Call::Sync)?;
-        state.folder(folder)?;
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        let mut state = self.lock_if_alive()?;
+        state.check_fault(DiskOp::Sync)?;
+        state.require_dir(dir)?;
         let touches = |change: &NameChange| match change {
-            NameChange::Add(path, _) | NameChange::Remove(path) => path == folder || path.parent() == Some(folder),
-            NameChange::Rename(from, to) => from.parent() == Some(folder) || to.parent() == Some(folder),
+            NameChange::Add(path, _) | NameChange::Remove(path) => path == dir || path.parent() == Some(dir),
+            NameChange::Rename(from, to) => from.parent() == Some(dir) || to.parent() == Some(dir),
         };
         let (durable, pending) = std::mem::take(&mut state.pending).into_iter().partition(touches);
         state.pending = pending;
@@ -421,24 +420,24 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    fn lock(&self, _path: &Path) -> io::Result<Box<dyn Lock>> {
-        // A machine runs one process at a time here, and a dead one holds nothing.
-        self.alive().map(|_| Box::new(Held) as Box<dyn Lock>)
+    fn lock(&self, _path: &Path) -> io::Result<Box<dyn FileLock>> {
+        // A simulated machine runs one process at a time, and a dead process holds no locks.
+        self.lock_if_alive().map(|_| Box::new(NoopLock) as Box<dyn FileLock>)
     }
 
-    fn space(&self, _path: &Path) -> io::Result<Space> {
-        let state = self.alive()?;
-        Ok(Space { free: state.capacity - state.used().min(state.capacity), total: state.capacity })
+    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
+        let state = self.lock_if_alive()?;
+        Ok(DiskSpace { free: state.capacity - state.used().min(state.capacity), total: state.capacity })
     }
 
-    fn boot(&self) -> io::Result<BootId> {
-        Ok(BootId(Uuid(u128::from(self.alive()?.boot).to_be_bytes())))
+    fn boot_id(&self) -> io::Result<BootId> {
+        Ok(BootId(Uuid(u128::from(self.lock_if_alive()?.boot).to_be_bytes())))
     }
 }
 
-struct Held;
+struct NoopLock;
 
-impl Lock for Held {}
+impl FileLock for NoopLock {}
 
 struct SimFile {
     disk: SimDisk,
@@ -448,30 +447,30 @@ struct SimFile {
 }
 
 impl SimFile {
-    fn to_write(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn lock_for_write(&self) -> io::Result<MutexGuard<'_, State>> {
         if !self.writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        let mut state = self.disk.alive()?;
-        state.fails(Call::Write)?;
+        let mut state = self.disk.lock_if_alive()?;
+        state.check_fault(DiskOp::Write)?;
         Ok(state)
     }
 }
 
 impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        let mut state = self.disk.alive()?;
-        state.fails(Call::Read)?;
+        let mut state = self.disk.lock_if_alive()?;
+        state.check_fault(DiskOp::Read)?;
         let content = state.content(self.file);
-        let rest = content.now.get(position as usize..).unwrap_or_default();
+        let rest = content.current.get(position as usize..).unwrap_or_default();
         let read = rest.len().min(buffer.len());
         buffer[..read].copy_from_slice(&rest[..read]);
         Ok(read)
     }
 
     fn read_at_cached(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        let state = self.disk.alive()?;
-        if state.is_layered || state.dice.chance(20) {
+        let state = self.disk.lock_if_alive()?;
+        if state.is_overlay || state.rng.chance(20) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         drop(state);
@@ -479,51 +478,55 @@ impl File for SimFile {
     }
 
     fn write_at(&self, slices: &[IoSlice<'_>], position: u64) -> io::Result<()> {
-        let mut state = self.to_write()?;
+        let mut state = self.lock_for_write()?;
         let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
         let free = state.capacity - state.used().min(state.capacity);
         let content = state.content(self.file);
         let start = position as usize;
         let end = start + bytes.len();
-        let grows = end.saturating_sub(content.now.len()) as u64;
+        let growth = end.saturating_sub(content.current.len()) as u64;
         let fits =
-            if grows <= free { bytes.len() } else { bytes.len() - (grows - free).min(bytes.len() as u64) as usize };
+            if growth <= free { bytes.len() } else { bytes.len() - (growth - free).min(bytes.len() as u64) as usize };
         let end = end.min(start + fits);
-        content.mark_dirty(start.min(content.now.len()), end);
-        if content.now.len() < end {
-            content.now.resize(end, 0);
+        content.mark_dirty(start.min(content.current.len()), end);
+        if content.current.len() < end {
+            content.current.resize(end, 0);
         }
-        content.now[start..end].copy_from_slice(&bytes[..fits]);
+        content.current[start..end].copy_from_slice(&bytes[..fits]);
         let name = self.path.display();
         state.trace.event(format_args!("write {name} {fits} at {position}"));
         if fits < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.disk.alive()?;
-        state.fails(Call::Sync)?;
+        let mut state = self.disk.lock_if_alive()?;
+        state.check_fault(DiskOp::Sync)?;
         state.content(self.file).sync();
         state.trace.event(format_args!("sync {}", self.path.display()));
         Ok(())
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let mut state = self.to_write()?;
+        let mut state = self.lock_for_write()?;
         let content = state.content(self.file);
-        let before = content.now.len();
-        content.now.resize(length as usize, 0);
+        let before = content.current.len();
+        content.current.resize(length as usize, 0);
         content.mark_dirty(before.min(length as usize), before.max(length as usize));
         Ok(())
     }
 
     fn reserve(&self, length: u64) -> io::Result<()> {
-        let mut state = self.to_write()?;
+        let mut state = self.lock_for_write()?;
         let (used, capacity) = (state.used(), state.capacity);
-        let has = state.content(self.file).now.len() as u64;
-        if used + length.saturating_sub(has) > capacity { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        let current_len = state.content(self.file).current.len() as u64;
+        if used + length.saturating_sub(current_len) > capacity {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
+        }
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.alive()?.content(self.file).now.len() as u64)
+        Ok(self.disk.lock_if_alive()?.content(self.file).current.len() as u64)
     }
 }

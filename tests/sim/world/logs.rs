@@ -1,5 +1,7 @@
-//! What the code under test logs, as events of the trace: the plainest way to see why a run went wrong, and one more
-//! thing that two runs of a seed must agree on. Errors, and panics, are kept apart: a human would have to look.
+//! Captures the logs of the code under test as trace events.
+//!
+//! This helps to debug a failed run, and makes the logs part of the determinism check. Error logs and panics are also
+//! collected separately, because they would need an operator's attention.
 
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex};
@@ -12,87 +14,88 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::trace::Trace;
 
-/// Listens to everything that runs in this process, from now on.
-pub fn listen(trace: &Trace) -> Alarms {
-    let alarms = Alarms::default();
-    let (raised, checks) = (alarms.clone(), trace.of("CHECK"));
+/// Installs a global log subscriber and a panic hook that record into `trace`.
+pub fn capture(trace: &Trace) -> CapturedErrors {
+    let errors = CapturedErrors::default();
+    let (captured, checks) = (errors.clone(), trace.with_source("CHECK"));
     std::panic::set_hook(Box::new(move |panic| {
-        checks.between_turns("panic");
-        // A second panic on the way out would end the process before anybody is told.
-        let said = panic.to_string().replace('\n', " ");
-        eprintln!("{said}");
-        raised.raise("?", said);
+        checks.untimed_event("panic");
+        // Print now, because a second panic during unwinding would abort the process before anything is reported.
+        let message = panic.to_string().replace('\n', " ");
+        eprintln!("{message}");
+        captured.push("?", message);
     }));
-    let logs = Logs { trace: trace.clone(), alarms: alarms.clone() };
-    let only_ours = tracing_subscriber::filter::FilterFn::new(is_ours);
-    let subscriber = tracing_subscriber::registry().with(logs.with_filter(only_ours));
-    tracing::subscriber::set_global_default(subscriber).expect("a process runs one simulation");
-    alarms
+    let layer = TraceLayer { trace: trace.clone(), errors: errors.clone() };
+    let filter = tracing_subscriber::filter::FilterFn::new(is_relevant);
+    let subscriber = tracing_subscriber::registry().with(layer.with_filter(filter));
+    tracing::subscriber::set_global_default(subscriber).expect("only one simulation may run per process");
+    errors
 }
 
-/// Our own events, and the span by which turmoil says whose turn it is.
-fn is_ours(about: &Metadata<'_>) -> bool {
-    if about.is_span() { about.name() == "node" } else { about.target().starts_with("dohle") }
+/// Returns whether this is a Dohle event, or the turmoil span that identifies the running host.
+fn is_relevant(metadata: &Metadata<'_>) -> bool {
+    if metadata.is_span() { metadata.name() == "node" } else { metadata.target().starts_with("dohle") }
 }
 
-/// What should never be said, and who said it.
+/// The error logs and panics captured so far, as (host, message) pairs.
 #[derive(Clone, Default)]
-pub struct Alarms(Arc<Mutex<Vec<(String, String)>>>);
+pub struct CapturedErrors(Arc<Mutex<Vec<(String, String)>>>);
 
-impl Alarms {
-    fn raise(&self, who: &str, what: String) {
+impl CapturedErrors {
+    fn push(&self, source: &str, message: String) {
         // A panic hook must not panic itself.
-        if let Ok(mut raised) = self.0.lock() {
-            raised.push((who.to_owned(), what));
+        if let Ok(mut captured) = self.0.lock() {
+            captured.push((source.to_owned(), message));
         }
     }
 
-    /// All since the last time.
+    /// Returns the errors captured since the last call.
     pub fn take(&self) -> Vec<(String, String)> {
-        std::mem::take(&mut self.0.lock().expect("no alarm panics"))
+        std::mem::take(&mut self.0.lock().expect("lock poisoned"))
     }
 }
 
-struct Logs {
+struct TraceLayer {
     trace: Trace,
-    alarms: Alarms,
+    errors: CapturedErrors,
 }
 
 /// The name of the simulated host that a span belongs to.
-struct Host(String);
+struct HostName(String);
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for TraceLayer {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
-        let mut name = Line::default();
+        let mut name = LogLine::default();
         attributes.record(&mut name);
         if let Some(span) = context.span(id) {
-            span.extensions_mut().insert(Host(name.value));
+            span.extensions_mut().insert(HostName(name.value));
         }
     }
 
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
-        let mut line = Line::default();
+        let mut line = LogLine::default();
         event.record(&mut line);
-        let host = context.lookup_current().and_then(|span| span.extensions().get::<Host>().map(|host| host.0.clone()));
+        let host =
+            context.lookup_current().and_then(|span| span.extensions().get::<HostName>().map(|host| host.0.clone()));
         let text = format!("{} {}{}", event.metadata().level(), line.value, line.rest);
         if *event.metadata().level() == Level::ERROR {
-            self.alarms.raise(host.as_deref().unwrap_or_default(), text.clone());
+            self.errors.push(host.as_deref().unwrap_or_default(), text.clone());
         }
         match host {
-            Some(host) => self.trace.of(&host).event(text),
-            None => self.trace.between_turns(text),
+            Some(host) => self.trace.with_source(&host).event(text),
+            None => self.trace.untimed_event(text),
         }
     }
 }
 
-/// The fields of an event: its message (or the only field of a span), then the others.
+/// The formatted fields of an event: its message (or a span's name) in `value`, and all other fields in `rest`.
 #[derive(Default)]
-struct Line {
+struct LogLine {
     value: String,
     rest: String,
 }
 
-impl Visit for Line {
+impl Visit for LogLine {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.record_debug(field, &format_args!("{value}"));
     }
@@ -102,6 +105,6 @@ impl Visit for Line {
             "message" | "name" => write!(self.value, "{value:?}"),
             other => write!(self.rest, " {other}={value:?}"),
         };
-        written.expect("a text takes everything");
+        written.expect("writing to a String cannot fail");
     }
 }

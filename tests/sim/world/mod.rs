@@ -1,8 +1,7 @@
-//! The simulated side of every seam: one machine of a cluster that lives in one thread and obeys one seed.
+//! Simulated implementations of the `World` traits, which run on one thread and are driven by a seed.
 //!
-//! A [`Machine`] outlives the processes that run on it: its disk keeps what they wrote, and a crash of the process or
-//! of the machine decides how much of that the next process finds. [`Machine::boot_process`] gives each process its
-//! world.
+//! A [`Machine`] outlives the processes that run on it. Its disk keeps their writes, and the kind of crash determines
+//! how many of those the next process sees. [`Machine::boot_process`] creates the `World` for each process.
 
 pub mod dice;
 pub mod disk;
@@ -17,70 +16,70 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use dohle::base::World;
-use dohle::base::executor::Failure;
+use dohle::base::executor::FailureSignal;
 
-use dice::Dice;
+use dice::Rng;
 use disk::SimDisk;
 use pause::Gate;
 use trace::Trace;
 
-/// One machine: a disk, a clock, the dice its processes throw, and the name its events go by.
+/// A simulated host, with its own disk, clock and random number generator.
 pub struct Machine {
     pub disk: SimDisk,
-    /// Closed while its process does not run.
+    /// The gate that is closed while the machine's process is paused.
     pub gate: Gate,
-    /// Closed while the creation and removal of partition directories hangs.
+    /// The gate that is closed to make the creation and removal of partition directories hang.
     pub directory_gate: Gate,
-    clock_set_by_ms: Arc<AtomicI64>,
+    clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,
-    pace: Option<Arc<Dice>>,
+    stall_rng: Option<Arc<Rng>>,
     bytes_per_ms: Option<u64>,
-    dice: Dice,
+    rng: Rng,
     name: String,
     trace: Trace,
 }
 
 impl Machine {
-    pub fn new(name: &str, dice: &Dice, trace: &Trace) -> Self {
-        let disk = SimDisk::new(dice.fork(), trace.of(name));
-        let (gate, clock_set_by_ms) = (Gate::default(), Arc::default());
+    pub fn new(name: &str, rng: &Rng, trace: &Trace) -> Self {
+        let disk = SimDisk::new(rng.fork(), trace.with_source(name));
+        let (gate, clock_offset_ms) = (Gate::default(), Arc::default());
         Self {
             disk,
             gate,
             directory_gate: Gate::default(),
-            clock_set_by_ms,
+            clock_offset_ms,
             sync_latency_ms: Arc::default(),
-            pace: None,
+            stall_rng: None,
             bytes_per_ms: None,
-            dice: dice.fork(),
+            rng: rng.fork(),
             name: name.to_owned(),
-            trace: trace.of(name),
+            trace: trace.with_source(name),
         }
     }
 
-    /// The same, with a disk that takes its time to sync.
-    pub fn paced(self) -> Self {
-        Self { pace: Some(Arc::new(self.dice.fork())), ..self }
+    /// Adds random delays to the machine's disk syncs.
+    pub fn with_disk_stalls(self) -> Self {
+        Self { stall_rng: Some(Arc::new(self.rng.fork())), ..self }
     }
 
-    /// The same, on a network that takes its time for what is large.
-    pub fn on_thin_links(self, bytes_per_ms: u64) -> Self {
+    /// Limits the bandwidth of each of the machine's connections.
+    pub fn with_bandwidth(self, bytes_per_ms: u64) -> Self {
         Self { bytes_per_ms: Some(bytes_per_ms), ..self }
     }
 
-    /// Sets the time that each sync of a log takes, in addition to the random stalls of a paced machine.
+    /// Sets the latency of each log sync. It is added to the random delays of [`Self::with_disk_stalls`].
     pub fn set_sync_latency(&self, ms: u64) {
         self.sync_latency_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Sets the wall clock, forward or back.
-    pub fn set_clock_by(&self, ms: i64) {
-        self.clock_set_by_ms.fetch_add(ms, Ordering::Relaxed);
+    /// Moves the wall clock forward by `ms`, or backward if `ms` is negative.
+    pub fn shift_clock(&self, ms: i64) {
+        self.clock_offset_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
-    /// The world of a new process on this machine. A process that ran here before can touch nothing any more.
+    /// Returns the `World` for a new process on this machine. The previous process loses access to the disk.
     pub fn boot_process(&self) -> World {
-        let disk = Arc::new(self.disk.handle_of_next_process());
+        let disk = Arc::new(self.disk.new_process_handle());
         self.gate.open();
         World {
             network: Arc::new(network::SimNetwork {
@@ -94,12 +93,12 @@ impl Machine {
             executor: Arc::new(process::SimExecutor {
                 gate: self.gate.clone(),
                 directory_gate: self.directory_gate.clone(),
-                pace: self.pace.clone(),
+                stall_rng: self.stall_rng.clone(),
                 sync_latency_ms: Arc::clone(&self.sync_latency_ms),
-                failure: Failure::default(),
+                failure: FailureSignal::default(),
             }),
-            clock: Arc::new(process::SimClock { set_by_ms: Arc::clone(&self.clock_set_by_ms) }),
-            entropy: Arc::new(process::SimEntropy::new(self.dice.fork())),
+            clock: Arc::new(process::SimClock { offset_ms: Arc::clone(&self.clock_offset_ms) }),
+            entropy: Arc::new(process::SimEntropy::new(self.rng.fork())),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! The network seam over turmoil: the same streams, on links that the simulation delays, cuts and resets. They may be
-//! thin, too, so that much takes longer than little.
+//! The `Network` trait implemented on turmoil, whose links the simulation can delay, partition and reset.
+//!
+//! Bandwidth can also be limited, so that large messages take longer than small ones.
 
 use std::future::Future;
 use std::io;
@@ -9,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use dohle::base::executor::BoxFuture;
-use dohle::base::network::{Connection, Detached, Listener, Network, Stream};
+use dohle::base::network::{ByteStream, Connection, DetachedStream, Listener, Network};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use turmoil::net::{TcpListener, TcpStream};
@@ -21,25 +22,25 @@ pub struct SimNetwork {
     /// The name of the machine.
     pub host: String,
     pub trace: Trace,
-    /// How fast each connection takes what is sent; as fast as it comes if nothing is said.
+    /// The bandwidth of each connection, or `None` for unlimited.
     pub bytes_per_ms: Option<u64>,
     pub gate: Gate,
 }
 
 impl Network for SimNetwork {
-    fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        let at = if at.starts_with(':') { format!("0.0.0.0{at}") } else { at.to_owned() };
-        let (pace, gate) = (self.bytes_per_ms, self.gate.clone());
-        Box::pin(
-            async move { Ok(Box::new(SimListener(TcpListener::bind(at).await?, pace, gate)) as Box<dyn Listener>) },
-        )
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        let address = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
+        let (bytes_per_ms, gate) = (self.bytes_per_ms, self.gate.clone());
+        Box::pin(async move {
+            Ok(Box::new(SimListener(TcpListener::bind(address).await?, bytes_per_ms, gate)) as Box<dyn Listener>)
+        })
     }
 
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
             let connected = TcpStream::connect(to).await;
             self.trace.event(format_args!("connect {to} {}", if connected.is_ok() { "ok" } else { "refused" }));
-            Ok(SimStream::over(connected?, self.bytes_per_ms, &self.gate))
+            Ok(SimStream::wrap(connected?, self.bytes_per_ms, &self.gate))
         })
     }
 
@@ -52,7 +53,7 @@ struct SimListener(TcpListener, Option<u64>, Gate);
 
 impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
-        Box::pin(async move { Ok(SimStream::over(self.0.accept().await?.0, self.1, &self.2)) })
+        Box::pin(async move { Ok(SimStream::wrap(self.0.accept().await?.0, self.1, &self.2)) })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -60,43 +61,44 @@ impl Listener for SimListener {
     }
 }
 
-struct SimStream(TcpStream, Option<Thin>, Gate);
+struct SimStream(TcpStream, Option<Throttle>, Gate);
 
 impl SimStream {
-    fn over(stream: TcpStream, bytes_per_ms: Option<u64>, gate: &Gate) -> Connection {
-        let thin = |bytes_per_ms| Thin { bytes_per_ms, free_at: Instant::now(), wait: Box::pin(sleep(Duration::ZERO)) };
-        Box::new(Self(stream, bytes_per_ms.map(thin), gate.clone()))
+    fn wrap(stream: TcpStream, bytes_per_ms: Option<u64>, gate: &Gate) -> Connection {
+        let throttle =
+            |bytes_per_ms| Throttle { bytes_per_ms, idle_at: Instant::now(), wait: Box::pin(sleep(Duration::ZERO)) };
+        Box::new(Self(stream, bytes_per_ms.map(throttle), gate.clone()))
     }
 }
 
-/// A connection that takes only so much at a time.
-struct Thin {
+/// A bandwidth limit for one connection.
+struct Throttle {
     bytes_per_ms: u64,
-    /// When all that was sent has gone out.
-    free_at: Instant,
+    /// The time at which all data written so far will have been transmitted.
+    idle_at: Instant,
     wait: Pin<Box<Sleep>>,
 }
 
-impl Thin {
-    /// Waits until there is room again; what is shorter than a timer's step is left to add up.
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.free_at <= Instant::now() + Duration::from_millis(1) {
+impl Throttle {
+    /// Waits until earlier writes have been transmitted. Delays shorter than a timer tick (1 ms) accumulate instead.
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.idle_at <= Instant::now() + Duration::from_millis(1) {
             return Poll::Ready(());
         }
-        self.wait.as_mut().reset(self.free_at);
+        self.wait.as_mut().reset(self.idle_at);
         self.wait.as_mut().poll(cx)
     }
 
     fn on_sent(&mut self, bytes: usize) {
-        let takes = Duration::from_micros(bytes as u64 * 1_000 / self.bytes_per_ms);
-        self.free_at = self.free_at.max(Instant::now()) + takes;
+        let duration = Duration::from_micros(bytes as u64 * 1_000 / self.bytes_per_ms);
+        self.idle_at = self.idle_at.max(Instant::now()) + duration;
     }
 }
 
-/// What a thin connection takes at once.
-const SENT_AT_ONCE: usize = 8 * 1024;
+/// The most bytes that a throttled connection accepts in one write.
+const MAX_THROTTLED_WRITE_BYTES: usize = 8 * 1024;
 
-impl Stream for SimStream {
+impl ByteStream for SimStream {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.0.peer_addr()
     }
@@ -105,12 +107,12 @@ impl Stream for SimStream {
         self.0.local_addr()
     }
 
-    fn detach(self: Box<Self>) -> io::Result<Box<dyn Detached>> {
-        Ok(self) // one simulated host is one runtime
+    fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
+        Ok(self) // a simulated host has only one runtime
     }
 }
 
-impl Detached for SimStream {
+impl DetachedStream for SimStream {
     fn attach(self: Box<Self>) -> io::Result<Connection> {
         Ok(self)
     }
@@ -125,12 +127,12 @@ impl AsyncRead for SimStream {
 
 impl AsyncWrite for SimStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let Self(stream, thin, gate) = &mut *self;
+        let Self(stream, throttle, gate) = &mut *self;
         ready!(gate.poll_open(cx));
-        let Some(thin) = thin else { return Pin::new(stream).poll_write(cx, bytes) };
-        ready!(thin.poll_room(cx));
-        let sent = ready!(Pin::new(stream).poll_write(cx, &bytes[..bytes.len().min(SENT_AT_ONCE)]))?;
-        thin.on_sent(sent);
+        let Some(throttle) = throttle else { return Pin::new(stream).poll_write(cx, bytes) };
+        ready!(throttle.poll_ready(cx));
+        let sent = ready!(Pin::new(stream).poll_write(cx, &bytes[..bytes.len().min(MAX_THROTTLED_WRITE_BYTES)]))?;
+        throttle.on_sent(sent);
         Poll::Ready(Ok(sent))
     }
 

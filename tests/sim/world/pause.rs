@@ -1,20 +1,19 @@
-//! A process that does not run for a while and then goes on as if nothing had happened (SIGSTOP, a virtual machine that
-//! is moved): its clocks go on, it does not.
+//! Pauses and resumes a simulated process, like SIGSTOP or a VM migration. Its clocks keep running during the pause.
 //!
-//! Its sockets are neither read nor written, so requests wait in their buffers. Tasks that libraries spawn themselves,
-//! such as Raft's engine, keep running, but cannot reach the network.
+//! A paused process neither reads nor writes its sockets, so requests wait in the buffers. Tasks that libraries spawn
+//! themselves, such as the Raft engine, keep running but cannot reach the network.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 
-/// Lets the tasks of a process run, or not.
+/// A switch that pauses the tasks of a process while it is closed.
 #[derive(Clone, Default)]
-pub struct Gate(Arc<Mutex<Standing>>);
+pub struct Gate(Arc<Mutex<GateState>>);
 
 #[derive(Default)]
-struct Standing {
+struct GateState {
     is_closed: bool,
     waiting: Vec<Waker>,
 }
@@ -26,9 +25,9 @@ impl Gate {
 
     pub fn open(&self) {
         let waiting = {
-            let mut standing = self.lock();
-            standing.is_closed = false;
-            std::mem::take(&mut standing.waiting)
+            let mut state = self.lock();
+            state.is_closed = false;
+            std::mem::take(&mut state.waiting)
         };
         waiting.into_iter().for_each(Waker::wake);
     }
@@ -39,21 +38,21 @@ impl Gate {
 
     /// Returns `Pending` while the gate is closed, and wakes the task when it opens.
     pub fn poll_open(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut standing = self.lock();
-        if standing.is_closed {
-            standing.waiting.push(cx.waker().clone());
+        let mut state = self.lock();
+        if state.is_closed {
+            state.waiting.push(cx.waker().clone());
             return Poll::Pending;
         }
         Poll::Ready(())
     }
 
-    /// A task that runs only while the gate is open.
-    pub fn behind<F: Future<Output = ()> + ?Sized>(&self, task: Pin<Box<F>>) -> Gated<F> {
+    /// Wraps `task` so that it runs only while the gate is open.
+    pub fn wrap<F: Future<Output = ()> + ?Sized>(&self, task: Pin<Box<F>>) -> Gated<F> {
         Gated { gate: self.clone(), task }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Standing> {
-        self.0.lock().expect("nobody panics at the gate")
+    fn lock(&self) -> MutexGuard<'_, GateState> {
+        self.0.lock().expect("lock poisoned")
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tasks, time and randomness of a simulated process.
+//! The executor, wall clock and entropy source of a simulated process.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -6,147 +6,149 @@ use std::time::Duration;
 
 use dohle::base::clock::{WallClock, WallMillis};
 use dohle::base::entropy::Entropy;
-use dohle::base::executor::{BoxFuture, Executor, Failure, Job, MakeLocal, Reactor, Task, Worker};
-use dohle::base::limits::REACTOR_QUEUE_TASKS_MAX;
+use dohle::base::executor::{BoxFuture, Executor, FailureSignal, Job, LocalTaskFactory, Reactor, Task, Worker};
+use dohle::base::limits::MAX_QUEUED_REACTOR_TASKS;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::dice::Dice;
+use super::dice::Rng;
 use super::pause::Gate;
 
-/// Tasks on the simulated host. A worker does its jobs at once, because simulated disks take no time; but on a paced
-/// machine those that wait for a sync take as long as the dice say.
+/// An executor that runs tasks on the simulated host.
+///
+/// Workers run their jobs inline, because simulated disk I/O takes no time. If the machine has disk stalls enabled, the
+/// workers that sync the disk add a random delay to each job.
 pub struct SimExecutor {
     pub gate: Gate,
     pub directory_gate: Gate,
-    pub pace: Option<Arc<Dice>>,
+    pub stall_rng: Option<Arc<Rng>>,
     pub sync_latency_ms: Arc<AtomicU64>,
-    pub failure: Failure,
+    pub failure: FailureSignal,
 }
 
 impl Executor for SimExecutor {
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
-        Task::new(tokio::spawn(self.gate.behind(Box::pin(self.failure.watch(name, future)))))
+        Task::new(tokio::spawn(self.gate.wrap(Box::pin(self.failure.catch_panic(name, future)))))
     }
 
     fn worker(&self, name: &'static str) -> Arc<dyn Worker> {
         // A write to the Raft log syncs the store and the hard state.
-        let (stall_ms_max, syncs) = match name {
+        let (max_stall_ms, syncs) = match name {
             "log-flush" => (300, 1),
             "raft-log" => (30, 2),
             "log-directories" => (1_500, 1),
-            _ => return Arc::new(AtOnce),
+            _ => return Arc::new(InlineWorker),
         };
-        let Some(dice) = &self.pace else { return Arc::new(AtOnce) };
+        let Some(rng) = &self.stall_rng else { return Arc::new(InlineWorker) };
         let gate = if name == "log-directories" { self.directory_gate.clone() } else { Gate::default() };
-        Arc::new(Slow::start(dice.fork(), &gate, stall_ms_max, syncs, Arc::clone(&self.sync_latency_ms)))
+        Arc::new(SlowWorker::start(rng.fork(), &gate, max_stall_ms, syncs, Arc::clone(&self.sync_latency_ms)))
     }
 
     fn cores(&self) -> usize {
         1
     }
 
-    /// The simulated host has one thread, which is as good a reactor as any. To be called by the host's own future,
-    /// which lives among local tasks; those that are handed over later come from tasks that do not.
+    /// Creates a reactor on the simulated host's only thread. Call this from the host's main future, which runs in a
+    /// `LocalSet`. Work is passed in through a channel, because later callers run outside that set.
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
-        let (tasks, mut arriving) = mpsc::channel::<MakeLocal>(REACTOR_QUEUE_TASKS_MAX);
+        let (tasks, mut receiver) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
         let (gate, failure) = (self.gate.clone(), self.failure.clone());
         spawn_local(async move {
-            while let Some(make) = arriving.recv().await {
-                spawn_local(gate.behind(Box::pin(failure.watch(name, async move { make().await }))));
+            while let Some(make) = receiver.recv().await {
+                spawn_local(gate.wrap(Box::pin(failure.catch_panic(name, async move { make().await }))));
             }
         });
-        Arc::new(SameThread(tasks))
+        Arc::new(LocalReactor(tasks))
     }
 
-    fn failure(&self) -> &Failure {
+    fn failure(&self) -> &FailureSignal {
         &self.failure
     }
 }
 
-struct SameThread(mpsc::Sender<MakeLocal>);
+struct LocalReactor(mpsc::Sender<LocalTaskFactory>);
 
-impl Reactor for SameThread {
-    fn run(&self, make: MakeLocal) -> BoxFuture<'_, ()> {
+impl Reactor for LocalReactor {
+    fn run(&self, make: LocalTaskFactory) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let sent = self.0.send(make).await;
-            assert!(sent.is_ok(), "a host outlives the handles of its reactor");
+            assert!(sent.is_ok(), "the reactor stopped while a handle to it was still in use");
         })
     }
 }
 
-struct AtOnce;
+struct InlineWorker;
 
-impl Worker for AtOnce {
+impl Worker for InlineWorker {
     fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
         Box::pin(async move { job() })
     }
 }
 
-/// Waits for the device: mostly not at all, often a little, now and then for long.
-struct Slow(mpsc::Sender<Job>);
+/// A worker that simulates disk latency: often none, often a few milliseconds, and occasionally a long stall.
+struct SlowWorker(mpsc::Sender<Job>);
 
-impl Slow {
-    fn start(dice: Dice, gate: &Gate, stall_ms_max: u64, syncs: u64, sync_latency_ms: Arc<AtomicU64>) -> Self {
-        let (jobs, mut taken) = mpsc::channel::<Job>(JOBS_MAX);
+impl SlowWorker {
+    fn start(rng: Rng, gate: &Gate, max_stall_ms: u64, syncs: u64, sync_latency_ms: Arc<AtomicU64>) -> Self {
+        let (jobs, mut receiver) = mpsc::channel::<Job>(MAX_QUEUED_JOBS);
         let run = async move {
-            while let Some(job) = taken.recv().await {
-                let waits = match dice.below(100) {
+            while let Some(job) = receiver.recv().await {
+                let delay_ms = match rng.below(100) {
                     0..50 => 0,
-                    50..97 => dice.between(1, 3),
-                    _ => dice.between(10, stall_ms_max),
+                    50..97 => rng.between(1, 3),
+                    _ => rng.between(10, max_stall_ms),
                 };
-                let waits = waits + syncs * sync_latency_ms.load(Ordering::Relaxed);
-                if waits > 0 {
-                    sleep(Duration::from_millis(waits)).await;
+                let delay_ms = delay_ms + syncs * sync_latency_ms.load(Ordering::Relaxed);
+                if delay_ms > 0 {
+                    sleep(Duration::from_millis(delay_ms)).await;
                 }
                 job();
             }
         };
-        tokio::spawn(gate.behind(Box::pin(run)));
+        tokio::spawn(gate.wrap(Box::pin(run)));
         Self(jobs)
     }
 }
 
-impl Worker for Slow {
+impl Worker for SlowWorker {
     fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let sent = self.0.send(job).await;
-            assert!(sent.is_ok(), "a worker lives as long as its handles");
+            assert!(sent.is_ok(), "the worker stopped while a handle to it was still in use");
         })
     }
 }
 
-const JOBS_MAX: usize = 64;
+const MAX_QUEUED_JOBS: usize = 64;
 
-/// A wall clock that begins on a fixed day and follows simulated time, until somebody sets it.
+/// A wall clock that starts at a fixed date and follows simulated time, plus an adjustable offset.
 pub struct SimClock {
-    pub set_by_ms: Arc<AtomicI64>,
+    pub offset_ms: Arc<AtomicI64>,
 }
 
-const A_FIXED_DAY: i64 = 1_790_000_000_000;
+const START_TIME_MS: i64 = 1_790_000_000_000;
 
 impl WallClock for SimClock {
     fn now(&self) -> WallMillis {
         let since_start = turmoil::sim_elapsed().unwrap_or_default();
-        WallMillis(A_FIXED_DAY + since_start.as_millis() as i64 + self.set_by_ms.load(Ordering::Relaxed))
+        WallMillis(START_TIME_MS + since_start.as_millis() as i64 + self.offset_ms.load(Ordering::Relaxed))
     }
 }
 
-pub struct SimEntropy(Mutex<Dice>);
+pub struct SimEntropy(Mutex<Rng>);
 
 impl SimEntropy {
-    pub fn new(dice: Dice) -> Self {
-        Self(Mutex::new(dice))
+    pub fn new(rng: Rng) -> Self {
+        Self(Mutex::new(rng))
     }
 }
 
 impl Entropy for SimEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        let dice = self.0.lock().expect("dice do not panic");
+        let rng = self.0.lock().expect("lock poisoned");
         for chunk in bytes.chunks_mut(8) {
-            chunk.copy_from_slice(&dice.number().to_le_bytes()[..chunk.len()]);
+            chunk.copy_from_slice(&rng.next_u64().to_le_bytes()[..chunk.len()]);
         }
     }
 }

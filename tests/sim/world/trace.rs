@@ -1,42 +1,42 @@
-//! The event trace: what happened, when, on which machine. Two runs of a seed must write the same bytes.
+//! The event trace of a run, with the time and source of each event. Two runs of a seed must write identical traces.
 
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 
-/// Where events go. Clones write to the same trace, each in its own name.
+/// A handle for recording events. Clones share one trace, but each has its own source name.
 #[derive(Clone, Default)]
 pub struct Trace {
     lines: Arc<Mutex<Vec<String>>>,
-    who: String,
+    source: String,
 }
 
 impl Trace {
-    /// The same trace, in the name of `who`.
-    pub fn of(&self, who: &str) -> Self {
-        Self { lines: Arc::clone(&self.lines), who: who.to_owned() }
+    /// Returns a handle to the same trace that attributes its events to `source`.
+    pub fn with_source(&self, source: &str) -> Self {
+        Self { lines: Arc::clone(&self.lines), source: source.to_owned() }
     }
 
-    pub fn event(&self, what: impl Display) {
-        let at = turmoil::sim_elapsed().unwrap_or_default();
-        self.at(at.as_micros(), what);
+    pub fn event(&self, message: impl Display) {
+        let now = turmoil::sim_elapsed().unwrap_or_default();
+        self.event_at(now.as_micros(), message);
     }
 
-    /// An event outside of the simulated hosts, where the time must be said.
-    pub fn at(&self, micros: u128, what: impl Display) {
-        let line = format!("{micros:>9} {:<7} {what}", self.who);
-        self.lines.lock().expect("no event panics").push(line);
+    /// Records an event with an explicit time, for callers outside the simulated hosts.
+    pub fn event_at(&self, micros: u128, message: impl Display) {
+        let line = format!("{micros:>9} {:<7} {message}", self.source);
+        self.lines.lock().expect("lock poisoned").push(line);
     }
 
-    /// An event that belongs to nobody's turn, such as the end of a task whose process was killed. There is no
-    /// simulated clock then to read: it stands where the event before it stood.
-    pub fn between_turns(&self, what: impl Display) {
-        let line = format!("{:>9} {:<7} {what}", "-", self.who);
-        self.lines.lock().expect("no event panics").push(line);
+    /// Records an event without a timestamp. The simulated clock is unavailable while no host is running, for example
+    /// when the tasks of a killed process are dropped.
+    pub fn untimed_event(&self, message: impl Display) {
+        let line = format!("{:>9} {:<7} {message}", "-", self.source);
+        self.lines.lock().expect("lock poisoned").push(line);
     }
 
-    /// The whole trace, as text.
+    /// Returns the whole trace as text.
     pub fn text(&self) -> String {
-        let mut text = self.lines.lock().expect("no event panics").join("\n");
+        let mut text = self.lines.lock().expect("lock poisoned").join("\n");
         text.push('\n');
         text
     }

@@ -2,16 +2,16 @@
 
 use serde::Serialize;
 
-use super::lookup::{existing, unless_read};
-use crate::cli::admin::kafka::PATIENCE;
-use crate::cli::admin::target::Failure;
+use super::lookup::{ensure_inactive, require_group};
+use crate::cli::admin::kafka::RETRY_TIMEOUT;
+use crate::cli::admin::target::CliError;
 use crate::client::{Cluster, GroupView};
 
-/// A group that is gone.
+/// A deleted group, as printed by `dohle group delete`.
 #[derive(Serialize)]
-pub(super) struct Deleted {
+pub(super) struct DeletedGroup {
     pub(super) group: String,
-    /// Where it would have gone on.
+    /// The offsets that the group had committed.
     pub(super) offsets: Vec<CommittedOffset>,
 }
 
@@ -22,21 +22,21 @@ pub(super) struct CommittedOffset {
     pub(super) offset: i64,
 }
 
-/// Looks at all groups before it deletes the first.
-pub(super) async fn run(cluster: &Cluster, ids: &[String]) -> Result<Vec<Deleted>, Failure> {
+/// Deletes the groups, after checking that all of them exist and have no members.
+pub(super) async fn run(cluster: &Cluster, ids: &[String]) -> Result<Vec<DeletedGroup>, CliError> {
     let mut groups = Vec::new();
     for id in ids {
-        let group = existing(cluster, id).await?;
-        unless_read(&group)?;
+        let group = require_group(cluster, id).await?;
+        ensure_inactive(&group)?;
         groups.push(group);
     }
     for GroupView { id, .. } in &groups {
-        cluster.ask_coordinator(id, PATIENCE, async |coordinator| coordinator.delete(id).await).await?;
+        cluster.with_coordinator(id, RETRY_TIMEOUT, async |coordinator| coordinator.delete(id).await).await?;
     }
-    Ok(groups.iter().map(Deleted::new).collect())
+    Ok(groups.iter().map(DeletedGroup::new).collect())
 }
 
-impl Deleted {
+impl DeletedGroup {
     pub(super) fn new(group: &GroupView) -> Self {
         let offsets = group.committed.iter().map(|(partition, offset)| CommittedOffset {
             topic: partition.topic.to_string(),
@@ -47,7 +47,9 @@ impl Deleted {
     }
 }
 
-pub(super) fn text(groups: &[Deleted]) -> String {
-    let said = |Deleted { group, offsets }: &Deleted| format!("deleted {group}, with {} offsets\n", offsets.len());
-    groups.iter().map(said).collect()
+pub(super) fn format_deleted(groups: &[DeletedGroup]) -> String {
+    let line = |DeletedGroup { group, offsets }: &DeletedGroup| {
+        format!("deleted group {group} and its {} committed offset(s)\n", offsets.len())
+    };
+    groups.iter().map(line).collect()
 }

@@ -1,4 +1,4 @@
-//! How groups are, and how far behind.
+//! Computes and formats the state and lag of consumer groups for `dohle group list|describe`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,79 +11,79 @@ use crate::cli::table::Table;
 use crate::client::{ClientError, Cluster, GroupView, MemberView, OffsetSpec, TopicPartition};
 use crate::wire::Text;
 
-/// How long leaders may take to say where partitions end. What is not known then is shown as such.
-const ENDS_PATIENCE: Duration = Duration::from_secs(3);
+/// The timeout for fetching log end offsets from leaders. Offsets that do not arrive in time are shown as unknown.
+const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A group in the list.
+/// One row of `dohle group list`.
 #[derive(Serialize)]
-pub(super) struct Summary {
+pub(super) struct GroupSummary {
     pub(super) group: String,
     pub(super) r#type: &'static str,
     pub(super) state: String,
     pub(super) members: usize,
-    /// Nothing if the group has committed no offset.
+    /// The total lag over all partitions, or `None` if the group has no committed offsets.
     pub(super) lag: Option<i64>,
 }
 
 #[derive(Serialize)]
-pub(super) struct Group {
+pub(super) struct GroupDetails {
     #[serde(flatten)]
-    pub(super) summary: Summary,
+    pub(super) summary: GroupSummary,
     pub(super) assignor: String,
-    /// The broker that looks after it.
+    /// The address of the group's coordinator.
     pub(super) coordinator: String,
-    pub(super) partitions: Vec<Partition>,
-    /// Members that have nothing to read.
-    pub(super) idle_members: Vec<Member>,
+    pub(super) partitions: Vec<PartitionLag>,
+    /// Members with no assigned partitions.
+    pub(super) idle_members: Vec<MemberInfo>,
 }
 
 #[derive(Serialize)]
-pub(super) struct Partition {
+pub(super) struct PartitionLag {
     pub(super) topic: String,
     pub(super) partition: i32,
     pub(super) committed: Option<i64>,
-    /// Nothing while nobody leads the partition.
-    pub(super) end: Option<i64>,
+    /// The log end offset, or `None` while the partition has no leader.
+    pub(super) end_offset: Option<i64>,
     pub(super) lag: Option<i64>,
-    /// Who reads it.
-    pub(super) member: Option<Member>,
+    /// The member that the partition is assigned to.
+    pub(super) member: Option<MemberInfo>,
 }
 
 #[derive(Clone, Serialize)]
-pub(super) struct Member {
+pub(super) struct MemberInfo {
     pub(super) member_id: String,
     pub(super) instance_id: Option<String>,
     pub(super) client_id: String,
     pub(super) host: String,
 }
 
-/// The partitions of topics, and where they end.
-pub(super) type Ends = BTreeMap<TopicPartition, Option<Offset>>;
+/// The log end offset of each partition, or `None` where it is unknown.
+pub(super) type EndOffsets = BTreeMap<TopicPartition, Option<Offset>>;
 
-pub(super) async fn summaries(cluster: &Cluster, groups: &[GroupView]) -> Result<Vec<Summary>, ClientError> {
-    let ends = ends(cluster, groups).await?;
-    let mut summaries: Vec<Summary> = groups.iter().map(|group| Summary::new(group, &ends)).collect();
+pub(super) async fn summarize(cluster: &Cluster, groups: &[GroupView]) -> Result<Vec<GroupSummary>, ClientError> {
+    let ends = fetch_ends(cluster, groups).await?;
+    let mut summaries: Vec<GroupSummary> = groups.iter().map(|group| GroupSummary::new(group, &ends)).collect();
     summaries.sort_by(|a, b| a.group.cmp(&b.group));
     Ok(summaries)
 }
 
-pub(super) async fn describe(cluster: &Cluster, group: GroupView) -> Result<Group, ClientError> {
-    let ends = ends(cluster, std::slice::from_ref(&group)).await?;
-    Ok(Group::new(&group, &ends))
+pub(super) async fn describe(cluster: &Cluster, group: GroupView) -> Result<GroupDetails, ClientError> {
+    let ends = fetch_ends(cluster, std::slice::from_ref(&group)).await?;
+    Ok(GroupDetails::new(&group, &ends))
 }
 
-/// Where all partitions end of the topics that groups read or have read. Topics that were deleted are left out.
-async fn ends(cluster: &Cluster, groups: &[GroupView]) -> Result<Ends, ClientError> {
+/// Fetches the end offsets of all topics that the groups are assigned or have committed to. Skips deleted topics.
+async fn fetch_ends(cluster: &Cluster, groups: &[GroupView]) -> Result<EndOffsets, ClientError> {
     let assigned = groups.iter().flat_map(|group| &group.members).flat_map(|member| &member.assigned);
     let partitions = groups.iter().flat_map(|group| group.committed.keys()).chain(assigned);
     let topics: BTreeSet<Text> = partitions.map(|partition| partition.topic.clone()).collect();
-    let partitions = partitions_of(cluster, topics.into_iter().collect()).await?;
-    let ends = cluster.known_offsets(&partitions, OffsetSpec::Latest, ENDS_PATIENCE).await;
+    let partitions = list_partitions(cluster, topics.into_iter().collect()).await?;
+    let ends = cluster.try_offsets(&partitions, OffsetSpec::Latest, END_OFFSETS_TIMEOUT).await;
     Ok(ends.into_iter().map(|(partition, end)| (partition, end.ok())).collect())
 }
 
-/// All partitions of those topics that exist.
-pub(super) async fn partitions_of(cluster: &Cluster, topics: Vec<Text>) -> Result<Vec<TopicPartition>, ClientError> {
+/// Returns all partitions of `topics`, ignoring topics that do not exist.
+pub(super) async fn list_partitions(cluster: &Cluster, topics: Vec<Text>) -> Result<Vec<TopicPartition>, ClientError> {
     cluster.refresh(&topics).await?;
     let mut partitions = Vec::new();
     for topic in topics {
@@ -93,8 +93,8 @@ pub(super) async fn partitions_of(cluster: &Cluster, topics: Vec<Text>) -> Resul
     Ok(partitions)
 }
 
-impl Summary {
-    fn new(group: &GroupView, ends: &Ends) -> Self {
+impl GroupSummary {
+    fn new(group: &GroupView, ends: &EndOffsets) -> Self {
         let lags = group.committed.iter().map(|(partition, offset)| lag(*offset, *ends.get(partition)?));
         Self {
             group: group.id.to_string(),
@@ -106,40 +106,40 @@ impl Summary {
     }
 }
 
-/// How many records are between an offset and the end. An end may be older than the offset, when both move.
+/// Returns `end - committed`, clamped to zero because the two offsets are fetched at different times.
 fn lag(committed: Offset, end: Option<Offset>) -> Option<i64> {
     Some((end?.0 - committed.0).max(0))
 }
 
-impl Group {
-    pub(super) fn new(group: &GroupView, ends: &Ends) -> Self {
-        let mut readers = BTreeMap::new();
+impl GroupDetails {
+    pub(super) fn new(group: &GroupView, ends: &EndOffsets) -> Self {
+        let mut owners = BTreeMap::new();
         for member in &group.members {
-            readers.extend(member.assigned.iter().map(|partition| (partition, Member::new(member))));
+            owners.extend(member.assigned.iter().map(|partition| (partition, MemberInfo::new(member))));
         }
         let partitions: BTreeSet<&TopicPartition> = ends.keys().chain(group.committed.keys()).collect();
-        let partition = |at: &TopicPartition| {
-            let (committed, end) = (group.committed.get(at).copied(), ends.get(at).copied().flatten());
-            Partition {
-                topic: at.topic.to_string(),
-                partition: at.index.0,
+        let partition = |key: &TopicPartition| {
+            let (committed, end) = (group.committed.get(key).copied(), ends.get(key).copied().flatten());
+            PartitionLag {
+                topic: key.topic.to_string(),
+                partition: key.index.0,
                 committed: committed.map(|offset| offset.0),
-                end: end.map(|offset| offset.0),
+                end_offset: end.map(|offset| offset.0),
                 lag: committed.and_then(|committed| lag(committed, end)),
-                member: readers.remove(at),
+                member: owners.remove(key),
             }
         };
         Self {
-            summary: Summary::new(group, ends),
+            summary: GroupSummary::new(group, ends),
             assignor: group.assignor.to_string(),
             coordinator: group.coordinator.clone(),
             partitions: partitions.into_iter().map(partition).collect(),
-            idle_members: group.members.iter().filter(|it| it.assigned.is_empty()).map(Member::new).collect(),
+            idle_members: group.members.iter().filter(|m| m.assigned.is_empty()).map(MemberInfo::new).collect(),
         }
     }
 }
 
-impl Member {
+impl MemberInfo {
     fn new(member: &MemberView) -> Self {
         Self {
             member_id: member.id.to_string(),
@@ -150,45 +150,46 @@ impl Member {
     }
 }
 
-pub(super) fn list_text(groups: &[Summary]) -> String {
-    let mut table = Table::headed(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"]);
-    for Summary { group, r#type, state, members, lag } in groups {
-        table.row([group.clone(), (*r#type).into(), state.clone(), members.to_string(), number(*lag)]);
+pub(super) fn format_list(groups: &[GroupSummary]) -> String {
+    let mut table = Table::new(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"]);
+    for GroupSummary { group, r#type, state, members, lag } in groups {
+        table.push([group.clone(), (*r#type).into(), state.clone(), members.to_string(), number(*lag)]);
     }
-    table.text()
+    table.render()
 }
 
-/// A number as a cell, if there is one.
+/// Formats an optional number as a table cell.
 pub(super) fn number(number: Option<i64>) -> String {
     number.map(|number| number.to_string()).unwrap_or_default()
 }
 
-pub(super) fn text(group: &Group) -> String {
-    let Group { summary, assignor, coordinator, partitions, idle_members } = group;
-    let mut facts = Table::default();
-    facts.row(["group".into(), summary.group.clone()]);
-    facts.row(["type".into(), summary.r#type.into()]);
-    facts.row(["state".into(), summary.state.clone()]);
-    facts.row(["assignor".into(), assignor.clone()]);
-    facts.row(["coordinator".into(), coordinator.clone()]);
-    facts.row(["members".into(), summary.members.to_string()]);
-    facts.row(["lag".into(), number(summary.lag)]);
-    let mut table = Table::headed(["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST", "MEMBER"]);
-    for Partition { topic, partition, committed, end, lag, member } in partitions {
-        let [client, host, member] = who(member.as_ref());
+pub(super) fn format_group(group: &GroupDetails) -> String {
+    let GroupDetails { summary, assignor, coordinator, partitions, idle_members } = group;
+    let mut info = Table::default();
+    info.push(["group".into(), summary.group.clone()]);
+    info.push(["type".into(), summary.r#type.into()]);
+    info.push(["state".into(), summary.state.clone()]);
+    info.push(["assignor".into(), assignor.clone()]);
+    info.push(["coordinator".into(), coordinator.clone()]);
+    info.push(["members".into(), summary.members.to_string()]);
+    info.push(["lag".into(), number(summary.lag)]);
+    let mut table =
+        Table::new(["TOPIC", "PARTITION", "CURRENT-OFFSET", "LOG-END-OFFSET", "LAG", "CLIENT-ID", "HOST", "MEMBER-ID"]);
+    for PartitionLag { topic, partition, committed, end_offset: end, lag, member } in partitions {
+        let [client, host, member] = member_cells(member.as_ref());
         let [committed, end, lag] = [*committed, *end, *lag].map(number);
-        table.row([topic.clone(), partition.to_string(), committed, end, lag, client, host, member]);
+        table.push([topic.clone(), partition.to_string(), committed, end, lag, client, host, member]);
     }
     for member in idle_members {
-        let [client, host, member] = who(Some(member));
+        let [client, host, member] = member_cells(Some(member));
         let [topic, partition, committed, end, lag] = [const { String::new() }; 5];
-        table.row([topic, partition, committed, end, lag, client, host, member]);
+        table.push([topic, partition, committed, end, lag, client, host, member]);
     }
-    format!("{}\n{}", facts.text(), table.text())
+    format!("{}\n{}", info.render(), table.render())
 }
 
-/// Three cells that say who reads something.
-fn who(member: Option<&Member>) -> [String; 3] {
-    let nobody = || ["nobody".to_owned(), String::new(), String::new()];
-    member.cloned().map_or_else(nobody, |member| [member.client_id, member.host, member.member_id])
+/// Returns the table cells for a member's client id, host and member id.
+fn member_cells(member: Option<&MemberInfo>) -> [String; 3] {
+    let unassigned = || ["-".to_owned(), String::new(), String::new()];
+    member.cloned().map_or_else(unassigned, |member| [member.client_id, member.host, member.member_id])
 }

@@ -1,7 +1,7 @@
 //! `dohle group list|describe|reset|delete`.
 //!
-//! The admin port says where the brokers are; the rest is asked as every client asks, in Kafka's own protocol, of the
-//! brokers that coordinate the groups and lead the partitions. So no node answers for what only another one knows.
+//! The admin API is only used to discover the brokers. Like any Kafka client, these commands then query the group
+//! coordinators and partition leaders directly, so no node has to report another node's state.
 
 mod delete;
 mod lag;
@@ -13,42 +13,43 @@ mod tests;
 
 use clap::Subcommand;
 
-use super::kafka::{PATIENCE, cluster};
-use super::shown;
-use super::target::{Failure, Node};
+use super::kafka::{RETRY_TIMEOUT, connect};
+use super::render;
+use super::target::{AdminClient, CliError};
 use crate::base::World;
 use crate::cli::Output;
 use crate::client::Coordinator;
-use lookup::existing;
+use lookup::require_group;
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum GroupCommand {
-    /// All groups: how many members they have, and how many records they are behind
+    /// List consumer groups with their member count and lag
     #[command(
         visible_alias = "ls",
-        after_help = "LAG: how many records were written that the group has not committed yet, in all partitions \
-together.
+        after_help = "LAG is the number of records after the group's committed offsets, summed over all partitions.
 
 Examples:
   dohle group list
   dohle group list -o json | jq -r '.[] | select(.members == 0).group'"
     )]
     List,
-    /// One group: how far it is behind in each partition, and who reads what
-    #[command(
-        after_help = "COMMITTED: the offset that the group goes on from. END: the offset that the next record gets. \
-LAG: the records between\nthem. All partitions of the topics are shown, also those that nobody reads.
+    /// Show a group's offsets, lag and assigned member for each partition
+    #[command(after_help = "Lists every partition of the group's topics, including unassigned ones.
+
+Columns:
+  CURRENT-OFFSET  The committed offset, where the group resumes consuming
+  LOG-END-OFFSET  The offset of the next record to be produced
+  LAG             The number of records between the two
 
 Examples:
   dohle group describe billing
-  dohle group describe billing -o json | jq '.partitions[] | select(.member == null)'"
-    )]
+  dohle group describe billing -o json | jq '.partitions[] | select(.member == null)'")]
     Describe { group: String },
-    /// Has a group without members go on from other offsets
-    Reset(reset::ResetArguments),
-    /// Deletes groups without members, and their offsets
-    #[command(after_help = "If one of the groups is not there or has members, none is deleted. With -o json the \
-offsets are printed that are gone.
+    /// Reset the offsets of an inactive group
+    Reset(reset::ResetArgs),
+    /// Delete inactive groups and their committed offsets
+    #[command(after_help = "\
+If any of the groups does not exist or has members, nothing is deleted. Use -o json to print the deleted offsets.
 
 Examples:
   dohle group delete billing
@@ -59,24 +60,29 @@ Examples:
     },
 }
 
-pub(super) async fn run(command: GroupCommand, node: &Node, world: &World, output: Output) -> Result<String, Failure> {
-    let cluster = cluster(node, world, "dohle-group").await?;
+pub(super) async fn run(
+    command: GroupCommand,
+    admin: &AdminClient,
+    world: &World,
+    output: Output,
+) -> Result<String, CliError> {
+    let cluster = connect(admin, world, "dohle-group").await?;
     match command {
         GroupCommand::List => {
-            let groups = cluster.ask_coordinators(PATIENCE, Coordinator::groups).await?;
-            Ok(shown(&lag::summaries(&cluster, &groups).await?, output, |groups| lag::list_text(groups)))
+            let groups = cluster.with_all_coordinators(RETRY_TIMEOUT, Coordinator::groups).await?;
+            Ok(render(&lag::summarize(&cluster, &groups).await?, output, |groups| lag::format_list(groups)))
         }
         GroupCommand::Describe { group } => {
-            let group = existing(&cluster, &group).await?;
-            Ok(shown(&lag::describe(&cluster, group).await?, output, lag::text))
+            let group = require_group(&cluster, &group).await?;
+            Ok(render(&lag::describe(&cluster, group).await?, output, lag::format_group))
         }
-        GroupCommand::Reset(arguments) => {
-            let moved = reset::run(&cluster, &arguments, world.clock.now()).await?;
-            Ok(shown(&moved, output, reset::text))
+        GroupCommand::Reset(args) => {
+            let result = reset::run(&cluster, &args, world.clock.now()).await?;
+            Ok(render(&result, output, reset::format_reset))
         }
         GroupCommand::Delete { groups } => {
             let deleted = delete::run(&cluster, &groups).await?;
-            Ok(shown(&deleted, output, |groups| delete::text(groups)))
+            Ok(render(&deleted, output, |groups| delete::format_deleted(groups)))
         }
     }
 }

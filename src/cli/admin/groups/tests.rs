@@ -1,17 +1,17 @@
-//! What the commands about groups accept, print and refuse.
+//! Tests the argument parsing, output and safety checks of `dohle group`.
 
 use std::collections::BTreeMap;
 
-use super::delete::{self, Deleted};
-use super::lag::{self, Ends, Group};
-use super::lookup::unless_read;
-use super::reset::{self, LogRange, Move, Reset, Selection};
-use super::{Failure, GroupCommand};
+use super::delete::{self, DeletedGroup};
+use super::lag::{self, EndOffsets, GroupDetails};
+use super::lookup::ensure_inactive;
+use super::reset::{self, LogRange, OffsetChange, ResetResult, TopicSelector};
+use super::{CliError, GroupCommand};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::cli::Exit;
 use crate::cli::admin::AdminCommand;
-use crate::cli::admin::kafka::absent;
-use crate::cli::admin::tests::{complaint, parsed};
+use crate::cli::admin::kafka::not_found;
+use crate::cli::admin::tests::{parse, parse_error};
 use crate::client::{GroupView, MemberView, TopicPartition};
 use crate::wire::Text;
 
@@ -29,7 +29,7 @@ fn member(number: i32, assigned: &[i32]) -> MemberView {
     }
 }
 
-/// A group that reads two of four partitions, has read a third one, and has a member too many.
+/// Returns a group with two of four partitions assigned, a committed offset on a third, and one idle member.
 fn billing() -> GroupView {
     let committed = [(0, 90), (2, 5)].map(|(index, offset)| (orders(index), Offset(offset)));
     GroupView {
@@ -43,7 +43,7 @@ fn billing() -> GroupView {
     }
 }
 
-fn ends() -> Ends {
+fn ends() -> EndOffsets {
     [Some(100), Some(0), Some(7), None]
         .into_iter()
         .zip(0..)
@@ -52,7 +52,7 @@ fn ends() -> Ends {
 }
 
 #[test]
-fn a_group_as_text() {
+fn formats_group_as_table() {
     let expected = "\
 group        billing
 type         classic
@@ -62,102 +62,114 @@ coordinator  node-2:9092
 members      2
 lag          12
 
-TOPIC   PARTITION  COMMITTED  END  LAG  CLIENT  HOST      MEMBER
-orders  0          90         100  10   till-1  10.0.0.1  till-1-77
-orders  1          -          0    -    till-1  10.0.0.1  till-1-77
-orders  2          5          7    2    nobody  -         -
-orders  3          -          -    -    nobody  -         -
--       -          -          -    -    till-2  10.0.0.2  till-2-77
+TOPIC   PARTITION  CURRENT-OFFSET  LOG-END-OFFSET  LAG  CLIENT-ID  HOST      MEMBER-ID
+orders  0          90              100             10   till-1     10.0.0.1  till-1-77
+orders  1          -               0               -    till-1     10.0.0.1  till-1-77
+orders  2          5               7               2    -          -         -
+orders  3          -               -               -    -          -         -
+-       -          -               -               -    till-2     10.0.0.2  till-2-77
 ";
-    let group = Group::new(&billing(), &ends());
-    assert_eq!(lag::text(&group), expected);
+    let group = GroupDetails::new(&billing(), &ends());
+    assert_eq!(lag::format_group(&group), expected);
     let expected = "\
 GROUP    TYPE     STATE   MEMBERS  LAG
 billing  classic  Stable  2        12
 ";
-    assert_eq!(lag::list_text(&[group.summary]), expected);
+    assert_eq!(lag::format_list(&[group.summary]), expected);
 }
 
 #[test]
-fn a_group_as_json_says_who_reads_each_partition() {
-    let group = serde_json::to_value(Group::new(&billing(), &ends())).expect("it is a plain tree");
-    let till = |number| {
+fn group_json_includes_each_partitions_member() {
+    let group =
+        serde_json::to_value(GroupDetails::new(&billing(), &ends())).expect("the group should serialize to JSON");
+    let member_json = |number| {
         let (id, client) = (format!("till-{number}-77"), format!("till-{number}"));
         serde_json::json!({
             "member_id": id, "instance_id": null, "client_id": client, "host": format!("10.0.0.{number}"),
         })
     };
     let first = serde_json::json!({
-        "topic": "orders", "partition": 0, "committed": 90, "end": 100, "lag": 10, "member": till(1),
+        "topic": "orders", "partition": 0, "committed": 90, "end_offset": 100, "lag": 10, "member": member_json(1),
     });
     assert_eq!((&group["type"], &group["lag"]), (&"classic".into(), &12.into()));
-    assert_eq!((&group["partitions"][0], &group["idle_members"]), (&first, &vec![till(2)].into()));
+    assert_eq!((&group["partitions"][0], &group["idle_members"]), (&first, &vec![member_json(2)].into()));
     assert_eq!(group["partitions"][2]["member"], serde_json::Value::Null);
 }
 
 #[test]
-fn a_group_that_is_not_there_may_be_misspelt() {
-    let there = [Text::from_static("billing"), Text::from_static("audit")];
-    let failure = |message: &str| Failure { exit: Exit::NotFound, message: message.to_owned() };
-    assert_eq!(absent("group", "biling", &there), failure("there is no group biling; did you mean billing?"));
-    assert_eq!(absent("group", "payments", &there), failure("there is no group payments"));
+fn unknown_group_error_suggests_a_similar_name() {
+    let existing = [Text::from_static("billing"), Text::from_static("audit")];
+    let failure = |message: &str| CliError { exit: Exit::NotFound, message: message.to_owned() };
+    assert_eq!(
+        not_found("group", "biling", &existing),
+        failure("group biling does not exist\nhint: did you mean billing?")
+    );
+    assert_eq!(not_found("group", "payments", &existing), failure("group payments does not exist"));
 }
 
 #[test]
-fn a_group_is_left_alone_while_it_has_members() {
+fn group_with_members_cannot_be_modified() {
     let mut group = billing();
-    let refused = unless_read(&group).expect_err("it has members");
-    let said = "group billing has members; stop them first: till-1 on 10.0.0.1 (till-1-77), till-2 on 10.0.0.2 \
-                (till-2-77)";
-    assert_eq!(refused, Failure { exit: Exit::Unsafe, message: said.to_owned() });
+    let error = ensure_inactive(&group).expect_err("a group with members should be rejected");
+    let expected = "group billing has active members: till-1 on 10.0.0.1 (till-1-77), till-2 on 10.0.0.2 \
+         (till-2-77)\nhint: stop these consumers, then try again";
+    assert_eq!(error, CliError { exit: Exit::Unsafe, message: expected.to_owned() });
     group.members.extend([member(3, &[]), member(4, &[]), member(5, &[])]);
-    let refused = unless_read(&group).expect_err("it has members");
-    assert!(refused.message.ends_with("till-3 on 10.0.0.3 (till-3-77), 2 more"), "{}", refused.message);
+    let error = ensure_inactive(&group).expect_err("a group with members should be rejected");
+    assert!(
+        error.message.ends_with("till-3 on 10.0.0.3 (till-3-77), 2 more\nhint: stop these consumers, then try again"),
+        "{}",
+        error.message
+    );
     group.members.clear();
-    assert_eq!(unless_read(&group), Ok(()));
+    assert_eq!(ensure_inactive(&group), Ok(()));
 }
 
-fn asked(line: &str) -> reset::ResetArguments {
-    match parsed(&format!("dohle group reset billing {line}")) {
+fn parse_reset(line: &str) -> reset::ResetArgs {
+    match parse(&format!("dohle group reset billing {line}")) {
         Ok(AdminCommand::Group(noun)) => match noun.command {
             GroupCommand::Reset(arguments) => arguments,
-            _ => panic!("{line} resets nothing"),
+            _ => panic!("not a reset command: {line}"),
         },
-        Ok(_) => panic!("{line} is about something else"),
-        Err(complaint) => panic!("{complaint}"),
+        Ok(_) => panic!("not a group command: {line}"),
+        Err(error) => panic!("{error}"),
     }
 }
 
 #[test]
-fn a_reset_says_what_and_where_to() {
-    let asked = asked("--topic orders:0,3 --topic audit --shift-by -100");
-    let selection = |topic: &str, partitions: &[i32]| Selection {
+fn reset_requires_a_scope_and_one_target() {
+    let args = parse_reset("--topic orders:0,3 --topic audit --shift-by -100");
+    let selector = |topic: &str, partitions: &[i32]| TopicSelector {
         topic: topic.to_owned(),
         partitions: partitions.iter().copied().map(PartitionIndex).collect(),
     };
-    assert_eq!(asked.scope.topic, [selection("orders", &[0, 3]), selection("audit", &[])]);
-    assert_eq!((asked.to.shift_by, asked.execute), (Some(-100), false));
+    assert_eq!(args.scope.topic, [selector("orders", &[0, 3]), selector("audit", &[])]);
+    assert_eq!((args.to.shift_by, args.execute), (Some(-100), false));
     for incomplete in ["--to-latest", "--topic orders", "--topic orders --to-latest --to-earliest"] {
-        complaint(&format!("dohle group reset billing {incomplete}"));
+        parse_error(&format!("dohle group reset billing {incomplete}"));
     }
-    let wrong = complaint("dohle group reset billing --topic orders:x --to-latest");
-    assert!(wrong.contains("expected TOPIC or TOPIC:PARTITION,…, as in orders:0,3"), "{wrong}");
+    let error = parse_error("dohle group reset billing --topic orders:x --to-latest");
+    assert!(error.contains("expected TOPIC or TOPIC:PARTITION,… such as orders:0,3"), "{error}");
 }
 
 #[test]
-fn partitions_that_are_selected_exist() {
-    let there = [orders(0), orders(1), orders(2)];
-    let of = |line: &str| asked(&format!("--topic {line} --to-latest")).scope.topic[0].of(&there);
-    assert_eq!(of("orders"), Ok(there.to_vec()));
-    assert_eq!(of("orders:2,0"), Ok(vec![orders(0), orders(2)]));
-    assert_eq!(of("orders:3").map_err(|failure| failure.message), Err("topic orders has no partition 3".to_owned()));
-    assert_eq!(of("order").map_err(|failure| failure.message), Err("there is no topic order".to_owned()));
+fn selected_partitions_must_exist() {
+    let existing = [orders(0), orders(1), orders(2)];
+    let select = |line: &str| parse_reset(&format!("--topic {line} --to-latest")).scope.topic[0].select(&existing);
+    assert_eq!(select("orders"), Ok(existing.to_vec()));
+    assert_eq!(select("orders:2,0"), Ok(vec![orders(0), orders(2)]));
+    assert_eq!(
+        select("orders:3").map_err(|failure| failure.message),
+        Err("topic orders has no partition 3".to_owned())
+    );
+    assert_eq!(select("order").map_err(|failure| failure.message), Err("topic order does not exist".to_owned()));
 }
 
 #[test]
-fn a_reset_ends_at_a_record_that_exists() {
-    let log = LogRange { start: 10, end: 50, since: None };
-    let offset = |line: &str, committed, log| asked(&format!("--all-topics {line}")).to.offset_in(log, committed);
+fn reset_clamps_offsets_to_the_log_range() {
+    let log = LogRange { start: 10, end: 50, offset_at_time: None };
+    let offset =
+        |line: &str, committed, log| parse_reset(&format!("--all-topics {line}")).to.new_offset(log, committed);
     assert_eq!(offset("--to-earliest", None, log), Some(10));
     assert_eq!(offset("--to-latest", None, log), Some(50));
     assert_eq!(offset("--to-offset 30", None, log), Some(30));
@@ -165,21 +177,31 @@ fn a_reset_ends_at_a_record_that_exists() {
     assert_eq!(offset("--shift-by 5", Some(30), log), Some(35));
     assert_eq!(offset("--shift-by -100", Some(30), log), Some(10));
     assert_eq!(offset("--shift-by 5", None, log), None);
-    assert_eq!(offset("--by-duration 1h", None, log), Some(50), "nothing was written since");
-    assert_eq!(offset("--to-datetime 2024-03-01", None, LogRange { since: Some(20), ..log }), Some(20));
+    assert_eq!(offset("--by-duration 1h", None, log), Some(50), "no record is newer than the requested time");
+    assert_eq!(offset("--to-datetime 2024-03-01", None, LogRange { offset_at_time: Some(20), ..log }), Some(20));
 }
 
 #[test]
-fn what_was_changed_is_confirmed() {
-    let partition = Move { topic: "orders".into(), partition: 0, before: None, after: 10, lag: 40 };
-    let mut reset = Reset { group: "billing".into(), executed: false, is_new: false, partitions: vec![partition] };
-    let table = "TOPIC   PARTITION  BEFORE  AFTER  LAG\norders  0          -       10     40\n";
-    assert_eq!(reset::text(&reset), format!("{table}\nnothing has changed yet: --execute does it\n"));
+fn reset_and_delete_report_their_changes() {
+    let partition = OffsetChange { topic: "orders".into(), partition: 0, before: None, after: 10, lag: 40 };
+    let mut reset =
+        ResetResult { group: "billing".into(), executed: false, is_new_group: false, partitions: vec![partition] };
+    let table = "TOPIC   PARTITION  OLD-OFFSET  NEW-OFFSET  LAG\norders  0          -           10          40\n";
+    assert_eq!(
+        reset::format_reset(&reset),
+        format!("{table}\ndry run: no offsets were changed\nhint: add --execute to apply the reset\n")
+    );
     reset.executed = true;
-    assert_eq!(reset::text(&reset), format!("{table}\nbilling goes on from there\n"));
+    assert_eq!(reset::format_reset(&reset), format!("{table}\nreset the offsets of group billing\n"));
 
     let group = GroupView { members: Vec::new(), ..billing() };
-    assert_eq!(delete::text(&[Deleted::new(&group)]), "deleted billing, with 2 offsets\n");
+    assert_eq!(
+        delete::format_deleted(&[DeletedGroup::new(&group)]),
+        "deleted group billing and its 2 committed offset(s)\n"
+    );
     let empty = GroupView { committed: BTreeMap::new(), ..group };
-    assert_eq!(delete::text(&[Deleted::new(&empty)]), "deleted billing, with 0 offsets\n");
+    assert_eq!(
+        delete::format_deleted(&[DeletedGroup::new(&empty)]),
+        "deleted group billing and its 0 committed offset(s)\n"
+    );
 }

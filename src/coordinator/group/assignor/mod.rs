@@ -1,9 +1,9 @@
-//! Assignors: which member of a consumer group gets which partitions (KIP-848).
+//! Server-side assignors, which compute the target assignment of a consumer group (KIP-848).
 //!
-//! An assignor sees only numbers: members and subscriptions by their place in a list. Topics that the same members are
-//! subscribed to are handled together, as a [`Pool`]. There is one of them as long as all members want the same.
+//! Assignors identify members and subscriptions by list index. Topics with the same set of subscribers are assigned
+//! together as a [`TopicPool`], so a group whose members all have the same subscription has one pool.
 //!
-//! Absent on purpose: racks. Kafka 4.3's assignors do not look at them either.
+//! Racks are ignored, as they are by the assignors of Kafka 4.3.
 
 mod pool;
 mod range;
@@ -15,19 +15,19 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use pool::Pool;
-pub use subscribers::{Subscriber, Subscribers, TopicPartition};
+use pool::TopicPool;
+pub use subscribers::{GroupSpec, MemberSpec, TopicPartition};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Assignor {
-    /// Everybody has as much as the others, up to one partition, and as few partitions move as possible.
+    /// Keeps the members' partition counts within one of each other and moves as few partitions as possible.
     Uniform,
-    /// Of each topic, every member has a row of neighbouring partitions: equal keys of two topics meet in one member.
+    /// Gives each member a contiguous range of every topic, so co-partitioned topics stay on the same member.
     Range,
 }
 
 impl Assignor {
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Uniform, Self::Range].into_iter().find(|assignor| assignor.name() == name)
     }
 
@@ -38,12 +38,12 @@ impl Assignor {
         }
     }
 
-    /// The partitions of each member, in the order of the members.
-    pub fn assign(self, subscribers: &Subscribers<'_>) -> Vec<BTreeSet<TopicPartition>> {
-        let pools = Pool::all_of(subscribers);
+    /// Returns the partitions assigned to each member, in the order of `spec.members`.
+    pub fn assign(self, spec: &GroupSpec<'_>) -> Vec<BTreeSet<TopicPartition>> {
+        let pools = TopicPool::build_all(spec);
         match self {
-            Self::Uniform => uniform::assign(subscribers, pools),
-            Self::Range => range::assign(subscribers, &pools),
+            Self::Uniform => uniform::assign(spec, pools),
+            Self::Range => range::assign(spec, &pools),
         }
     }
 }

@@ -1,27 +1,28 @@
-//! Topics that the same members are subscribed to.
+//! Groups topics by their set of subscribers, so that an assignor can assign them together.
 
 use std::collections::BTreeMap;
 
 use crate::base::ids::{PartitionIndex, TopicId};
 
-use super::subscribers::{Subscribers, TopicPartition};
+use super::subscribers::{GroupSpec, TopicPartition};
 
-pub struct Pool {
-    /// Each with the number of its partitions.
+/// A set of topics that all have the same subscribers.
+pub struct TopicPool {
+    /// The id and partition count of each topic.
     pub topics: Vec<(TopicId, usize)>,
-    /// By their place in the list of all members, ascending.
+    /// The indexes of the subscribed members, in ascending order.
     pub members: Vec<usize>,
 }
 
-impl Pool {
-    pub fn all_of(subscribers: &Subscribers<'_>) -> Vec<Self> {
-        let mut members = vec![Vec::new(); subscribers.subscriptions.len()];
-        for (member, subscriber) in subscribers.members.iter().enumerate() {
+impl TopicPool {
+    pub fn build_all(spec: &GroupSpec<'_>) -> Vec<Self> {
+        let mut members = vec![Vec::new(); spec.subscriptions.len()];
+        for (member, subscriber) in spec.members.iter().enumerate() {
             members[subscriber.subscription].push(member);
         }
-        let pools = topics_by_subscriptions(subscribers).into_iter().map(|(subscriptions, topics)| {
+        let pools = topics_by_subscriptions(spec).into_iter().map(|(subscriptions, topics)| {
             let mut members: Vec<usize> =
-                subscriptions.iter().flat_map(|place| members[*place].iter().copied()).collect();
+                subscriptions.iter().flat_map(|index| members[*index].iter().copied()).collect();
             members.sort_unstable();
             Self { topics, members }
         });
@@ -29,7 +30,7 @@ impl Pool {
     }
 
     pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
-        self.topics.iter().flat_map(|(topic, count)| partitions_of(*topic, 0..*count))
+        self.topics.iter().flat_map(|(topic, count)| partition_range(*topic, 0..*count))
     }
 
     pub fn partition_count(&self) -> usize {
@@ -37,22 +38,22 @@ impl Pool {
     }
 }
 
-pub fn partitions_of(topic: TopicId, places: std::ops::Range<usize>) -> impl Iterator<Item = TopicPartition> {
-    places.map(move |place| TopicPartition { topic, partition: PartitionIndex(place as i32) })
+pub fn partition_range(topic: TopicId, indexes: std::ops::Range<usize>) -> impl Iterator<Item = TopicPartition> {
+    indexes.map(move |index| TopicPartition { topic, partition: PartitionIndex(index as i32) })
 }
 
-/// Which topics have exactly these subscriptions.
-fn topics_by_subscriptions(subscribers: &Subscribers<'_>) -> BTreeMap<Vec<usize>, Vec<(TopicId, usize)>> {
+/// Groups topics and their partition counts by the indexes of the subscriptions that include them.
+fn topics_by_subscriptions(spec: &GroupSpec<'_>) -> BTreeMap<Vec<usize>, Vec<(TopicId, usize)>> {
     let mut subscriptions: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
-    for (place, topics) in subscribers.subscriptions.iter().enumerate() {
+    for (index, topics) in spec.subscriptions.iter().enumerate() {
         for topic in topics {
-            subscriptions.entry(*topic).or_default().push(place);
+            subscriptions.entry(*topic).or_default().push(index);
         }
     }
     let mut topics: BTreeMap<Vec<usize>, Vec<(TopicId, usize)>> = BTreeMap::new();
-    for (topic, places) in subscriptions {
-        let count = subscribers.partition_counts.get(&topic).copied().unwrap_or(0);
-        topics.entry(places).or_default().push((topic, count));
+    for (topic, indexes) in subscriptions {
+        let count = spec.partition_counts.get(&topic).copied().unwrap_or(0);
+        topics.entry(indexes).or_default().push((topic, count));
     }
     topics
 }

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use super::pool::{Pool, partitions_of};
-use super::subscribers::{Subscribers, TopicPartition};
+use super::pool::{TopicPool, partition_range};
+use super::subscribers::{GroupSpec, TopicPartition};
 
-pub fn assign(subscribers: &Subscribers<'_>, pools: &[Pool]) -> Vec<BTreeSet<TopicPartition>> {
-    let mut assigned = vec![BTreeSet::new(); subscribers.members.len()];
+pub fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<TopicPartition>> {
+    let mut assigned = vec![BTreeSet::new(); spec.members.len()];
     for pool in pools {
-        let members = in_order(subscribers, &pool.members);
+        let members = sort_members(spec, &pool.members);
         for (topic, count) in &pool.topics {
             let (quota, extra) = (count / members.len(), count % members.len());
             let mut next = 0;
-            for (place, member) in members.iter().enumerate().take_while(|(place, _)| quota > 0 || *place < extra) {
-                let end = next + quota + usize::from(place < extra);
-                assigned[*member].extend(partitions_of(*topic, next..end));
+            for (index, member) in members.iter().enumerate().take_while(|(index, _)| quota > 0 || *index < extra) {
+                let end = next + quota + usize::from(index < extra);
+                assigned[*member].extend(partition_range(*topic, next..end));
                 next = end;
             }
         }
@@ -22,10 +22,10 @@ pub fn assign(subscribers: &Subscribers<'_>, pools: &[Pool]) -> Vec<BTreeSet<Top
     assigned
 }
 
-/// Static members first, by instance id: it is the same after a restart, so their partitions are too.
-fn in_order(subscribers: &Subscribers<'_>, members: &[usize]) -> Vec<usize> {
+/// Sorts static members first, by instance id, so that they get the same partitions after a restart.
+fn sort_members(spec: &GroupSpec<'_>, members: &[usize]) -> Vec<usize> {
     let mut members = members.to_vec();
-    let instance = |member: &usize| subscribers.members[*member].instance_id;
+    let instance = |member: &usize| spec.members[*member].instance_id;
     members.sort_by_key(|member| (instance(member).is_none(), instance(member), *member));
     members
 }

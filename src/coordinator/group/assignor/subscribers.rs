@@ -1,4 +1,4 @@
-//! What assignors are asked about.
+//! The input of an assignor: a group's members, their subscriptions and the topics' partition counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +10,20 @@ pub struct TopicPartition {
     pub partition: PartitionIndex,
 }
 
-/// The members of a group and the topics they want.
-pub struct Subscribers<'a> {
-    pub members: Vec<Subscriber<'a>>,
-    /// The topics of every subscription that differs from the others.
+/// The members and subscribed topics of a group, as passed to an assignor.
+pub struct GroupSpec<'a> {
+    pub members: Vec<MemberSpec<'a>>,
+    /// The topic ids of each distinct subscription.
     pub subscriptions: Vec<BTreeSet<TopicId>>,
-    /// How many partitions each subscribed topic has.
+    /// The partition count of each subscribed topic.
     pub partition_counts: BTreeMap<TopicId, usize>,
 }
 
-/// A member that partitions are assigned to.
-pub struct Subscriber<'a> {
-    /// The place of its subscription.
+/// A group member, as passed to an assignor.
+pub struct MemberSpec<'a> {
+    /// The index of the member's subscription in `GroupSpec::subscriptions`.
     pub subscription: usize,
     pub instance_id: Option<&'a str>,
-    /// What it was assigned the last time.
+    /// The member's previous target assignment.
     pub partitions: &'a BTreeSet<TopicPartition>,
 }

@@ -1,99 +1,103 @@
-//! The `uniform` assignor: members keep what they have, as far as that is balanced.
+//! The `uniform` assignor, which balances partitions across members while moving as few as possible.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::pool::Pool;
-use super::subscribers::{Subscribers, TopicPartition};
+use super::pool::TopicPool;
+use super::subscribers::{GroupSpec, TopicPartition};
 
-/// How often all pools are balanced at most. One round is enough if they share no members; otherwise every round about
-/// halves what is left to do.
-const ROUNDS_MAX: usize = 16;
+/// The maximum number of balancing passes over all pools. One pass is enough if the pools share no members; otherwise
+/// each pass roughly halves the remaining imbalance.
+const MAX_ROUNDS: usize = 16;
 
-pub fn assign(subscribers: &Subscribers<'_>, mut pools: Vec<Pool>) -> Vec<BTreeSet<TopicPartition>> {
-    // Pools with many partitions for few members leave the least choice, so they come first.
+pub fn assign(spec: &GroupSpec<'_>, mut pools: Vec<TopicPool>) -> Vec<BTreeSet<TopicPartition>> {
+    // Assign the pools with the most partitions per member first, because they are the most constrained.
     pools.sort_by_key(|pool| std::cmp::Reverse(pool.partition_count() / pool.members.len()));
-    let mut kept = kept_partitions(subscribers);
-    let mut loads = vec![0; subscribers.members.len()];
-    let mut shares: Vec<Share<'_>> = pools.iter().map(|pool| Share::kept(pool, &mut kept, &mut loads)).collect();
-    for share in &mut shares {
-        share.assign_free(&mut loads);
+    let mut owners = previous_owners(spec);
+    let mut loads = vec![0; spec.members.len()];
+    let mut builders: Vec<PoolBuilder<'_>> =
+        pools.iter().map(|pool| PoolBuilder::new(pool, &mut owners, &mut loads)).collect();
+    for builder in &mut builders {
+        builder.assign_remaining(&mut loads);
     }
-    for _ in 0..ROUNDS_MAX {
-        let moved: usize = shares.iter_mut().map(|share| share.balance(&mut loads)).sum();
-        if moved == 0 || shares.len() == 1 {
+    for _ in 0..MAX_ROUNDS {
+        let moved: usize = builders.iter_mut().map(|builder| builder.balance(&mut loads)).sum();
+        if moved == 0 || builders.len() == 1 {
             break;
         }
     }
-    collect(shares, subscribers.members.len())
+    merge(builders, spec.members.len())
 }
 
-/// Who had which partition and is still subscribed to its topic.
-fn kept_partitions(subscribers: &Subscribers<'_>) -> BTreeMap<TopicPartition, usize> {
-    let mut kept = BTreeMap::new();
-    for (member, subscriber) in subscribers.members.iter().enumerate() {
-        let topics = &subscribers.subscriptions[subscriber.subscription];
+/// Maps each partition to its previous owner, if that member is still subscribed to the topic.
+fn previous_owners(spec: &GroupSpec<'_>) -> BTreeMap<TopicPartition, usize> {
+    let mut owners = BTreeMap::new();
+    for (member, subscriber) in spec.members.iter().enumerate() {
+        let topics = &spec.subscriptions[subscriber.subscription];
         for partition in subscriber.partitions.iter().filter(|it| topics.contains(&it.topic)) {
-            kept.entry(*partition).or_insert(member);
+            owners.entry(*partition).or_insert(member);
         }
     }
-    kept
+    owners
 }
 
-/// A pool's partitions while they are being assigned. `loads` says how many partitions each member has, of all pools.
-struct Share<'a> {
+/// The assignment of one pool while it is being built. The methods' `loads` parameter holds each member's partition
+/// count across all pools.
+struct PoolBuilder<'a> {
     members: &'a [usize],
     assigned: BTreeMap<usize, Vec<TopicPartition>>,
-    free: Vec<TopicPartition>,
+    unassigned: Vec<TopicPartition>,
 }
 
-impl<'a> Share<'a> {
-    fn kept(pool: &'a Pool, kept: &mut BTreeMap<TopicPartition, usize>, loads: &mut [usize]) -> Self {
-        let mut share = Self { members: &pool.members, assigned: BTreeMap::new(), free: Vec::new() };
+impl<'a> PoolBuilder<'a> {
+    fn new(pool: &'a TopicPool, new: &mut BTreeMap<TopicPartition, usize>, loads: &mut [usize]) -> Self {
+        let mut builder = Self { members: &pool.members, assigned: BTreeMap::new(), unassigned: Vec::new() };
         for partition in pool.partitions() {
-            match kept.remove(&partition) {
-                Some(member) => share.give(partition, member, loads),
-                None => share.free.push(partition),
+            match new.remove(&partition) {
+                Some(member) => builder.assign(partition, member, loads),
+                None => builder.unassigned.push(partition),
             }
         }
-        share
+        builder
     }
 
-    fn give(&mut self, partition: TopicPartition, member: usize, loads: &mut [usize]) {
+    fn assign(&mut self, partition: TopicPartition, member: usize, loads: &mut [usize]) {
         self.assigned.entry(member).or_default().push(partition);
         loads[member] += 1;
     }
 
-    /// Each to the member that has the least.
-    fn assign_free(&mut self, loads: &mut [usize]) {
+    /// Assigns each unassigned partition to the member with the fewest partitions.
+    fn assign_remaining(&mut self, loads: &mut [usize]) {
         let mut members: BTreeSet<(usize, usize)> =
             self.members.iter().map(|member| (loads[*member], *member)).collect();
-        for partition in std::mem::take(&mut self.free) {
+        for partition in std::mem::take(&mut self.unassigned) {
             let Some((_, member)) = members.pop_first() else { return };
-            self.give(partition, member, loads);
+            self.assign(partition, member, loads);
             members.insert((loads[member], member));
         }
     }
 
-    /// Moves partitions from who has most to who has least, until they differ by one at most. Returns how many.
+    /// Moves partitions from the most to the least loaded member until their counts differ by at most one. Returns the
+    /// number of partitions moved.
     fn balance(&mut self, loads: &mut [usize]) -> usize {
         let with_load = |member: &usize| (loads[*member], *member);
-        let mut takers: BTreeSet<(usize, usize)> = self.members.iter().map(with_load).collect();
-        let mut givers: BTreeSet<(usize, usize)> = self.assigned.keys().map(with_load).collect();
+        let mut receivers: BTreeSet<(usize, usize)> = self.members.iter().map(with_load).collect();
+        let mut donors: BTreeSet<(usize, usize)> = self.assigned.keys().map(with_load).collect();
         let mut moved = 0;
-        while let (Some((most, giver)), Some((least, taker))) = (givers.last().copied(), takers.first().copied()) {
+        while let (Some((most, donor)), Some((least, receiver))) = (donors.last().copied(), receivers.first().copied())
+        {
             if most < least + 2 {
                 break;
             }
-            let Some(partition) = self.assigned.get_mut(&giver).and_then(Vec::pop) else {
-                givers.pop_last();
+            let Some(partition) = self.assigned.get_mut(&donor).and_then(Vec::pop) else {
+                donors.pop_last();
                 continue;
             };
-            self.give(partition, taker, loads);
-            loads[giver] -= 1;
-            for members in [&mut givers, &mut takers] {
-                members.remove(&(most, giver));
-                members.remove(&(least, taker));
-                members.extend([(most - 1, giver), (least + 1, taker)]);
+            self.assign(partition, receiver, loads);
+            loads[donor] -= 1;
+            for members in [&mut donors, &mut receivers] {
+                members.remove(&(most, donor));
+                members.remove(&(least, receiver));
+                members.extend([(most - 1, donor), (least + 1, receiver)]);
             }
             moved += 1;
         }
@@ -101,9 +105,9 @@ impl<'a> Share<'a> {
     }
 }
 
-fn collect(shares: Vec<Share<'_>>, member_count: usize) -> Vec<BTreeSet<TopicPartition>> {
+fn merge(builders: Vec<PoolBuilder<'_>>, member_count: usize) -> Vec<BTreeSet<TopicPartition>> {
     let mut members = vec![Vec::new(); member_count];
-    for (member, partitions) in shares.into_iter().flat_map(|share| share.assigned) {
+    for (member, partitions) in builders.into_iter().flat_map(|builder| builder.assigned) {
         members[member].extend(partitions);
     }
     members.into_iter().map(BTreeSet::from_iter).collect()

@@ -1,20 +1,20 @@
-//! What tools see of a classic group.
+//! Describes a classic group for DescribeGroups and ListGroups.
 
 use bytes::Bytes;
 
-use super::member::Member;
-use super::{ClassicGroup, State};
+use super::member::ClassicMember;
+use super::{ClassicGroup, ClassicState};
 use crate::wire::Text;
 use crate::wire::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
 
 impl ClassicGroup {
-    /// Kafka's name of its state.
+    /// Returns Kafka's name for the group's state.
     pub fn state_name(&self) -> &'static str {
         match self.state {
-            State::Empty { .. } => "Empty",
-            State::PreparingRebalance { .. } => "PreparingRebalance",
-            State::CompletingRebalance => "CompletingRebalance",
-            State::Stable => "Stable",
+            ClassicState::Empty { .. } => "Empty",
+            ClassicState::PreparingRebalance { .. } => "PreparingRebalance",
+            ClassicState::CompletingRebalance => "CompletingRebalance",
+            ClassicState::Stable => "Stable",
         }
     }
 
@@ -22,10 +22,10 @@ impl ClassicGroup {
         self.protocol_type.as_ref()
     }
 
-    /// The group with its members. What they said is shown only while it is valid.
+    /// Describes the group and its members. The protocol and member metadata are included only in `Stable`.
     pub fn describe(&self) -> DescribedGroup {
-        let protocol = self.protocol.as_ref().filter(|_| self.state == State::Stable);
-        let described = |id: &Text, member: &Member| DescribedGroupMember {
+        let protocol = self.protocol.as_ref().filter(|_| self.state == ClassicState::Stable);
+        let describe_member = |id: &Text, member: &ClassicMember| DescribedGroupMember {
             member_id: id.clone(),
             group_instance_id: member.instance_id.clone(),
             client_id: member.client_id.clone(),
@@ -39,7 +39,7 @@ impl ClassicGroup {
             group_state: Text::from_static(self.state_name()),
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             protocol_data: protocol.cloned().unwrap_or_default(),
-            members: self.members.iter().map(|(id, member)| described(id, member)).collect(),
+            members: self.members.iter().map(|(id, member)| describe_member(id, member)).collect(),
             ..Default::default()
         }
     }

@@ -1,73 +1,77 @@
-//! JoinGroup: who wants to be in the next generation.
+//! Handles JoinGroup for classic groups: adds new members, rejoins known ones and replaces static ones.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::member::{Member, Parked, identity_bytes, join_refusal, protocol_bytes};
-use super::{ClassicGroup, State, choose_protocol};
-use crate::base::limits::{GROUP_PENDING_MEMBERS_MAX, KAFKA_STRING_BYTES_MAX};
-use crate::coordinator::group::env::{Answer, Client, Env, Response};
+use super::member::{ClassicMember, ParkedRequest, identity_bytes, join_error, protocol_bytes};
+use super::{ClassicGroup, ClassicState, select_protocol};
+use crate::base::limits::{MAX_KAFKA_STRING_BYTES, MAX_PENDING_GROUP_MEMBERS};
+use crate::coordinator::group::env::{ClientInfo, DelayedReply, Env, Response};
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use crate::wire::{ErrorCode, Text};
 
-/// From here on a client gets its member id before it joins, so that one which gives up leaves no member behind
-/// (KIP-394).
-const MEMBER_ID_FIRST: i16 = 4;
+/// The first JoinGroup version in which a client must obtain a member id before joining, so that an abandoned join
+/// leaves no member behind (KIP-394).
+const MEMBER_ID_REQUIRED_VERSION: i16 = 4;
 
-/// From here on a leader can be told that everybody keeps what they have (KIP-814).
-const SKIPS_ASSIGNMENT: i16 = 9;
+/// The first JoinGroup version whose response has `skip_assignment` for a returning static leader (KIP-814).
+const SKIP_ASSIGNMENT_VERSION: i16 = 9;
 
-/// A request to join, and who sends it.
+/// A JoinGroup request with its version and the client that sent it.
 #[derive(Clone, Copy)]
-pub struct Join<'a> {
-    pub to: RequestId,
-    pub client: Client<'a>,
+pub struct JoinContext<'a> {
+    pub request_id: RequestId,
+    pub client: ClientInfo<'a>,
     pub version: i16,
     pub request: &'a JoinGroupRequest,
 }
 
-impl Join<'_> {
-    pub fn refuse(&self, error: ErrorCode, answers: &mut Vec<Answer>) {
-        self.answer(join_refusal(self.request.member_id.clone(), error), answers);
+impl JoinContext<'_> {
+    pub fn reject(&self, error: ErrorCode, responses: &mut Vec<DelayedReply>) {
+        self.respond(join_error(self.request.member_id.clone(), error), responses);
     }
 
-    fn answer(&self, response: JoinGroupResponse, answers: &mut Vec<Answer>) {
-        answers.push(Answer { to: self.to, response: Response::JoinGroup(response), after: None });
+    fn respond(&self, response: JoinGroupResponse, responses: &mut Vec<DelayedReply>) {
+        responses.push(DelayedReply {
+            request_id: self.request_id,
+            response: Response::JoinGroup(response),
+            after: None,
+        });
     }
 }
 
 impl ClassicGroup {
-    pub fn join(&mut self, env: &mut Env<'_>, join: &Join<'_>) {
+    pub fn join(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>) {
         if let Err(error) = self.try_join(env, join) {
-            join.refuse(error, env.answers);
+            join.reject(error, env.replies);
         }
     }
 
-    /// An error is answered by the caller.
-    fn try_join(&mut self, env: &mut Env<'_>, join: &Join<'_>) -> Result<(), ErrorCode> {
+    /// Processes the join. On error, the caller sends the response.
+    fn try_join(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>) -> Result<(), ErrorCode> {
         let request = join.request;
-        if !self.has_room(&request.member_id, env.settings.max_size) {
-            self.remove(env, &BTreeSet::from([request.member_id.clone()])).map_err(AppendError::code)?;
+        if !self.has_capacity(&request.member_id, env.settings.max_size) {
+            self.remove_members(env, &BTreeSet::from([request.member_id.clone()])).map_err(AppendError::code)?;
             return Err(ErrorCode::GroupMaxSizeReached);
         }
-        if !self.agrees_on(&request.protocol_type, &request.protocols) {
+        if !self.supports_protocols(&request.protocol_type, &request.protocols) {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
         self.check_memory(env, join).map_err(AppendError::code)?;
         if request.member_id.is_empty() {
             self.join_new(env, join)
         } else if self.pending.contains_key(&request.member_id) {
-            self.add(env, join, request.member_id.detached());
+            self.add_member(env, join, request.member_id.detached());
             Ok(())
         } else {
-            self.join_again(env, join)
+            self.rejoin(env, join)
         }
     }
 
     /// Checks that the memory budget covers what the join adds to the group.
-    fn check_memory(&self, env: &Env<'_>, join: &Join<'_>) -> Result<(), AppendError> {
+    fn check_memory(&self, env: &Env<'_>, join: &JoinContext<'_>) -> Result<(), AppendError> {
         let (request, instance) = (join.request, join.request.group_instance_id.as_ref());
         let protocols = protocol_bytes(&request.protocols);
         if let Some(member) = self.members.get(&request.member_id) {
@@ -79,152 +83,173 @@ impl ClassicGroup {
         env.member_budget.admit(old_bytes, identity_bytes(join.client.id.as_bytes(), instance) + protocols)
     }
 
-    /// While members join, those who come first are kept: a group may have more members than are allowed now.
-    fn has_room(&self, id: &Text, max_size: usize) -> bool {
+    /// Returns whether member `id` fits within `max_size`. During the join phase only members that have rejoined are
+    /// counted, so a group that exceeds the current limit keeps those that rejoin first.
+    fn has_capacity(&self, id: &Text, max_size: usize) -> bool {
         match self.state {
-            State::Empty { .. } => true,
-            State::PreparingRebalance { .. } => {
+            ClassicState::Empty { .. } => true,
+            ClassicState::PreparingRebalance { .. } => {
                 let joining = self.members.values().filter(|member| member.is_joining()).count();
                 joining < max_size || self.members.get(id).is_some_and(|member| member.is_joining())
             }
-            State::CompletingRebalance | State::Stable => {
+            ClassicState::CompletingRebalance | ClassicState::Stable => {
                 self.members.len() < max_size || self.members.contains_key(id)
             }
         }
     }
 
-    fn join_new(&mut self, env: &mut Env<'_>, join: &Join<'_>) -> Result<(), ErrorCode> {
+    fn join_new(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>) -> Result<(), ErrorCode> {
         let instance = join.request.group_instance_id.as_ref();
         let name = instance.map_or(join.client.id, |instance| instance.as_str());
         let suffix = format!("-{}", (env.new_id)());
-        let prefix = &name[..name.floor_char_boundary(KAFKA_STRING_BYTES_MAX - suffix.len())];
+        let prefix = &name[..name.floor_char_boundary(MAX_KAFKA_STRING_BYTES - suffix.len())];
         let id = Text::from(format!("{prefix}{suffix}"));
-        if let Some(before) = instance.and_then(|instance| self.static_member(instance)).cloned() {
-            return self.replace(env, join, &before, id);
+        if let Some(old_id) = instance.and_then(|instance| self.static_member(instance)).cloned() {
+            return self.replace_static(env, join, &old_id, id);
         }
-        if instance.is_none() && join.version >= MEMBER_ID_FIRST {
-            if self.pending.len() >= GROUP_PENDING_MEMBERS_MAX {
+        if instance.is_none() && join.version >= MEMBER_ID_REQUIRED_VERSION {
+            if self.pending.len() >= MAX_PENDING_GROUP_MEMBERS {
                 return Err(ErrorCode::GroupMaxSizeReached);
             }
             self.pending.insert(id.clone(), env.now.plus(join.request.session_timeout_ms.max(0) as u64));
-            self.note_growth();
-            join.answer(join_refusal(id, ErrorCode::MemberIdRequired), env.answers);
+            self.on_member_added();
+            join.respond(join_error(id, ErrorCode::MemberIdRequired), env.replies);
         } else {
-            self.add(env, join, id);
+            self.add_member(env, join, id);
         }
         Ok(())
     }
 
-    fn add(&mut self, env: &mut Env<'_>, join: &Join<'_>, id: Text) {
-        let mut member = Member::new(join.client, join.request, env.now);
-        member.parked = Some(Parked::Join(join.to));
+    fn add_member(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>, id: Text) {
+        let mut member = ClassicMember::new(join.client, join.request, env.now);
+        member.parked = Some(ParkedRequest::Join(join.request_id));
         if self.members.is_empty() {
             self.protocol_type = Some(join.request.protocol_type.detached());
         }
         self.pending.remove(&id);
         self.members.insert(id, Box::new(member));
-        self.note_growth();
+        self.on_member_added();
         self.rebalance(env);
     }
 
-    /// A member that the group knows joins: because it was asked to, because something has changed for it, or because
-    /// the last answer did not reach it.
-    fn join_again(&mut self, env: &mut Env<'_>, join: &Join<'_>) -> Result<(), ErrorCode> {
+    /// Handles a join from a known member, which rejoins because of a rebalance, because its metadata changed or
+    /// because it missed the last response.
+    fn rejoin(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>) -> Result<(), ErrorCode> {
         let id = &join.request.member_id;
         self.check_member(id, join.request.group_instance_id.as_ref())?;
-        if self.is_answered_at_once(join.request) {
-            let response = self.generation_of(id);
-            env.answers.push(Answer { to: join.to, response: Response::JoinGroup(response), after: self.written_at });
+        if self.can_skip_rebalance(join.request) {
+            let response = self.join_response(id);
+            env.replies.push(DelayedReply {
+                request_id: join.request_id,
+                response: Response::JoinGroup(response),
+                after: self.written_at,
+            });
             return Ok(());
         }
         if let Some(member) = self.members.get_mut(id) {
             member.update(join.request);
-            member.park(Parked::Join(join.to), env.answers);
+            member.park(ParkedRequest::Join(join.request_id), env.replies);
         }
         self.rebalance(env);
         Ok(())
     }
 
-    /// Whether a known member is told of the generation that there is. In a stable group its leader joins to have the
-    /// partitions assigned anew, others when they have changed their mind about something.
-    fn is_answered_at_once(&self, request: &JoinGroupRequest) -> bool {
-        let is_same = self.members.get(&request.member_id).is_some_and(|known| known.protocols == request.protocols);
+    /// Returns whether a known member can be sent the current generation without a rebalance. In a stable group, a join
+    /// from the leader or with changed protocols triggers a rebalance.
+    fn can_skip_rebalance(&self, request: &JoinGroupRequest) -> bool {
+        let unchanged =
+            self.members.get(&request.member_id).is_some_and(|member| member.protocols == request.protocols);
         match self.state {
-            State::CompletingRebalance => is_same,
-            State::Stable => is_same && self.leader.as_ref() != Some(&request.member_id),
-            State::Empty { .. } | State::PreparingRebalance { .. } => false,
+            ClassicState::CompletingRebalance => unchanged,
+            ClassicState::Stable => unchanged && self.leader.as_ref() != Some(&request.member_id),
+            ClassicState::Empty { .. } | ClassicState::PreparingRebalance { .. } => false,
         }
     }
 
-    /// A static member is back under a new id and takes the place of the old one (KIP-345). If the group is stable and
-    /// keeps its protocol, nobody else notices.
-    fn replace(&mut self, env: &mut Env<'_>, join: &Join<'_>, before: &Text, id: Text) -> Result<(), ErrorCode> {
-        let Some(old) = self.members.get(before) else { return Err(ErrorCode::UnknownMemberId) };
-        let mut member = Member::new(join.client, join.request, env.now);
+    /// Replaces static member `old_id`, which has rejoined under a new member id (KIP-345). No rebalance is needed if
+    /// the group is stable and its protocol stays the same.
+    fn replace_static(
+        &mut self,
+        env: &mut Env<'_>,
+        join: &JoinContext<'_>,
+        old_id: &Text,
+        id: Text,
+    ) -> Result<(), ErrorCode> {
+        let Some(old) = self.members.get(old_id) else { return Err(ErrorCode::UnknownMemberId) };
+        let mut member = ClassicMember::new(join.client, join.request, env.now);
         member.assignment = old.assignment.clone();
         member.has_synced = true;
         member.is_new = false;
         member.restart_session(env.now);
 
-        let is_quiet = self.state == State::Stable && self.protocol_with(before, &member) == self.protocol;
-        if is_quiet {
-            self.write_replacement(env, before, (&id, &member))?;
+        let skip_rebalance = self.state == ClassicState::Stable && self.protocol_with(old_id, &member) == self.protocol;
+        if skip_rebalance {
+            self.write_replacement(env, old_id, (&id, &member))?;
         }
         let leader = self.leader.clone();
-        self.swap(env, before, id.clone(), member);
-        if is_quiet {
-            self.answer_replacement(env, join, &id, leader);
+        self.swap_member(env, old_id, id.clone(), member);
+        if skip_rebalance {
+            self.respond_to_replacement(env, join, &id, leader);
         } else if let Some(member) = self.members.get_mut(&id) {
-            member.parked = Some(Parked::Join(join.to));
+            member.parked = Some(ParkedRequest::Join(join.request_id));
             self.rebalance(env);
         }
         Ok(())
     }
 
-    /// The protocol that the group would choose with a member in the place of another.
-    fn protocol_with(&self, before: &Text, member: &Member) -> Option<Text> {
-        let others = self.members.iter().filter(|(id, _)| *id != before).map(|(_, other)| other.as_ref());
-        choose_protocol(&others.chain([member]).collect::<Vec<_>>())
+    /// Returns the protocol that the group would select if `member` replaced `old_id`.
+    fn protocol_with(&self, old_id: &Text, member: &ClassicMember) -> Option<Text> {
+        let others = self.members.iter().filter(|(id, _)| *id != old_id).map(|(_, other)| other.as_ref());
+        select_protocol(&others.chain([member]).collect::<Vec<_>>())
     }
 
-    /// Writes the group with a member in the place of another.
-    fn write_replacement(&mut self, env: &mut Env<'_>, before: &Text, new: (&Text, &Member)) -> Result<(), ErrorCode> {
+    /// Writes the group's metadata record with `new` in place of member `old_id`.
+    fn write_replacement(
+        &mut self,
+        env: &mut Env<'_>,
+        old_id: &Text,
+        new: (&Text, &ClassicMember),
+    ) -> Result<(), ErrorCode> {
         let protocol = self.protocol.clone().unwrap_or_default();
-        let others = self.members.iter().filter(|(id, _)| *id != before).map(|(id, other)| (id, other.as_ref()));
+        let others = self.members.iter().filter(|(id, _)| *id != old_id).map(|(id, other)| (id, other.as_ref()));
         let members = others.chain([new]);
-        let members = members.map(|(id, member)| member.to_log(id, &protocol, member.assignment.clone())).collect();
-        let mut value = self.to_log(env.wall, members);
-        if value.leader.as_ref() == Some(before) {
+        let members = members.map(|(id, member)| member.to_record(id, &protocol, member.assignment.clone())).collect();
+        let mut value = self.to_record(env.wall, members);
+        if value.leader.as_ref() == Some(old_id) {
             value.leader = Some(new.0.clone());
         }
         self.write(env, value).map_err(AppendError::code)
     }
 
-    fn swap(&mut self, env: &mut Env<'_>, before: &Text, id: Text, member: Member) {
-        if let Some(mut old) = self.members.remove(before) {
-            old.refuse(ErrorCode::FencedInstanceId, env.answers);
+    fn swap_member(&mut self, env: &mut Env<'_>, old_id: &Text, id: Text, member: ClassicMember) {
+        if let Some(mut old) = self.members.remove(old_id) {
+            old.reject_parked(ErrorCode::FencedInstanceId, env.replies);
         }
-        if self.leader.as_ref() == Some(before) {
+        if self.leader.as_ref() == Some(old_id) {
             self.leader = Some(id.clone());
         }
         self.members.insert(id, Box::new(member));
     }
 
-    /// Tells a replaced member of the generation it is in now. If it leads, nothing has to be assigned: newer clients
-    /// are told so, older ones that somebody else leads.
-    fn answer_replacement(&self, env: &mut Env<'_>, join: &Join<'_>, id: &Text, leader_before: Option<Text>) {
-        let mut response = self.generation_of(id);
-        if join.version >= SKIPS_ASSIGNMENT {
+    /// Sends the current generation to a replaced static member. If that member is the leader, it must not compute an
+    /// assignment: newer clients get `skip_assignment`, and older ones get the old leader id.
+    fn respond_to_replacement(&self, env: &mut Env<'_>, join: &JoinContext<'_>, id: &Text, old_leader: Option<Text>) {
+        let mut response = self.join_response(id);
+        if join.version >= SKIP_ASSIGNMENT_VERSION {
             response.skip_assignment = self.leader.as_ref() == Some(id);
         } else {
-            response.leader = leader_before.unwrap_or_default();
+            response.leader = old_leader.unwrap_or_default();
             response.members.clear();
         }
-        env.answers.push(Answer { to: join.to, response: Response::JoinGroup(response), after: self.written_at });
+        env.replies.push(DelayedReply {
+            request_id: join.request_id,
+            response: Response::JoinGroup(response),
+            after: self.written_at,
+        });
     }
 
-    /// What a member is told of the generation; the leader also hears who is in it.
-    pub(super) fn generation_of(&self, id: &Text) -> JoinGroupResponse {
+    /// Builds the JoinGroup response for the current generation. Only the leader receives the member list.
+    pub(super) fn join_response(&self, id: &Text) -> JoinGroupResponse {
         let is_leader = self.leader.as_ref() == Some(id);
         JoinGroupResponse {
             generation_id: self.generation,
@@ -232,14 +257,15 @@ impl ClassicGroup {
             protocol_name: self.protocol.clone(),
             leader: self.leader.clone().unwrap_or_default(),
             member_id: id.clone(),
-            members: if is_leader { self.roster() } else { Vec::new() },
+            members: if is_leader { self.member_list() } else { Vec::new() },
             ..Default::default()
         }
     }
 
-    fn roster(&self) -> Vec<JoinGroupResponseMember> {
-        let metadata = |member: &Member| self.protocol.as_ref().map_or_else(Bytes::new, |name| member.metadata(name));
-        let entry = |id: &Text, member: &Member| JoinGroupResponseMember {
+    fn member_list(&self) -> Vec<JoinGroupResponseMember> {
+        let metadata =
+            |member: &ClassicMember| self.protocol.as_ref().map_or_else(Bytes::new, |name| member.metadata(name));
+        let entry = |id: &Text, member: &ClassicMember| JoinGroupResponseMember {
             member_id: id.clone(),
             group_instance_id: member.instance_id.clone(),
             metadata: metadata(member),

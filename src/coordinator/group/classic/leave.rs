@@ -1,4 +1,4 @@
-//! LeaveGroup: members go, or an operator takes them out.
+//! Handles LeaveGroup for classic groups, sent by a leaving member or by an admin client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,25 +9,33 @@ use crate::wire::messages::leave_group::{MemberIdentity, MemberResponse};
 use crate::wire::{ErrorCode, Text};
 
 impl ClassicGroup {
-    /// Takes out those who are meant, and says of each whether it was there.
-    pub fn leave(&mut self, env: &mut Env<'_>, who: &[MemberIdentity]) -> Result<Vec<MemberResponse>, AppendError> {
+    /// Removes the given members and returns a result for each of them.
+    pub fn leave(
+        &mut self,
+        env: &mut Env<'_>,
+        identities: &[MemberIdentity],
+    ) -> Result<Vec<MemberResponse>, AppendError> {
         let static_members = self.members.iter().filter_map(|(id, member)| Some((member.instance_id.as_ref()?, id)));
         let static_members: BTreeMap<&Text, &Text> = static_members.collect();
         let mut leaving = BTreeSet::new();
-        let mut results = Vec::with_capacity(who.len());
-        for identity in who {
-            let is_new = |id| if leaving.insert(id) { Ok(()) } else { Err(ErrorCode::UnknownMemberId) };
-            results.push(leave_result(identity, self.find_leaving(identity, &static_members).and_then(is_new)));
+        let mut results = Vec::with_capacity(identities.len());
+        for identity in identities {
+            let mark_leaving = |id| if leaving.insert(id) { Ok(()) } else { Err(ErrorCode::UnknownMemberId) };
+            results.push(leave_result(identity, self.find_leaving(identity, &static_members).and_then(mark_leaving)));
         }
-        self.remove(env, &leaving)?;
+        self.remove_members(env, &leaving)?;
         Ok(results)
     }
 
-    /// Finds the id of a leaving member. Operators know static members by their instance id only, which
+    /// Returns the member id of a leaving member. Admin clients identify static members only by instance id, which
     /// `static_members` maps to the member id.
-    fn find_leaving(&self, who: &MemberIdentity, static_members: &BTreeMap<&Text, &Text>) -> Result<Text, ErrorCode> {
-        let id = &who.member_id;
-        match who.group_instance_id.as_ref().map(|instance| static_members.get(instance).copied()) {
+    fn find_leaving(
+        &self,
+        identity: &MemberIdentity,
+        static_members: &BTreeMap<&Text, &Text>,
+    ) -> Result<Text, ErrorCode> {
+        let id = &identity.member_id;
+        match identity.group_instance_id.as_ref().map(|instance| static_members.get(instance).copied()) {
             _ if self.pending.contains_key(id) => Ok(id.clone()),
             None if self.members.contains_key(id) => Ok(id.clone()),
             Some(Some(owner)) if id.is_empty() || owner == id => Ok(owner.clone()),
@@ -37,11 +45,11 @@ impl ClassicGroup {
     }
 }
 
-/// What a LeaveGroup answer says of one member.
-pub fn leave_result(who: &MemberIdentity, result: Result<(), ErrorCode>) -> MemberResponse {
+/// Builds one member's entry in a LeaveGroup response.
+pub fn leave_result(identity: &MemberIdentity, result: Result<(), ErrorCode>) -> MemberResponse {
     MemberResponse {
-        member_id: who.member_id.clone(),
-        group_instance_id: who.group_instance_id.clone(),
+        member_id: identity.member_id.clone(),
+        group_instance_id: identity.group_instance_id.clone(),
         error_code: result.err().unwrap_or(ErrorCode::None),
         ..Default::default()
     }

@@ -1,7 +1,8 @@
-//! What the log keeps of a classic group: the generation that was last assigned, or that nobody is left.
+//! Converts a classic group to and from its `GroupMetadata` record, which is written when a generation receives its
+//! assignment and when the group becomes empty.
 
-use super::member::Member;
-use super::{ClassicGroup, State};
+use super::member::ClassicMember;
+use super::{ClassicGroup, ClassicState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::coordinator::group::env::Env;
@@ -10,27 +11,28 @@ use crate::coordinator::{AppendError, LogRecord};
 use crate::wire::{Text, Writer};
 
 impl ClassicGroup {
-    /// A group as its last record says.
-    pub fn from_log(id: Text, at: Offset, value: GroupMetadataValue) -> Self {
+    /// Restores a group from its latest record, which is at `offset`.
+    pub fn from_record(id: Text, offset: Offset, value: GroupMetadataValue) -> Self {
         let since = Some(value.current_state_timestamp).filter(|since| *since >= 0).map(WallMillis);
         let protocol = value.protocol.clone().unwrap_or_default();
-        let member =
-            |recorded: MemberMetadata| (recorded.member_id.clone(), Box::new(Member::from_log(recorded, &protocol)));
+        let member = |recorded: MemberMetadata| {
+            (recorded.member_id.clone(), Box::new(ClassicMember::from_record(recorded, &protocol)))
+        };
         let is_empty = value.members.is_empty();
         Self {
             protocol_type: Some(value.protocol_type).filter(|name| !name.is_empty()),
             generation: value.generation,
             protocol: value.protocol,
             leader: value.leader,
-            state: if is_empty { State::Empty { since } } else { State::Stable },
+            state: if is_empty { ClassicState::Empty { since } } else { ClassicState::Stable },
             members: value.members.into_iter().map(member).collect(),
-            written_at: Some(at),
+            written_at: Some(offset),
             ..Self::new(id)
         }
     }
 
-    /// The value of a record about this generation with these members.
-    pub(super) fn to_log(&self, now: WallMillis, members: Vec<MemberMetadata>) -> GroupMetadataValue {
+    /// Builds the record value for the current generation with the given members.
+    pub(super) fn to_record(&self, now: WallMillis, members: Vec<MemberMetadata>) -> GroupMetadataValue {
         GroupMetadataValue {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             generation: self.generation,
@@ -42,11 +44,11 @@ impl ClassicGroup {
         }
     }
 
-    /// Writes that the next generation has no members. The batch size limit does not apply, so that the last member can
-    /// always be removed; the record contains only the group id and the protocol type.
+    /// Writes a record for the next generation, with no members. The batch size limit does not apply, so that the last
+    /// member can always be removed; the record contains only the group id and the protocol type.
     pub(super) fn write_empty(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let generation = self.next_generation();
-        let value = self.to_log(env.wall, Vec::new());
+        let value = self.to_record(env.wall, Vec::new());
         let value = GroupMetadataValue { generation, protocol: None, leader: None, ..value };
         let record = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: self.id.clone() }, Some(value));
         let record = LogRecord::from_encoded(record.encode(&mut Writer::new()))?;
@@ -60,17 +62,18 @@ impl ClassicGroup {
         Ok(())
     }
 
-    /// What its last record must say, unless it is rebalancing: the log then still has the generation before.
+    /// Returns the value that the group's latest record must have, or `None` during a rebalance, when the log still
+    /// holds the previous generation.
     #[cfg(test)]
     pub fn expected_record(&self) -> Option<GroupMetadataValue> {
-        let at = match self.state {
-            State::Empty { since } => since.unwrap_or_default(),
-            State::Stable => WallMillis::default(),
-            State::PreparingRebalance { .. } | State::CompletingRebalance => return None,
+        let timestamp = match self.state {
+            ClassicState::Empty { since } => since.unwrap_or_default(),
+            ClassicState::Stable => WallMillis::default(),
+            ClassicState::PreparingRebalance { .. } | ClassicState::CompletingRebalance => return None,
         };
         let protocol = self.protocol.clone().unwrap_or_default();
         let members = self.members.iter();
-        let members = members.map(|(id, member)| member.to_log(id, &protocol, member.assignment.clone()));
-        Some(self.to_log(at, members.collect()))
+        let members = members.map(|(id, member)| member.to_record(id, &protocol, member.assignment.clone()));
+        Some(self.to_record(timestamp, members.collect()))
     }
 }

@@ -1,52 +1,51 @@
-//! A member of a classic group.
+//! A classic group member: its protocols, its session and the request that it is waiting on.
 
 use bytes::Bytes;
 
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
-use crate::coordinator::group::env::{Answer, Client, Response};
+use crate::coordinator::group::env::{ClientInfo, DelayedReply, Response};
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use crate::coordinator::group::records::MemberMetadata;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use crate::wire::messages::sync_group::SyncGroupResponse;
 use crate::wire::{ErrorCode, Text};
 
-/// How long a new member may wait for its first generation. It has no session yet, and if its client is gone nobody
-/// would notice (Kafka's five minutes).
-const FIRST_JOIN_MS: u64 = 5 * 60 * 1000;
+/// How long a new member may wait for its first generation (five minutes, as in Kafka). A new member has no session
+/// yet, so this is the only way to detect that its client has died.
+const NEW_MEMBER_JOIN_TIMEOUT_MS: u64 = 5 * 60 * 1000;
 
-/// A member of a classic group.
-pub struct Member {
-    /// What a static member is known by when it comes back (KIP-345).
+pub struct ClassicMember {
+    /// The `group.instance.id` that identifies a static member across restarts (KIP-345).
     pub instance_id: Option<Text>,
     pub client_id: Text,
     pub client_host: Text,
     pub session_timeout_ms: i32,
     pub rebalance_timeout_ms: i32,
-    /// What it can do, best first, with the metadata that the leader needs.
+    /// The supported protocols in order of preference, each with metadata for the leader.
     pub protocols: Vec<JoinGroupRequestProtocol>,
-    /// What the leader gave it. Only clients know what is in it.
+    /// The assignment computed by the group leader. It is opaque to the coordinator.
     pub assignment: Bytes,
-    /// The request that it waits for, if any.
-    pub parked: Option<Parked>,
-    /// It has asked for its assignment of this generation.
+    /// The JoinGroup or SyncGroup request that is waiting for a response, if any.
+    pub parked: Option<ParkedRequest>,
+    /// Whether the member has sent SyncGroup in the current generation.
     pub has_synced: bool,
-    /// It has not been in any generation yet.
+    /// Whether the member is still waiting for its first generation.
     pub is_new: bool,
-    session_ends: Millis,
+    session_deadline: Millis,
 }
 
-/// A request that is answered when the group has come further.
+/// A request whose response is delayed until the rebalance reaches its next phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Parked {
+pub enum ParkedRequest {
     Join(RequestId),
     Sync(RequestId),
 }
 
-impl Member {
-    /// A member that joins for the first time.
-    pub fn new(client: Client<'_>, request: &JoinGroupRequest, now: Millis) -> Self {
+impl ClassicMember {
+    /// Creates a member from its first JoinGroup request.
+    pub fn new(client: ClientInfo<'_>, request: &JoinGroupRequest, now: Millis) -> Self {
         let mut member = Self {
             instance_id: request.group_instance_id.as_ref().map(Text::detached),
             client_id: client.id.into(),
@@ -58,14 +57,14 @@ impl Member {
             parked: None,
             has_synced: false,
             is_new: true,
-            session_ends: now.plus(FIRST_JOIN_MS),
+            session_deadline: now.plus(NEW_MEMBER_JOIN_TIMEOUT_MS),
         };
         member.update(request);
         member
     }
 
-    /// A member as the log knows it: with the protocol of its generation only.
-    pub fn from_log(recorded: MemberMetadata, protocol: &Text) -> Self {
+    /// Restores a member from the group's record, which stores only the selected protocol.
+    pub fn from_record(recorded: MemberMetadata, protocol: &Text) -> Self {
         let rebalance = Some(recorded.rebalance_timeout).filter(|timeout| *timeout >= 0);
         Self {
             instance_id: recorded.group_instance_id,
@@ -82,12 +81,12 @@ impl Member {
             parked: None,
             has_synced: true,
             is_new: false,
-            session_ends: Millis::default(),
+            session_deadline: Millis::default(),
         }
     }
 
-    /// What the log keeps of it.
-    pub fn to_log(&self, id: &Text, protocol: &Text, assignment: Bytes) -> MemberMetadata {
+    /// Builds the member's entry in the group's record.
+    pub fn to_record(&self, id: &Text, protocol: &Text, assignment: Bytes) -> MemberMetadata {
         MemberMetadata {
             member_id: id.clone(),
             group_instance_id: self.instance_id.clone(),
@@ -101,12 +100,13 @@ impl Member {
         }
     }
 
-    /// Takes over what a member says when it joins again. Versions without a rebalance timeout mean the session's.
+    /// Updates the timeouts and protocols from a JoinGroup request. The rebalance timeout defaults to the session
+    /// timeout in versions that lack it.
     pub fn update(&mut self, request: &JoinGroupRequest) {
         let rebalance = Some(request.rebalance_timeout_ms).filter(|timeout| *timeout >= 0);
         self.session_timeout_ms = request.session_timeout_ms;
         self.rebalance_timeout_ms = rebalance.unwrap_or(request.session_timeout_ms);
-        self.protocols = request.protocols.iter().map(detached).collect();
+        self.protocols = request.protocols.iter().map(detach).collect();
     }
 
     /// Estimates the memory of this member, without its id.
@@ -116,61 +116,62 @@ impl Member {
             + self.assignment.len()
     }
 
-    pub fn speaks(&self, protocol: &Text) -> bool {
-        self.protocols.iter().any(|known| known.name == *protocol)
+    pub fn supports(&self, protocol: &Text) -> bool {
+        self.protocols.iter().any(|supported| supported.name == *protocol)
     }
 
-    /// Which of these protocols it likes best.
-    pub fn prefers(&self, candidates: &[&Text]) -> Option<&Text> {
-        self.protocols.iter().map(|known| &known.name).find(|name| candidates.contains(name))
+    /// Returns the protocol in `candidates` that the member prefers most.
+    pub fn vote(&self, candidates: &[&Text]) -> Option<&Text> {
+        self.protocols.iter().map(|supported| &supported.name).find(|name| candidates.contains(name))
     }
 
-    /// What it said with this protocol.
+    /// Returns the member's metadata for `protocol`, or empty bytes if it does not support that protocol.
     pub fn metadata(&self, protocol: &Text) -> Bytes {
-        let said = self.protocols.iter().find(|known| known.name == *protocol);
-        said.map(|known| known.metadata.clone()).unwrap_or_default()
+        let found = self.protocols.iter().find(|supported| supported.name == *protocol);
+        found.map(|supported| supported.metadata.clone()).unwrap_or_default()
     }
 
     pub fn is_joining(&self) -> bool {
-        matches!(self.parked, Some(Parked::Join(_)))
+        matches!(self.parked, Some(ParkedRequest::Join(_)))
     }
 
-    /// It gave a sign of life. Never shortens the time that it has.
-    pub fn touch(&mut self, now: Millis) {
-        self.session_ends = self.session_ends.max(now.plus(self.session_timeout_ms.max(0) as u64));
+    /// Extends the session to at least one session timeout from `now`. Never shortens it.
+    pub fn extend_session(&mut self, now: Millis) {
+        self.session_deadline = self.session_deadline.max(now.plus(self.session_timeout_ms.max(0) as u64));
     }
 
-    /// It gets a whole session from now on, however long it had before.
+    /// Resets the session to expire one session timeout from `now`, even if that shortens it.
     pub fn restart_session(&mut self, now: Millis) {
-        self.session_ends = Millis::default();
-        self.touch(now);
+        self.session_deadline = Millis::default();
+        self.extend_session(now);
     }
 
-    /// When it is given up if nothing is heard of it. Who waits for an answer cannot send heartbeats.
-    pub fn expires(&self) -> Option<Millis> {
-        let is_watched = self.is_new || self.parked.is_none() && !Mutant::SilentMemberKept.lives();
-        is_watched.then_some(self.session_ends)
+    /// Returns when the session expires. An established member does not expire while its request is parked, because it
+    /// cannot send heartbeats then.
+    pub fn expires_at(&self) -> Option<Millis> {
+        let can_expire = self.is_new || self.parked.is_none() && !Mutant::SilentMemberKept.is_enabled();
+        can_expire.then_some(self.session_deadline)
     }
 
-    /// Lets it wait for an answer. If it waited already, it must have lost that connection.
-    pub fn park(&mut self, request: Parked, answers: &mut Vec<Answer>) {
-        self.refuse(ErrorCode::RebalanceInProgress, answers);
+    /// Parks `request`. An already parked request is rejected, because the client must have lost its connection.
+    pub fn park(&mut self, request: ParkedRequest, responses: &mut Vec<DelayedReply>) {
+        self.reject_parked(ErrorCode::RebalanceInProgress, responses);
         self.parked = Some(request);
     }
 
-    /// Answers with an error if it waits.
-    pub fn refuse(&mut self, error_code: ErrorCode, answers: &mut Vec<Answer>) {
-        answers.extend(self.parked.take().map(|parked| parked.refusal(error_code)));
+    /// Responds to the parked request, if any, with `error_code`.
+    pub fn reject_parked(&mut self, error_code: ErrorCode, responses: &mut Vec<DelayedReply>) {
+        responses.extend(self.parked.take().map(|parked| parked.into_error(error_code)));
     }
 }
 
-impl Parked {
-    pub fn refusal(self, error_code: ErrorCode) -> Answer {
+impl ParkedRequest {
+    pub fn into_error(self, error_code: ErrorCode) -> DelayedReply {
         let (to, response) = match self {
-            Self::Join(to) => (to, Response::JoinGroup(join_refusal(Text::default(), error_code))),
+            Self::Join(to) => (to, Response::JoinGroup(join_error(Text::default(), error_code))),
             Self::Sync(to) => (to, Response::SyncGroup(SyncGroupResponse { error_code, ..Default::default() })),
         };
-        Answer { to, response, after: None }
+        DelayedReply { request_id: to, response, after: None }
     }
 }
 
@@ -184,13 +185,13 @@ pub fn protocol_bytes(protocols: &[JoinGroupRequestProtocol]) -> usize {
     protocols.iter().map(|it| ENTRY_OVERHEAD_BYTES + it.name.as_bytes().len() + it.metadata.len()).sum()
 }
 
-/// An answer to a join that is not followed by a generation.
-pub fn join_refusal(member_id: Text, error_code: ErrorCode) -> JoinGroupResponse {
+/// Builds a JoinGroup error response.
+pub fn join_error(member_id: Text, error_code: ErrorCode) -> JoinGroupResponse {
     JoinGroupResponse { member_id, error_code, protocol_name: None, ..Default::default() }
 }
 
-/// A copy that does not hold on to the request.
-fn detached(protocol: &JoinGroupRequestProtocol) -> JoinGroupRequestProtocol {
+/// Copies `protocol` so that it does not keep the request buffer alive.
+fn detach(protocol: &JoinGroupRequestProtocol) -> JoinGroupRequestProtocol {
     JoinGroupRequestProtocol {
         name: protocol.name.detached(),
         metadata: Bytes::copy_from_slice(&protocol.metadata),

@@ -1,19 +1,20 @@
-//! Groups of the classic protocol: the members join, one of them leads and assigns, all fetch their part.
+//! Groups that use the classic rebalance protocol. Members join (JoinGroup), the elected leader computes the
+//! assignment, and each member fetches its part (SyncGroup).
 //!
 //! ```text
-//!              join                  all have joined,           the leader's sync
-//!   Empty ──────────► Preparing ─── or time is over ──► Completing ─── is written ──► Stable
+//!              join                  all have joined,           leader's assignment
+//!   Empty ──────────► Preparing ─── or timeout ───────► Completing ─── is written ──► Stable
 //!     ▲               Rebalance                          Rebalance                      │
 //!     │                  ▲                                   │                          │
-//!     │                  └── a member joins, leaves or is silent for too long ──────────┘
-//!     └── the last member goes, from any state
+//!     │                  └── a member joins, leaves or times out ───────────────────────┘
+//!     └── the last member is removed, in any state
 //! ```
 //!
 //! Invariants:
 //! - A group is `Empty` exactly when it has no members.
-//! - What the log says of it is its last `Stable` or `Empty` state. A rebalance is only in memory: the next coordinator
-//!   goes back to the generation before, whose members then join again.
-//! - All members speak at least one protocol in common.
+//! - The log holds the group's last `Stable` or `Empty` state. A rebalance exists only in memory, so a new coordinator
+//!   restores the previous generation, whose members then rejoin.
+//! - All members support at least one common protocol.
 
 mod describe;
 mod join;
@@ -35,52 +36,52 @@ use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::wire::messages::join_group::JoinGroupRequestProtocol;
 use crate::wire::{ErrorCode, Text};
 
-pub use join::Join;
+pub use join::JoinContext;
 pub use leave::leave_result;
-pub use member::Member;
+pub use member::ClassicMember;
 
-/// A group of the classic protocol; without members and protocol type, one that only has offsets.
+/// A group that uses the classic protocol. A group with no members and no protocol type only stores offsets.
 pub struct ClassicGroup {
     id: Text,
-    /// `consumer`, `connect` or whatever else its members agree on.
+    /// The protocol type shared by all members, such as `consumer` or `connect`.
     protocol_type: Option<Text>,
     generation: i32,
-    /// The protocol of this generation, which all of its members speak.
+    /// The protocol selected for the current generation. Every member of the generation supports it.
     protocol: Option<Text>,
     leader: Option<Text>,
-    state: State,
-    members: BTreeMap<Text, Box<Member>>,
-    /// Member ids that were given out (KIP-394), and until when their clients may join with them.
+    state: ClassicState,
+    members: BTreeMap<Text, Box<ClassicMember>>,
+    /// Member ids that were issued but not yet used to join (KIP-394), with their expiry times.
     pending: BTreeMap<Text, Millis>,
-    /// When members that have not asked for their assignment are taken out.
-    sync_ends: Option<Millis>,
-    /// Where its last record is in the log.
+    /// The time at which members that have not sent SyncGroup are removed.
+    sync_deadline: Option<Millis>,
+    /// The log offset of the group's latest record.
     written_at: Option<Offset>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
-    /// Older logs do not say since when.
+enum ClassicState {
+    /// The group has no members. `since` is `None` if unknown, as in older record versions.
     Empty {
         since: Option<WallMillis>,
     },
     PreparingRebalance {
-        ends: Millis,
+        deadline: Millis,
         initial: Option<InitialDelay>,
     },
     CompletingRebalance,
     Stable,
 }
 
-/// How the first rebalance of an empty group waits for more members.
+/// The delay of an empty group's first rebalance, which gives more members time to join.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct InitialDelay {
-    /// It begins once nobody has joined for so long...
-    pause_ms: u64,
-    /// ...or at this time.
-    latest: Millis,
-    /// Somebody has joined since the last look.
-    has_grown: bool,
+    /// The join phase ends after an interval of this length in which no new member joined.
+    interval_ms: u64,
+    /// The time at which the join phase ends even if members are still joining.
+    max_deadline: Millis,
+    /// Whether a new member has joined during the current interval.
+    member_added: bool,
 }
 
 impl ClassicGroup {
@@ -91,10 +92,10 @@ impl ClassicGroup {
             generation: 0,
             protocol: None,
             leader: None,
-            state: State::Empty { since: None },
+            state: ClassicState::Empty { since: None },
             members: BTreeMap::new(),
             pending: BTreeMap::new(),
-            sync_ends: None,
+            sync_deadline: None,
             written_at: None,
         }
     }
@@ -103,7 +104,7 @@ impl ClassicGroup {
         self.members.is_empty()
     }
 
-    /// Whether nothing would be lost if it were forgotten: neither does the log know it nor does anybody wait.
+    /// Returns whether the group can be dropped: it has no members, no pending member ids and no record in the log.
     pub fn is_unused(&self) -> bool {
         self.members.is_empty() && self.pending.is_empty() && self.written_at.is_none()
     }
@@ -119,47 +120,48 @@ impl ClassicGroup {
         self.written_at
     }
 
-    /// Whether a request comes from who it says, as Kafka checks it.
+    /// Checks the member id and instance id of a request in the same way as Kafka.
     fn check_member(&self, id: &Text, instance: Option<&Text>) -> Result<(), ErrorCode> {
         let found = self.members.get(id);
         if found.is_some_and(|member| instance.is_none() || member.instance_id.as_ref() == instance) {
             return Ok(());
         }
-        let is_held = instance.is_some_and(|instance| self.static_member(instance).is_some());
-        Err(if is_held { ErrorCode::FencedInstanceId } else { ErrorCode::UnknownMemberId })
+        let is_fenced = instance.is_some_and(|instance| self.static_member(instance).is_some());
+        Err(if is_fenced { ErrorCode::FencedInstanceId } else { ErrorCode::UnknownMemberId })
     }
 
-    /// Like `check_member`, and whether it speaks of this generation.
+    /// Like `check_member`, but also checks that `generation` is the current one.
     fn check_generation(&self, id: &Text, instance: Option<&Text>, generation: i32) -> Result<(), ErrorCode> {
         self.check_member(id, instance)?;
         if generation == self.generation { Ok(()) } else { Err(ErrorCode::IllegalGeneration) }
     }
 
-    /// The member that has an instance id now.
+    /// Returns the member id that currently owns the instance id.
     fn static_member(&self, instance: &Text) -> Option<&Text> {
         self.members.iter().find(|(_, member)| member.instance_id.as_ref() == Some(instance)).map(|(id, _)| id)
     }
 
-    /// Whether a member that offers this can be in the group.
-    fn agrees_on(&self, protocol_type: &Text, protocols: &[JoinGroupRequestProtocol]) -> bool {
+    /// Returns whether a member with this protocol type and these protocols is compatible with the group.
+    fn supports_protocols(&self, protocol_type: &Text, protocols: &[JoinGroupRequestProtocol]) -> bool {
         if self.members.is_empty() {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
-        let is_common = |name: &Text| self.members.values().all(|member| member.speaks(name));
+        let is_common = |name: &Text| self.members.values().all(|member| member.supports(name));
         self.protocol_type.as_ref() == Some(protocol_type) && protocols.iter().any(|protocol| is_common(&protocol.name))
     }
 
-    /// The longest that any member may take to join again.
+    /// Returns the largest rebalance timeout of any member.
     fn rebalance_timeout_ms(&self) -> u64 {
         self.members.values().map(|member| member.rebalance_timeout_ms.max(0) as u64).max().unwrap_or(0)
     }
 }
 
-/// The protocol that most members prefer among those that all of them speak.
-fn choose_protocol(members: &[&Member]) -> Option<Text> {
-    let is_common = |name: &&Text| members.iter().all(|member| member.speaks(name));
-    let common: Vec<&Text> = members.first()?.protocols.iter().map(|known| &known.name).filter(is_common).collect();
-    let votes: Vec<&Text> = members.iter().filter_map(|member| member.prefers(&common)).collect();
+/// Selects the protocol with the most votes among those that every member supports.
+fn select_protocol(members: &[&ClassicMember]) -> Option<Text> {
+    let is_common = |name: &&Text| members.iter().all(|member| member.supports(name));
+    let common: Vec<&Text> =
+        members.first()?.protocols.iter().map(|protocol| &protocol.name).filter(is_common).collect();
+    let votes: Vec<&Text> = members.iter().filter_map(|member| member.vote(&common)).collect();
     let count = |name: &&&Text| votes.iter().filter(|vote| *vote == *name).count();
     common.iter().rev().max_by_key(count).map(|name| (*name).clone())
 }

@@ -1,85 +1,85 @@
-//! Rebalances: from the moment somebody comes or goes to the next generation.
+//! Rebalances a classic group: runs the join phase, starts the next generation and removes members.
 
 use std::collections::BTreeSet;
 
-use super::member::{Member, Parked};
-use super::{ClassicGroup, InitialDelay, State, choose_protocol};
+use super::member::{ClassicMember, ParkedRequest};
+use super::{ClassicGroup, ClassicState, InitialDelay, select_protocol};
 use crate::coordinator::AppendError;
-use crate::coordinator::group::env::{Answer, Env, Response};
+use crate::coordinator::group::env::{DelayedReply, Env, Response};
 use crate::wire::{ErrorCode, Text};
 
 impl ClassicGroup {
-    /// Somebody has come, gone or changed: all members have to join again. Those who have done so already are answered
-    /// when the last one has, or when `tick` finds that time is over.
+    /// Starts or continues a rebalance after a membership change. Parked joins get their responses once every member
+    /// has rejoined, or when `tick` ends the join phase.
     pub(super) fn rebalance(&mut self, env: &mut Env<'_>) {
-        if !matches!(self.state, State::PreparingRebalance { .. }) {
+        if !matches!(self.state, ClassicState::PreparingRebalance { .. }) {
             self.prepare_rebalance(env);
         }
-        let is_initial = matches!(self.state, State::PreparingRebalance { initial: Some(_), .. });
+        let is_initial = matches!(self.state, ClassicState::PreparingRebalance { initial: Some(_), .. });
         let have_all_joined = self.pending.is_empty() && self.members.values().all(|member| member.is_joining());
         if !is_initial && have_all_joined {
-            self.begin_generation(env);
+            self.start_generation(env);
         }
     }
 
     fn prepare_rebalance(&mut self, env: &mut Env<'_>) {
-        for member in self.members.values_mut().filter(|member| matches!(member.parked, Some(Parked::Sync(_)))) {
-            member.refuse(ErrorCode::RebalanceInProgress, env.answers);
+        for member in self.members.values_mut().filter(|member| matches!(member.parked, Some(ParkedRequest::Sync(_)))) {
+            member.reject_parked(ErrorCode::RebalanceInProgress, env.replies);
             member.restart_session(env.now);
         }
-        let is_first = matches!(self.state, State::Empty { .. });
+        let is_first = matches!(self.state, ClassicState::Empty { .. });
         let initial = is_first.then(|| self.initial_delay(env)).flatten();
-        let timeout_ms = initial.map_or_else(|| self.rebalance_timeout_ms(), |delay| delay.pause_ms);
-        self.state = State::PreparingRebalance { ends: env.now.plus(timeout_ms), initial };
-        self.sync_ends = None;
+        let timeout_ms = initial.map_or_else(|| self.rebalance_timeout_ms(), |delay| delay.interval_ms);
+        self.state = ClassicState::PreparingRebalance { deadline: env.now.plus(timeout_ms), initial };
+        self.sync_deadline = None;
     }
 
     fn initial_delay(&self, env: &Env<'_>) -> Option<InitialDelay> {
-        let pause_ms = env.settings.initial_rebalance_delay_ms;
-        let latest = env.now.plus(self.rebalance_timeout_ms().max(pause_ms));
-        (pause_ms > 0).then_some(InitialDelay { pause_ms, latest, has_grown: false })
+        let interval_ms = env.settings.initial_rebalance_delay_ms;
+        let max_deadline = env.now.plus(self.rebalance_timeout_ms().max(interval_ms));
+        (interval_ms > 0).then_some(InitialDelay { interval_ms, max_deadline, member_added: false })
     }
 
-    /// Somebody new has joined, which may delay the first rebalance.
-    pub(super) fn note_growth(&mut self) {
-        if let State::PreparingRebalance { initial: Some(delay), .. } = &mut self.state {
-            delay.has_grown = true;
+    /// Records that a new member has joined, which may extend the initial rebalance delay.
+    pub(super) fn on_member_added(&mut self) {
+        if let ClassicState::PreparingRebalance { initial: Some(delay), .. } = &mut self.state {
+            delay.member_added = true;
         }
     }
 
-    /// The time to join is over. Members that have not done so are taken out; static ones stay as long as their session
-    /// lasts, since they may be restarting.
+    /// Ends the join phase at its deadline and removes dynamic members that have not rejoined. Static members stay
+    /// until their sessions expire, because they may be restarting.
     pub(super) fn end_join_phase(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
-        let State::PreparingRebalance { initial, .. } = self.state else { return Ok(()) };
-        if let Some(delay) = initial.filter(|delay| delay.has_grown && env.now < delay.latest) {
-            let ends = env.now.plus(delay.pause_ms).min(delay.latest);
-            let initial = Some(InitialDelay { has_grown: false, ..delay });
-            self.state = State::PreparingRebalance { ends, initial };
+        let ClassicState::PreparingRebalance { initial, .. } = self.state else { return Ok(()) };
+        if let Some(delay) = initial.filter(|delay| delay.member_added && env.now < delay.max_deadline) {
+            let deadline = env.now.plus(delay.interval_ms).min(delay.max_deadline);
+            let initial = Some(InitialDelay { member_added: false, ..delay });
+            self.state = ClassicState::PreparingRebalance { deadline, initial };
             return Ok(());
         }
-        let is_late = |member: &Member| !member.is_joining() && member.instance_id.is_none();
-        self.take_out(env, &self.ids_of(is_late))?;
+        let is_late = |member: &ClassicMember| !member.is_joining() && member.instance_id.is_none();
+        self.evict(env, &self.ids_where(is_late))?;
         if self.members.values().any(|member| member.is_joining()) {
-            self.begin_generation(env);
+            self.start_generation(env);
         } else if !self.members.is_empty() {
-            let ends = env.now.plus(self.rebalance_timeout_ms());
-            self.state = State::PreparingRebalance { ends, initial: None };
+            let deadline = env.now.plus(self.rebalance_timeout_ms());
+            self.state = ClassicState::PreparingRebalance { deadline, initial: None };
         }
         Ok(())
     }
 
-    /// Everybody who has joined is told of the next generation, and its leader of all members.
-    fn begin_generation(&mut self, env: &mut Env<'_>) {
+    /// Starts the next generation and responds to all parked joins. The leader also receives the member list.
+    fn start_generation(&mut self, env: &mut Env<'_>) {
         self.elect_leader();
         self.generation = self.next_generation();
-        self.protocol = choose_protocol(&self.members.values().map(AsRef::as_ref).collect::<Vec<_>>());
-        self.state = State::CompletingRebalance;
-        self.sync_ends = Some(env.now.plus(self.rebalance_timeout_ms()));
-        let joining = self.ids_of(Member::is_joining);
+        self.protocol = select_protocol(&self.members.values().map(AsRef::as_ref).collect::<Vec<_>>());
+        self.state = ClassicState::CompletingRebalance;
+        self.sync_deadline = Some(env.now.plus(self.rebalance_timeout_ms()));
+        let joining = self.ids_where(ClassicMember::is_joining);
         for id in &joining {
-            let response = Response::JoinGroup(self.generation_of(id));
-            if let Some(Parked::Join(to)) = self.members.get_mut(id).and_then(|member| member.parked.take()) {
-                env.answers.push(Answer { to, response, after: None });
+            let response = Response::JoinGroup(self.join_response(id));
+            if let Some(ParkedRequest::Join(to)) = self.members.get_mut(id).and_then(|member| member.parked.take()) {
+                env.replies.push(DelayedReply { request_id: to, response, after: None });
             }
         }
         for member in self.members.values_mut() {
@@ -89,10 +89,11 @@ impl ClassicGroup {
         }
     }
 
-    /// The leader stays, unless it has not joined.
+    /// Keeps the current leader if it has rejoined, and otherwise elects the first member that has.
     fn elect_leader(&mut self) {
-        let stays = self.leader.as_ref().and_then(|id| self.members.get(id)).is_some_and(|leader| leader.is_joining());
-        if !stays {
+        let has_rejoined =
+            self.leader.as_ref().and_then(|id| self.members.get(id)).is_some_and(|leader| leader.is_joining());
+        if !has_rejoined {
             self.leader = self.members.iter().find(|(_, member)| member.is_joining()).map(|(id, _)| id.clone());
         }
     }
@@ -101,24 +102,24 @@ impl ClassicGroup {
         self.generation.checked_add(1).unwrap_or(1)
     }
 
-    pub(super) fn ids_of(&self, is_meant: impl Fn(&Member) -> bool) -> BTreeSet<Text> {
-        self.members.iter().filter(|(_, member)| is_meant(member)).map(|(id, _)| id.clone()).collect()
+    pub(super) fn ids_where(&self, predicate: impl Fn(&ClassicMember) -> bool) -> BTreeSet<Text> {
+        self.members.iter().filter(|(_, member)| predicate(member)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Removes members and given-out ids, after which the others have to join again.
-    pub(super) fn remove(&mut self, env: &mut Env<'_>, ids: &BTreeSet<Text>) -> Result<(), AppendError> {
+    /// Removes members and pending member ids, then rebalances the remaining members if needed.
+    pub(super) fn remove_members(&mut self, env: &mut Env<'_>, ids: &BTreeSet<Text>) -> Result<(), AppendError> {
         let members_before = self.members.len();
-        self.take_out(env, ids)?;
-        let is_preparing = matches!(self.state, State::PreparingRebalance { .. });
+        self.evict(env, ids)?;
+        let is_preparing = matches!(self.state, ClassicState::PreparingRebalance { .. });
         if !self.members.is_empty() && (is_preparing || self.members.len() < members_before) {
             self.rebalance(env);
         }
         Ok(())
     }
 
-    /// Removes members and given-out ids. The last member takes the generation with it, which the log has to know; if
-    /// it cannot be written, nobody goes.
-    pub(super) fn take_out(&mut self, env: &mut Env<'_>, ids: &BTreeSet<Text>) -> Result<(), AppendError> {
+    /// Removes members and pending member ids without rebalancing. Removing the last member ends the generation, which
+    /// is written to the log first; if that write fails, nothing is removed.
+    pub(super) fn evict(&mut self, env: &mut Env<'_>, ids: &BTreeSet<Text>) -> Result<(), AppendError> {
         let is_last = !self.members.is_empty() && self.members.keys().all(|id| ids.contains(id));
         if is_last {
             self.write_empty(env)?;
@@ -126,7 +127,7 @@ impl ClassicGroup {
         for id in ids {
             self.pending.remove(id);
             if let Some(mut member) = self.members.remove(id) {
-                member.refuse(ErrorCode::UnknownMemberId, env.answers);
+                member.reject_parked(ErrorCode::UnknownMemberId, env.replies);
             }
         }
         if self.leader.as_ref().is_some_and(|leader| ids.contains(leader)) {
@@ -135,8 +136,8 @@ impl ClassicGroup {
         if is_last {
             self.generation = self.next_generation();
             self.protocol = None;
-            self.state = State::Empty { since: Some(env.wall) };
-            self.sync_ends = None;
+            self.state = ClassicState::Empty { since: Some(env.wall) };
+            self.sync_deadline = None;
         }
         Ok(())
     }

@@ -1,9 +1,9 @@
-//! What happens to a consumer group, each as one record of the log.
+//! Changes to the state of a consumer group. Each change corresponds to one record in the log.
 
 use std::collections::BTreeSet;
 
-use super::member::{Current, Profile};
-use super::values::{target_of, target_value};
+use super::member::{CurrentAssignment, MemberInfo};
+use super::values::{decode_target, encode_target};
 use crate::base::clock::WallMillis;
 use crate::coordinator::group::assignor::TopicPartition;
 use crate::wire::Text;
@@ -15,118 +15,120 @@ use crate::wire::internal_topics::consumer_offsets::{
     consumer_group_target_assignment_metadata::ConsumerGroupTargetAssignmentMetadataKey,
 };
 
-/// A change of a group. Nothing in place of a value means that the thing is gone.
+/// A change to a consumer group. A `None` value is a tombstone.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Change {
     Group(Option<GroupEpoch>),
     Assignment(Option<AssignmentEpoch>),
-    Pattern(Text, Option<Matches>),
-    Profile(Text, Option<Profile>),
+    Regex(Text, Option<ResolvedRegex>),
+    Member(Text, Option<MemberInfo>),
     Target(Text, Option<BTreeSet<TopicPartition>>),
-    Current(Text, Option<Current>),
+    Current(Text, Option<CurrentAssignment>),
 }
 
-/// Counts everything that makes a new assignment necessary.
+/// The group epoch, which is incremented by every change that requires a new target assignment.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct GroupEpoch {
     pub epoch: i32,
-    /// Of the topics that the group is subscribed to.
+    /// A hash of the ids and partition counts of the subscribed topics.
     pub topics_hash: i64,
 }
 
 impl GroupEpoch {
-    /// Returns the following epoch. It saturates, because a replayed record may contain any value.
+    /// Returns the next epoch. It saturates, because a replayed record may contain any value.
     pub fn next(self) -> i32 {
         self.epoch.saturating_add(1)
     }
 }
 
-/// The group epoch that the targets were computed for.
+/// The group epoch for which the target assignment was computed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct AssignmentEpoch {
     pub epoch: i32,
-    /// When they were computed; 0 if never.
-    pub at: WallMillis,
+    /// The time at which the target assignment was computed, or 0 if it never was.
+    pub timestamp: WallMillis,
 }
 
 /// The topics that match a subscribed regular expression.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Matches {
+pub struct ResolvedRegex {
     pub topics: BTreeSet<Text>,
-    /// Of the metadata in which they were looked up.
+    /// The version of the metadata image that the regular expression was resolved against.
     pub version: i64,
-    pub at: WallMillis,
+    pub timestamp: WallMillis,
 }
 
 impl Change {
-    /// The member that it is about.
-    pub fn member(&self) -> Option<&Text> {
+    /// Returns the id of the member that the change applies to, if any.
+    pub fn member_id(&self) -> Option<&Text> {
         match self {
-            Self::Group(_) | Self::Assignment(_) | Self::Pattern(..) => None,
-            Self::Profile(member, _) | Self::Target(member, _) | Self::Current(member, _) => Some(member),
+            Self::Group(_) | Self::Assignment(_) | Self::Regex(..) => None,
+            Self::Member(member, _) | Self::Target(member, _) | Self::Current(member, _) => Some(member),
         }
     }
 
     pub fn to_record(&self, group: &Text) -> OffsetsRecord {
         let group_id = group.clone();
         match self {
-            Self::Group(it) => {
-                OffsetsRecord::ConsumerGroupMetadata(ConsumerGroupMetadataKey { group_id }, it.map(Into::into))
+            Self::Group(value) => {
+                OffsetsRecord::ConsumerGroupMetadata(ConsumerGroupMetadataKey { group_id }, value.map(Into::into))
             }
-            Self::Assignment(it) => {
+            Self::Assignment(value) => {
                 let key = ConsumerGroupTargetAssignmentMetadataKey { group_id };
-                OffsetsRecord::ConsumerGroupTargetAssignmentMetadata(key, it.map(Into::into))
+                OffsetsRecord::ConsumerGroupTargetAssignmentMetadata(key, value.map(Into::into))
             }
-            Self::Pattern(pattern, it) => {
+            Self::Regex(pattern, value) => {
                 let key = ConsumerGroupRegularExpressionKey { group_id, regular_expression: pattern.clone() };
-                OffsetsRecord::ConsumerGroupRegularExpression(key, it.as_ref().map(Into::into))
+                OffsetsRecord::ConsumerGroupRegularExpression(key, value.as_ref().map(Into::into))
             }
-            Self::Profile(member, it) => {
+            Self::Member(member, value) => {
                 let key = ConsumerGroupMemberMetadataKey { group_id, member_id: member.clone() };
-                OffsetsRecord::ConsumerGroupMemberMetadata(key, it.as_ref().map(Into::into))
+                OffsetsRecord::ConsumerGroupMemberMetadata(key, value.as_ref().map(Into::into))
             }
-            Self::Target(member, it) => {
+            Self::Target(member, value) => {
                 let key = ConsumerGroupTargetAssignmentMemberKey { group_id, member_id: member.clone() };
-                OffsetsRecord::ConsumerGroupTargetAssignmentMember(key, it.as_ref().map(target_value))
+                OffsetsRecord::ConsumerGroupTargetAssignmentMember(key, value.as_ref().map(encode_target))
             }
-            Self::Current(member, it) => {
+            Self::Current(member, value) => {
                 let key = ConsumerGroupCurrentMemberAssignmentKey { group_id, member_id: member.clone() };
-                OffsetsRecord::ConsumerGroupCurrentMemberAssignment(key, it.as_ref().map(Into::into))
+                OffsetsRecord::ConsumerGroupCurrentMemberAssignment(key, value.as_ref().map(Into::into))
             }
         }
     }
 
-    /// Which consumer group a record is about and what it says; nothing if that is not needed any more.
-    pub fn of_record(record: &OffsetsRecord) -> Option<(&Text, Self)> {
+    /// Converts a record to its group id and change. Returns `None` for all other record types.
+    pub fn from_record(record: &OffsetsRecord) -> Option<(&Text, Self)> {
         Some(match record {
-            OffsetsRecord::ConsumerGroupMetadata(key, it) => (&key.group_id, Self::Group(it.as_ref().map(Into::into))),
-            OffsetsRecord::ConsumerGroupTargetAssignmentMetadata(key, it) => {
-                (&key.group_id, Self::Assignment(it.as_ref().map(Into::into)))
+            OffsetsRecord::ConsumerGroupMetadata(key, value) => {
+                (&key.group_id, Self::Group(value.as_ref().map(Into::into)))
             }
-            OffsetsRecord::ConsumerGroupRegularExpression(key, it) => {
-                (&key.group_id, Self::Pattern(key.regular_expression.detached(), it.as_ref().map(Into::into)))
+            OffsetsRecord::ConsumerGroupTargetAssignmentMetadata(key, value) => {
+                (&key.group_id, Self::Assignment(value.as_ref().map(Into::into)))
             }
-            OffsetsRecord::ConsumerGroupMemberMetadata(key, it) => {
-                (&key.group_id, Self::Profile(key.member_id.detached(), it.as_ref().map(Into::into)))
+            OffsetsRecord::ConsumerGroupRegularExpression(key, value) => {
+                (&key.group_id, Self::Regex(key.regular_expression.detached(), value.as_ref().map(Into::into)))
             }
-            OffsetsRecord::ConsumerGroupTargetAssignmentMember(key, it) => {
-                (&key.group_id, Self::Target(key.member_id.detached(), it.as_ref().map(target_of)))
+            OffsetsRecord::ConsumerGroupMemberMetadata(key, value) => {
+                (&key.group_id, Self::Member(key.member_id.detached(), value.as_ref().map(Into::into)))
             }
-            OffsetsRecord::ConsumerGroupCurrentMemberAssignment(key, it) => {
-                (&key.group_id, Self::Current(key.member_id.detached(), it.as_ref().map(Into::into)))
+            OffsetsRecord::ConsumerGroupTargetAssignmentMember(key, value) => {
+                (&key.group_id, Self::Target(key.member_id.detached(), value.as_ref().map(decode_target)))
+            }
+            OffsetsRecord::ConsumerGroupCurrentMemberAssignment(key, value) => {
+                (&key.group_id, Self::Current(key.member_id.detached(), value.as_ref().map(Into::into)))
             }
             _ => return None,
         })
     }
 
-    /// Whether it says that something is gone. A group need not be made for that.
-    pub fn is_deletion(&self) -> bool {
+    /// Returns whether the change is a tombstone. Replaying a tombstone does not need to create the group.
+    pub fn is_tombstone(&self) -> bool {
         matches!(
             self,
             Self::Group(None)
                 | Self::Assignment(None)
-                | Self::Pattern(_, None)
-                | Self::Profile(_, None)
+                | Self::Regex(_, None)
+                | Self::Member(_, None)
                 | Self::Target(_, None)
                 | Self::Current(_, None)
         )

@@ -1,33 +1,34 @@
-//! Who may commit and read a consumer group's offsets.
+//! Validates the member id and epoch of offset commits and fetches for a consumer group.
 
 use super::ConsumerGroup;
-use super::member::Member;
+use super::member::ConsumerMember;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::coordinator::group::assignor::TopicPartition;
 use crate::wire::{ErrorCode, Text};
 
-/// From here on OffsetCommit can say STALE_MEMBER_EPOCH.
-const MEMBER_EPOCHS_FIRST: i16 = 9;
+/// The first OffsetCommit version that supports member epochs and `STALE_MEMBER_EPOCH`.
+const MEMBER_EPOCH_VERSION: i16 = 9;
 
-/// Which partitions a client may commit offsets for.
+/// The partitions for which a client may commit offsets.
 #[derive(Clone, Copy)]
 pub enum CommitPermission<'a> {
     All,
-    /// A commit was under way while the member got its next epoch. That is fine for partitions that it has had since.
-    HeldSince(&'a Member, i32),
+    /// Only the partitions that the member has owned since this older epoch. This allows a commit that was in flight
+    /// while the member epoch advanced.
+    OwnedSince(&'a ConsumerMember, i32),
 }
 
 impl CommitPermission<'_> {
     pub fn check(self, topic: TopicId, partition: PartitionIndex) -> Result<(), ErrorCode> {
-        let Self::HeldSince(member, epoch) = self else { return Ok(()) };
+        let Self::OwnedSince(member, epoch) = self else { return Ok(()) };
         let (partition, current) = (TopicPartition { topic, partition }, &member.current);
-        let assigned_in = current.assigned.get(&partition).or_else(|| current.revoking.get(&partition));
-        if assigned_in.is_some_and(|assigned_in| *assigned_in <= epoch) { Ok(()) } else { Err(stale_epoch(member)) }
+        let assigned_at = current.assigned.get(&partition).or_else(|| current.revoking.get(&partition));
+        if assigned_at.is_some_and(|assigned_at| *assigned_at <= epoch) { Ok(()) } else { Err(stale_epoch(member)) }
     }
 }
 
 impl ConsumerGroup {
-    /// Judges an OffsetCommit request, or one in a transaction, which may leave out who sends it.
+    /// Validates the sender of an OffsetCommit or TxnOffsetCommit request. The latter may omit the member id.
     pub fn check_commit(
         &self,
         version: i16,
@@ -39,17 +40,17 @@ impl ConsumerGroup {
             return Ok(CommitPermission::All);
         }
         let member = self.state.members.get(member_id).ok_or(ErrorCode::UnknownMemberId)?;
-        if !in_transaction && member.profile.classic.is_none() && version < MEMBER_EPOCHS_FIRST {
+        if !in_transaction && member.info.classic.is_none() && version < MEMBER_EPOCH_VERSION {
             return Err(ErrorCode::UnsupportedVersion);
         }
         match epoch.cmp(&member.current.epoch) {
             std::cmp::Ordering::Equal => Ok(CommitPermission::All),
-            std::cmp::Ordering::Less => Ok(CommitPermission::HeldSince(member, epoch)),
+            std::cmp::Ordering::Less => Ok(CommitPermission::OwnedSince(member, epoch)),
             std::cmp::Ordering::Greater => Err(stale_epoch(member)),
         }
     }
 
-    /// Judges an OffsetFetch request. Tools do not say who they are.
+    /// Validates the sender of an OffsetFetch request. Admin clients send no member id or epoch.
     pub fn check_fetch(&self, member_id: Option<&Text>, epoch: i32) -> Result<(), ErrorCode> {
         let Some(id) = member_id.filter(|_| epoch >= 0) else { return Ok(()) };
         let member = self.state.members.get(id).ok_or(ErrorCode::UnknownMemberId)?;
@@ -57,7 +58,7 @@ impl ConsumerGroup {
     }
 }
 
-/// The classic protocol calls it a generation.
-fn stale_epoch(member: &Member) -> ErrorCode {
-    if member.profile.classic.is_some() { ErrorCode::IllegalGeneration } else { ErrorCode::StaleMemberEpoch }
+/// Returns the error code for a mismatched epoch, which the classic protocol calls a generation.
+fn stale_epoch(member: &ConsumerMember) -> ErrorCode {
+    if member.info.classic.is_some() { ErrorCode::IllegalGeneration } else { ErrorCode::StaleMemberEpoch }
 }

@@ -1,10 +1,10 @@
-//! What others see of a consumer group: tools, and the offsets that belong to it.
+//! Describes a consumer group for admin clients, and lists its subscribed topics for offset retention.
 
 use std::collections::BTreeSet;
 
 use super::ConsumerGroup;
-use super::member::Member;
-use super::values::by_topic;
+use super::member::ConsumerMember;
+use super::values::group_by_topic;
 use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
 use crate::coordinator::group::Env;
@@ -17,7 +17,7 @@ use crate::wire::messages::consumer_group_describe::{
 };
 
 impl ConsumerGroup {
-    /// The name of its state, as tools show it and filter by it.
+    /// Returns Kafka's name for the group's state, which admin clients display and filter by.
     pub fn state_name(&self) -> &'static str {
         let (state, assignment_epoch) = (&self.state, self.state.assignment.epoch);
         let mut members = state.members.values();
@@ -33,7 +33,7 @@ impl ConsumerGroup {
     }
 
     pub fn describe(&self, env: &Env<'_>) -> Reply<DescribedGroup> {
-        let members = self.state.members.iter().map(|(id, member)| described(id, member, env.image));
+        let members = self.state.members.iter().map(|(id, member)| describe_member(id, member, env.image));
         let response = DescribedGroup {
             group_id: self.id.clone(),
             group_state: Text::from_static(self.state_name()),
@@ -46,38 +46,38 @@ impl ConsumerGroup {
         Reply { response, after: self.written_at }
     }
 
-    /// The topics that members are subscribed to, whether or not they exist.
+    /// Returns the topics that the members subscribe to, including topics that do not exist.
     pub fn topics_in_use(&self) -> TopicsInUse {
-        if self.has_unmatched_pattern() {
+        if self.has_unresolved_pattern() {
             return TopicsInUse::All;
         }
         let subscriptions = self.state.index.subscriptions().keys();
-        TopicsInUse::These(subscriptions.flat_map(|it| self.subscribed_names(it)).cloned().collect())
+        TopicsInUse::Only(subscriptions.flat_map(|it| self.subscribed_names(it)).cloned().collect())
     }
 }
 
-fn described(id: &Text, member: &Member, image: &Image) -> Described {
-    let (profile, current) = (&member.profile, &member.current);
-    let held: BTreeSet<TopicPartition> = current.held().copied().collect();
+fn describe_member(id: &Text, member: &ConsumerMember, image: &Image) -> Described {
+    let (info, current) = (&member.info, &member.current);
+    let owned: BTreeSet<TopicPartition> = current.owned().copied().collect();
     Described {
         member_id: id.clone(),
-        instance_id: profile.instance_id.clone(),
-        rack_id: profile.rack_id.clone(),
+        instance_id: info.instance_id.clone(),
+        rack_id: info.rack_id.clone(),
         member_epoch: current.epoch,
-        client_id: profile.client_id.clone(),
-        client_host: profile.client_host.clone(),
-        subscribed_topic_names: profile.subscription.names.iter().cloned().collect(),
-        subscribed_topic_regex: profile.subscription.pattern.clone(),
-        assignment: named(&held, image),
-        target_assignment: named(&member.target, image),
-        member_type: i8::from(profile.classic.is_none()),
+        client_id: info.client_id.clone(),
+        client_host: info.client_host.clone(),
+        subscribed_topic_names: info.subscription.names.iter().cloned().collect(),
+        subscribed_topic_regex: info.subscription.pattern.clone(),
+        assignment: describe_assignment(&owned, image),
+        target_assignment: describe_assignment(&member.target, image),
+        member_type: i8::from(info.classic.is_none()),
         ..Described::default()
     }
 }
 
-/// Partitions with their topics' names; what was deleted has none.
-fn named(partitions: &BTreeSet<TopicPartition>, image: &Image) -> Assignment {
-    let topics = by_topic(partitions.iter()).into_iter().filter_map(|(topic_id, partitions)| {
+/// Builds an assignment that includes topic names. Partitions of deleted topics are omitted.
+fn describe_assignment(partitions: &BTreeSet<TopicPartition>, image: &Image) -> Assignment {
+    let topics = group_by_topic(partitions.iter()).into_iter().filter_map(|(topic_id, partitions)| {
         let topic_name = Text::from(&*image.topics().get(TopicId(topic_id))?.name);
         Some(TopicPartitions { topic_id, topic_name, partitions, ..TopicPartitions::default() })
     });

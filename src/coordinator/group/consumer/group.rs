@@ -1,9 +1,9 @@
-//! [`ConsumerGroup`]: how its state comes from the log and goes there.
+//! The [`ConsumerGroup`] type, which replays its state from the log and writes its changes to the log.
 
 use super::change::Change;
 use super::member::MemberState;
-use super::sessions::Sessions;
-use super::state::State;
+use super::sessions::MemberSessions;
+use super::state::GroupState;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
@@ -16,20 +16,20 @@ use crate::wire::internal_topics::consumer_offsets::OffsetsRecord;
 /// A group whose coordinator assigns the partitions (KIP-848).
 pub struct ConsumerGroup {
     pub(super) id: Text,
-    /// Where the group's own settings are.
+    /// The key under which the group's config overrides are stored.
     pub(super) scope: ConfigScope,
-    pub(super) state: State,
-    pub(super) sessions: Sessions,
-    /// Where the group's last record is.
+    pub(super) state: GroupState,
+    pub(super) sessions: MemberSessions,
+    /// The log offset of the group's latest record.
     pub(super) written_at: Option<Offset>,
-    /// Topics may have changed since the group last resolved its subscriptions.
+    /// Whether topics may have changed since the group last resolved its subscriptions.
     pub(super) topics_changed: bool,
-    /// A member has subscribed to a pattern that has not been matched yet.
+    /// Whether a member has subscribed to a pattern that has not been resolved yet.
     pub(super) has_new_pattern: bool,
-    /// When the group last resolved its subscriptions, if it has done so on this node.
-    pub(super) topics_seen_at: Option<Millis>,
-    /// The last update of the assignment could not be written, at this time.
-    pub(super) update_failed: Option<(AppendError, Millis)>,
+    /// The time at which this broker last resolved the group's subscriptions, if ever.
+    pub(super) resolved_at: Option<Millis>,
+    /// The error and time of the last assignment update, if it could not be written.
+    pub(super) update_error: Option<(AppendError, Millis)>,
 }
 
 impl ConsumerGroup {
@@ -37,68 +37,68 @@ impl ConsumerGroup {
         Self {
             scope: ConfigScope::Group(id.as_str().into()),
             id,
-            state: State::default(),
-            sessions: Sessions::default(),
+            state: GroupState::default(),
+            sessions: MemberSessions::default(),
             written_at: None,
             topics_changed: false,
             has_new_pattern: false,
-            topics_seen_at: None,
-            update_failed: None,
+            resolved_at: None,
+            update_error: None,
         }
     }
 
-    /// Takes in what one of its records says.
-    pub fn replay(&mut self, at: Offset, change: Change) {
-        self.written_at = Some(at);
+    /// Applies a change that was read from the log at `offset`.
+    pub fn replay(&mut self, offset: Offset, change: Change) {
+        self.written_at = Some(offset);
         self.state.apply(change);
     }
 
-    /// This node begins to lead the group. Members have a whole session to be heard of.
-    pub fn take_over(&mut self, env: &mut Env<'_>) {
+    /// Activates the group after this broker becomes its coordinator. Every member starts a full session.
+    pub fn activate(&mut self, env: &mut Env<'_>) {
         self.state.reindex();
-        let mut sessions = Sessions::default();
+        let mut sessions = MemberSessions::default();
         for (id, member) in &self.state.members {
-            sessions.renew(id, env.now.plus(self.session_ms(env, member)));
-            // Which of the records is not known any more.
-            if let Some(at) = self.written_at {
-                sessions.wrote(id, at);
+            sessions.renew(id, env.now.plus(self.session_timeout_ms(env, member)));
+            // The offset of the member's own latest record is unknown, so use the group's.
+            if let Some(offset) = self.written_at {
+                sessions.record_write(id, offset);
             }
             if member.current.state == MemberState::UnrevokedPartitions {
-                sessions.act_by(id, Some(env.now.plus(member.profile.rebalance_timeout_ms())));
+                sessions.set_deadline(id, Some(env.now.plus(member.info.rebalance_timeout_ms())));
             }
         }
         self.sessions = sessions;
     }
 
-    /// When `tick` has something to do next.
+    /// Returns the next time at which `tick` has work to do.
     pub fn next_deadline(&self) -> Option<Millis> {
         self.sessions.next_deadline()
     }
 
-    /// Takes out members that were not heard of, or did not give up partitions in time.
+    /// Removes members whose session has expired or that did not revoke their partitions in time.
     ///
     /// # Errors
-    /// When that could not be written. It is to be called again then.
+    /// Fails if the removal cannot be written to the log. The caller must retry later.
     pub fn tick(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let expired = self.sessions.expired(env.now);
         if !expired.is_empty() {
-            self.remove(env, &expired)?;
+            self.remove_members(env, &expired)?;
         }
-        self.sessions.find_earliest();
+        self.sessions.update_earliest();
         Ok(())
     }
 
-    /// Topics were created, deleted or have more partitions now. The next heartbeat looks whether that matters.
-    pub fn topics_changed(&mut self) {
+    /// Records that topics were created, deleted or expanded. The next heartbeat checks if the group is affected.
+    pub fn on_topics_changed(&mut self) {
         self.topics_changed = true;
     }
 
-    /// Whether the log knows nothing of it: it was made for a request that then failed.
+    /// Returns whether the group has no state in the log, as when it was created for a request that then failed.
     pub fn is_unused(&self) -> bool {
-        self.state == State::default()
+        self.state == GroupState::default()
     }
 
-    /// Where its last record is in the log.
+    /// Returns the log offset of the group's latest record.
     pub fn written_at(&self) -> Option<Offset> {
         self.written_at
     }
@@ -112,23 +112,23 @@ impl ConsumerGroup {
         self.state.index.bytes()
     }
 
-    /// From when on the retention of an offset counts that was committed at some time. Those of an empty group are kept
-    /// since it lost its last member: then it was last assigned, to nobody.
-    pub fn retained_since(&self, committed: WallMillis) -> WallMillis {
-        if self.is_empty() { committed.max(self.state.assignment.at) } else { committed }
+    /// Returns when the retention period starts for an offset committed at `committed`. In an empty group it starts no
+    /// earlier than the last target assignment, which was written when the last member left.
+    pub fn retention_start(&self, committed: WallMillis) -> WallMillis {
+        if self.is_empty() { committed.max(self.state.assignment.timestamp) } else { committed }
     }
 
-    /// What deletes the group, in the order in which Kafka reads it.
+    /// Returns the tombstones that delete the group, in the order that Kafka expects.
     pub fn tombstones(&self) -> Vec<OffsetsRecord> {
         let state = &self.state;
-        let of_members = |change: fn(Text) -> Change| state.members.keys().cloned().map(change);
-        let changes = of_members(|id| Change::Current(id, None)).chain(of_members(|id| Change::Target(id, None)));
-        let changes = changes.chain([Change::Assignment(None)]).chain(of_members(|id| Change::Profile(id, None)));
-        let changes = changes.chain(state.patterns.keys().map(|pattern| Change::Pattern(pattern.clone(), None)));
+        let per_member = |change: fn(Text) -> Change| state.members.keys().cloned().map(change);
+        let changes = per_member(|id| Change::Current(id, None)).chain(per_member(|id| Change::Target(id, None)));
+        let changes = changes.chain([Change::Assignment(None)]).chain(per_member(|id| Change::Member(id, None)));
+        let changes = changes.chain(state.patterns.keys().map(|pattern| Change::Regex(pattern.clone(), None)));
         changes.chain([Change::Group(None)]).map(|change| change.to_record(&self.id)).collect()
     }
 
-    /// Writes changes to the log, and then makes them.
+    /// Appends `changes` to the log and then applies them to the in-memory state.
     pub(super) fn write(&mut self, env: &mut Env<'_>, changes: Vec<Change>) -> Result<(), AppendError> {
         if changes.is_empty() {
             return Ok(());
@@ -136,11 +136,11 @@ impl ConsumerGroup {
         let records: Vec<OffsetsRecord> = changes.iter().map(|change| change.to_record(&self.id)).collect();
         let offset = records::append(env.log, &records)?;
         self.written_at = Some(offset);
-        self.update_failed = None; // the log can be written again
+        self.update_error = None; // the log is writable again
         for change in changes {
             match &change {
-                Change::Profile(id, None) => self.sessions.forget(id),
-                change => drop(change.member().map(|id| self.sessions.wrote(id, offset))),
+                Change::Member(id, None) => self.sessions.remove(id),
+                change => drop(change.member_id().map(|id| self.sessions.record_write(id, offset))),
             }
             self.state.apply(change);
         }

@@ -1,4 +1,4 @@
-//! Heartbeats: members join, say how far they are and are told what to do next, and leave.
+//! Handles ConsumerGroupHeartbeat, which members use to join, report owned partitions, receive assignments and leave.
 //!
 //! A heartbeat never waits for other members.
 
@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use super::ConsumerGroup;
 use super::change::Change;
-use super::member::{Current, LEFT_STATIC, Profile, Subscription};
-use super::membership::Owned;
-use super::refused::Refused;
-use super::request::{JOIN, LEAVE};
-use super::values::{by_topic, partitions_of};
+use super::member::{CurrentAssignment, MemberInfo, STATIC_LEAVE_EPOCH, Subscription};
+use super::membership::OwnedPartitions;
+use super::refused::GroupError;
+use super::request::{JOIN_EPOCH, LEAVE_EPOCH};
+use super::values::{group_by_topic, to_partitions};
 use crate::coordinator::group::assignor::TopicPartition;
-use crate::coordinator::group::{Client, Env};
+use crate::coordinator::group::{ClientInfo, Env};
 use crate::coordinator::{AppendError, Reply};
 use crate::wire::messages::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
@@ -24,71 +24,79 @@ type Heartbeat = ConsumerGroupHeartbeatRequest;
 type HeartbeatReply = Reply<ConsumerGroupHeartbeatResponse>;
 
 impl ConsumerGroup {
-    /// Serves a request that was checked.
-    pub fn heartbeat(&mut self, env: &mut Env<'_>, client: Client<'_>, request: &Heartbeat) -> HeartbeatReply {
-        let served = match request.member_epoch {
-            LEAVE | LEFT_STATIC => self.leave(env, request),
-            _ => self.stay(env, client, request),
+    /// Handles a heartbeat that has already passed request validation.
+    pub fn heartbeat(&mut self, env: &mut Env<'_>, client: ClientInfo<'_>, request: &Heartbeat) -> HeartbeatReply {
+        let result = match request.member_epoch {
+            LEAVE_EPOCH | STATIC_LEAVE_EPOCH => self.leave(env, request),
+            _ => self.join_or_update(env, client, request),
         };
-        served.unwrap_or_else(|refused| Reply::now(refused.into()))
+        result.unwrap_or_else(|error| Reply::now(error.into()))
     }
 
-    fn stay(&mut self, env: &mut Env<'_>, client: Client<'_>, request: &Heartbeat) -> Result<HeartbeatReply, Refused> {
-        let joins = request.member_epoch == JOIN;
+    fn join_or_update(
+        &mut self,
+        env: &mut Env<'_>,
+        client: ClientInfo<'_>,
+        request: &Heartbeat,
+    ) -> Result<HeartbeatReply, GroupError> {
+        let is_join = request.member_epoch == JOIN_EPOCH;
         let instance_id = request.instance_id.as_ref();
-        let id =
-            if joins { self.joining_id(env, request)? } else { self.known_member(&request.member_id, instance_id)? };
-        if !joins {
+        let id = if is_join {
+            self.joining_member_id(env, request)?
+        } else {
+            self.check_member(&request.member_id, instance_id)?
+        };
+        if !is_join {
             check_epoch(&self.state.members[&id].current, request)?;
         }
-        let known = self.known_profile(&id, instance_id);
+        let known = self.stored_info(&id, instance_id);
         let old_subscription = Arc::clone(&known.subscription);
-        let profile = updated(known, client, request);
-        self.check_pattern_limits(&old_subscription, &profile.subscription)?;
-        let resubscribed = self.enrol(env, &id, profile)?;
+        let info = merge_heartbeat(known, client, request);
+        self.check_pattern_limits(&old_subscription, &info.subscription)?;
+        let resubscribed = self.upsert_member(env, &id, info)?;
         match self.update_assignment(env) {
-            Err(error) if joins || error == AppendError::NotCoordinator => return Err(error.into()),
-            _ => {} // else the member goes on with what it has
+            Err(error) if is_join || error == AppendError::NotCoordinator => return Err(error.into()),
+            _ => {} // after any other error, the member continues with the existing target assignment
         }
-        let owned = owned(request);
-        let assignment_changed = match self.advance(env, &id, &owned, resubscribed) {
-            // What is not written has not happened, and the next heartbeat tries again. But a member says only once
-            // what it has, unless it is told of a failure.
-            Err(refused) if owned.is_none() && refused.code == ErrorCode::CoordinatorNotAvailable => false,
-            advanced => advanced?,
+        let owned = owned_partitions(request);
+        let assignment_changed = match self.reconcile(env, &id, &owned, resubscribed) {
+            // A failed write changed nothing, so the next heartbeat can retry. If the request listed owned partitions,
+            // the error must be returned, because the client resends them only after a failure.
+            Err(error) if owned.is_none() && error.code == ErrorCode::CoordinatorNotAvailable => false,
+            result => result?,
         };
-        Ok(self.answer(env, &id, assignment_changed || joins || is_full(request)))
+        Ok(self.build_reply(env, &id, assignment_changed || is_join || is_full_request(request)))
     }
 
-    /// The id of a member that joins, if it may.
-    fn joining_id(&self, env: &mut Env<'_>, request: &Heartbeat) -> Result<Text, Refused> {
+    /// Checks that the member may join and returns its id, generating one if the request has none.
+    fn joining_member_id(&self, env: &mut Env<'_>, request: &Heartbeat) -> Result<Text, GroupError> {
         let id = match request.member_id.is_empty() {
             true => Text::from((env.new_id)().to_string()),
             false => request.member_id.detached(),
         };
-        self.check_room(env, &id, request.instance_id.as_ref())?;
+        self.check_capacity(env, &id, request.instance_id.as_ref())?;
         let Some(existing) = self.static_member(request.instance_id.as_ref()) else { return Ok(id) };
         let member = &self.state.members[existing];
-        // The same member may repeat its request, since an answer can get lost.
-        if *existing != id && member.current.epoch != LEFT_STATIC && member.profile.classic.is_none() {
+        // Allow the same member to repeat its join, because the response may have been lost.
+        if *existing != id && member.current.epoch != STATIC_LEAVE_EPOCH && member.info.classic.is_none() {
             let instance = request.instance_id.as_deref().unwrap_or_default();
             let message = format!(
                 "Static member {id} with instance id {instance} cannot join the group because the instance id is owned \
                  by {existing} member."
             );
-            return Err(Refused::new(ErrorCode::UnreleasedInstanceId, message));
+            return Err(GroupError::new(ErrorCode::UnreleasedInstanceId, message));
         }
         Ok(id)
     }
 
-    fn leave(&mut self, env: &mut Env<'_>, request: &Heartbeat) -> Result<HeartbeatReply, Refused> {
-        let id = self.known_member(&request.member_id, request.instance_id.as_ref())?;
-        if request.member_epoch == LEFT_STATIC && request.instance_id.is_some() {
-            let left = left_static(&self.state.members[&id].current);
+    fn leave(&mut self, env: &mut Env<'_>, request: &Heartbeat) -> Result<HeartbeatReply, GroupError> {
+        let id = self.check_member(&request.member_id, request.instance_id.as_ref())?;
+        if request.member_epoch == STATIC_LEAVE_EPOCH && request.instance_id.is_some() {
+            let left = static_leave_assignment(&self.state.members[&id].current);
             self.write(env, vec![Change::Current(id.clone(), Some(left))])?;
-            self.sessions.act_by(&id, None);
+            self.sessions.set_deadline(&id, None);
         } else {
-            self.remove(env, std::slice::from_ref(&id))?;
+            self.remove_members(env, std::slice::from_ref(&id))?;
         }
         let response = ConsumerGroupHeartbeatResponse {
             member_id: Some(id),
@@ -98,35 +106,36 @@ impl ConsumerGroup {
         Ok(Reply { response, after: self.written_at })
     }
 
-    fn answer(&self, env: &Env<'_>, id: &Text, with_assignment: bool) -> HeartbeatReply {
+    fn build_reply(&self, env: &Env<'_>, id: &Text, with_assignment: bool) -> HeartbeatReply {
         let current = &self.state.members[id].current;
         let response = ConsumerGroupHeartbeatResponse {
             member_id: Some(id.clone()),
             member_epoch: current.epoch,
             heartbeat_interval_ms: self.heartbeat_interval_ms(env) as i32,
-            assignment: with_assignment.then(|| assignment(current)),
+            assignment: with_assignment.then(|| response_assignment(current)),
             ..ConsumerGroupHeartbeatResponse::default()
         };
-        // It tells nothing but the member's own state, so it waits for no record of others: stable members go on while
-        // nothing can be committed.
+        // The response contains only this member's state, so it waits only for this member's records. Stable members
+        // therefore keep working while the log cannot commit.
         Reply { response, after: self.sessions.written_at(id) }
     }
 }
 
-impl From<Refused> for ConsumerGroupHeartbeatResponse {
-    fn from(refused: Refused) -> Self {
-        Self { error_code: refused.code, error_message: Some(refused.message.into()), ..Self::default() }
+impl From<GroupError> for ConsumerGroupHeartbeatResponse {
+    fn from(error: GroupError) -> Self {
+        Self { error_code: error.code, error_message: Some(error.message.into()), ..Self::default() }
     }
 }
 
-/// A member may be one epoch behind, if the answer that told it got lost; then it has no partitions that it should not.
-fn check_epoch(current: &Current, request: &Heartbeat) -> Result<(), Refused> {
+/// Checks the member epoch. The previous epoch is also accepted, in case a response was lost, provided that the member
+/// owns only partitions that are still assigned to it.
+fn check_epoch(current: &CurrentAssignment, request: &Heartbeat) -> Result<(), GroupError> {
     let epoch = request.member_epoch;
-    let is_behind = || {
-        let has_its_own = |owned: BTreeSet<TopicPartition>| owned.iter().all(|it| current.assigned.contains_key(it));
-        epoch == current.previous_epoch && owned(request).is_some_and(has_its_own)
+    let missed_response = || {
+        let all_assigned = |owned: BTreeSet<TopicPartition>| owned.iter().all(|it| current.assigned.contains_key(it));
+        epoch == current.previous_epoch && owned_partitions(request).is_some_and(all_assigned)
     };
-    if epoch == current.epoch || epoch < current.epoch && is_behind() {
+    if epoch == current.epoch || epoch < current.epoch && missed_response() {
         return Ok(());
     }
     let relation = if epoch > current.epoch { "greater" } else { "smaller" };
@@ -135,55 +144,57 @@ fn check_epoch(current: &Current, request: &Heartbeat) -> Result<(), Refused> {
          ({}). The member must abandon all its partitions and rejoin.",
         current.epoch
     );
-    Err(Refused::new(ErrorCode::FencedMemberEpoch, message))
+    Err(GroupError::new(ErrorCode::FencedMemberEpoch, message))
 }
 
-/// What a member has said about itself, with what it says now. It leaves out what is as before.
-fn updated(mut profile: Profile, client: Client<'_>, request: &Heartbeat) -> Profile {
+/// Merges a heartbeat into the member's metadata. Fields that the request omits keep their values.
+fn merge_heartbeat(mut info: MemberInfo, client: ClientInfo<'_>, request: &Heartbeat) -> MemberInfo {
     let detached = |new: &Option<Text>, old: Option<Text>| new.as_ref().map(Text::detached).or(old);
-    profile.instance_id = detached(&request.instance_id, profile.instance_id);
-    profile.rack_id = detached(&request.rack_id, profile.rack_id);
-    profile.assignor = detached(&request.server_assignor, profile.assignor);
-    profile.client_id = client.id.into();
-    profile.client_host = client.host.into();
-    profile.classic = None;
+    info.instance_id = detached(&request.instance_id, info.instance_id);
+    info.rack_id = detached(&request.rack_id, info.rack_id);
+    info.assignor = detached(&request.server_assignor, info.assignor);
+    info.client_id = client.id.into();
+    info.client_host = client.host.into();
+    info.classic = None;
     if request.rebalance_timeout_ms != -1 {
-        profile.rebalance_timeout_ms = request.rebalance_timeout_ms;
+        info.rebalance_timeout_ms = request.rebalance_timeout_ms;
     }
     if request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some() {
         let old_names: Vec<Text>;
         let names = match &request.subscribed_topic_names {
             Some(names) => names,
             None => {
-                old_names = profile.subscription.names.iter().cloned().collect();
+                old_names = info.subscription.names.iter().cloned().collect();
                 &old_names
             }
         };
-        let pattern = request.subscribed_topic_regex.as_ref().or(profile.subscription.pattern.as_ref());
-        profile.subscription = Arc::new(Subscription::new(names, pattern));
+        let pattern = request.subscribed_topic_regex.as_ref().or(info.subscription.pattern.as_ref());
+        info.subscription = Arc::new(Subscription::new(names, pattern));
     }
-    profile
+    info
 }
 
-/// A static member that will be back keeps its partitions; what it was to give up is free.
-fn left_static(current: &Current) -> Current {
+/// Returns the assignment of a static member that leaves temporarily. It keeps its assigned partitions and releases
+/// those pending revocation.
+fn static_leave_assignment(current: &CurrentAssignment) -> CurrentAssignment {
     let assigned = current.assigned.keys().map(|partition| (*partition, 0)).collect();
-    Current { epoch: LEFT_STATIC, assigned, revoking: Default::default(), ..current.clone() }
+    CurrentAssignment { epoch: STATIC_LEAVE_EPOCH, assigned, revoking: Default::default(), ..current.clone() }
 }
 
-fn owned(request: &Heartbeat) -> Owned {
+fn owned_partitions(request: &Heartbeat) -> OwnedPartitions {
     let topics = request.topic_partitions.as_ref()?;
-    Some(topics.iter().flat_map(|topic| partitions_of(topic.topic_id, &topic.partitions)).collect())
+    Some(topics.iter().flat_map(|topic| to_partitions(topic.topic_id, &topic.partitions)).collect())
 }
 
-/// A member that does not know what the coordinator knows of it says everything, and has to be told everything.
-fn is_full(request: &Heartbeat) -> bool {
+/// Returns whether the request sets all fields. A member sends such a request when it may be out of sync with the
+/// coordinator, so the response must include the assignment.
+fn is_full_request(request: &Heartbeat) -> bool {
     let has_subscription = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
     request.rebalance_timeout_ms != -1 && has_subscription && request.topic_partitions.is_some()
 }
 
-fn assignment(current: &Current) -> Assignment {
-    let topics = by_topic(current.assigned.keys()).into_iter();
+fn response_assignment(current: &CurrentAssignment) -> Assignment {
+    let topics = group_by_topic(current.assigned.keys()).into_iter();
     let topics =
         topics.map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions, ..TopicPartitions::default() });
     Assignment { topic_partitions: topics.collect(), ..Assignment::default() }

@@ -1,4 +1,4 @@
-//! A member of a consumer group: what it has said, what it shall have, what it has.
+//! A consumer group member: its metadata, its target assignment and its current assignment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,39 +10,39 @@ use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BY
 use crate::wire::Text;
 
 /// The epoch of a static member that has left and may return.
-pub const LEFT_STATIC: i32 = -2;
+pub const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// Each part is one record, so that a group can be replayed in any order of its records.
+/// A member of a consumer group. Each field is stored in its own record, so records can be replayed in any order.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Member {
-    pub profile: Profile,
+pub struct ConsumerMember {
+    pub info: MemberInfo,
     pub target: BTreeSet<TopicPartition>,
-    pub current: Current,
+    pub current: CurrentAssignment,
 }
 
-/// What a member has said about itself.
+/// The metadata that a member supplies about itself, including its subscription.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Profile {
+pub struct MemberInfo {
     pub instance_id: Option<Text>,
     pub rack_id: Option<Text>,
     pub client_id: Text,
     pub client_host: Text,
-    /// Shared by members that want the same.
+    /// The subscription, shared between members whose subscriptions are equal.
     pub subscription: Arc<Subscription>,
     pub rebalance_timeout_ms: i32,
     pub assignor: Option<Text>,
-    /// Only of a member that speaks the classic protocol.
-    pub classic: Option<Classic>,
+    /// Set only if the member uses the classic protocol.
+    pub classic: Option<ClassicMetadata>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Subscription {
     pub names: BTreeSet<Text>,
-    /// A regular expression for more names.
+    /// A regular expression that selects additional topics.
     pub pattern: Option<Text>,
 }
 
-impl Profile {
+impl MemberInfo {
     pub fn rebalance_timeout_ms(&self) -> u64 {
         self.rebalance_timeout_ms.max(0) as u64
     }
@@ -58,7 +58,7 @@ impl Profile {
 }
 
 impl Subscription {
-    /// An empty pattern is none: that is how a member gives its pattern up.
+    /// Creates a subscription. An empty pattern counts as none, which is how a member clears its pattern.
     pub fn new(names: &[Text], pattern: Option<&Text>) -> Self {
         let names = names.iter().map(Text::detached).collect();
         Self { names, pattern: pattern.filter(|pattern| !pattern.is_empty()).map(Text::detached) }
@@ -70,22 +70,23 @@ impl Subscription {
     }
 }
 
-/// What the classic protocol has and the consumer protocol has not.
+/// The additional metadata of a member that uses the classic protocol.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Classic {
+pub struct ClassicMetadata {
     pub session_timeout_ms: i32,
-    /// The client's assignors with their subscriptions, the best first.
+    /// The client-side assignors in order of preference, each with its encoded subscription.
     pub protocols: Vec<(Text, Bytes)>,
 }
 
-/// How far a member is on its way to its target.
+/// A member's epoch and partitions as it converges on its target assignment.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Current {
+pub struct CurrentAssignment {
     pub epoch: i32,
-    /// What the member still says if the answer with its present epoch was lost.
+    /// The epoch before `epoch`, which the member still sends if it missed the response with the new one.
     pub previous_epoch: i32,
     pub state: MemberState,
-    /// With the epochs in which they were assigned: an older commit for them is still good from then on.
+    /// The assigned partitions, each with the epoch in which it was assigned. Offset commits for a partition are
+    /// accepted from that epoch onwards.
     pub assigned: BTreeMap<TopicPartition, i32>,
     pub revoking: BTreeMap<TopicPartition, i32>,
 }
@@ -94,17 +95,17 @@ pub struct Current {
 pub enum MemberState {
     #[default]
     Stable,
-    /// It must give up partitions before it gets others.
+    /// The member must revoke partitions before it is assigned new ones.
     UnrevokedPartitions,
-    /// It waits for partitions that others must give up.
+    /// The member is waiting for partitions that other members have not revoked yet.
     UnreleasedPartitions,
-    /// Written by a later version.
+    /// An unrecognized state, written by a newer version.
     Unknown,
 }
 
 impl MemberState {
-    pub fn from_number(number: i8) -> Self {
-        match number {
+    pub fn from_code(code: i8) -> Self {
+        match code {
             0 => Self::Stable,
             1 => Self::UnrevokedPartitions,
             2 => Self::UnreleasedPartitions,
@@ -112,7 +113,7 @@ impl MemberState {
         }
     }
 
-    pub fn number(self) -> i8 {
+    pub fn code(self) -> i8 {
         match self {
             Self::Stable => 0,
             Self::UnrevokedPartitions => 1,
@@ -122,13 +123,13 @@ impl MemberState {
     }
 }
 
-impl Current {
+impl CurrentAssignment {
     pub fn is_reconciled_to(&self, assignment_epoch: i32) -> bool {
         self.state == MemberState::Stable && self.epoch == assignment_epoch
     }
 
-    /// What the member may read from: also what it was told to give up, until it says that it has.
-    pub fn held(&self) -> impl Iterator<Item = &TopicPartition> {
+    /// Returns the partitions that the member may be consuming, including those pending revocation.
+    pub fn owned(&self) -> impl Iterator<Item = &TopicPartition> {
         self.assigned.keys().chain(self.revoking.keys())
     }
 }

@@ -1,191 +1,198 @@
-//! What members of both protocols bring about: they come, change, take their next step and go.
+//! Adds, updates, reconciles and removes consumer group members of either protocol.
 //!
-//! All of that is written in up to three steps, each of which leaves the group in order: the member and the group
-//! epoch, the target assignment, the member's own next step.
+//! A request writes in up to three steps, and the group is consistent after each: the member's metadata with the group
+//! epoch, then the target assignment, then the member's current assignment.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::ConsumerGroup;
 use super::change::{AssignmentEpoch, Change};
-use super::member::{Current, Member, MemberState, Profile, Subscription};
-use super::reconcile::Reconciliation;
-use super::refused::Refused;
+use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, MemberState, Subscription};
+use super::reconcile::AssignmentBuilder;
+use super::refused::GroupError;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicPartition;
-use crate::coordinator::log::write_in_parts;
+use crate::coordinator::log::write_in_chunks;
 use crate::wire::{ErrorCode, Text};
 
-/// What a member says it has; nothing if it has not said.
-pub type Owned = Option<BTreeSet<TopicPartition>>;
+/// The partitions that a member reports as owned, or `None` if the request omits them.
+pub type OwnedPartitions = Option<BTreeSet<TopicPartition>>;
 
 impl ConsumerGroup {
     pub(super) fn static_member(&self, instance_id: Option<&Text>) -> Option<&Text> {
-        self.state.index.with_instance(instance_id?)
+        self.state.index.static_member(instance_id?)
     }
 
-    /// The member that sends a request, which is known already.
-    pub(super) fn known_member(&self, id: &Text, instance_id: Option<&Text>) -> Result<Text, Refused> {
+    /// Checks that the sender of a request is a current member and has not been fenced, and returns its id.
+    pub(super) fn check_member(&self, id: &Text, instance_id: Option<&Text>) -> Result<Text, GroupError> {
         let Some(instance) = instance_id else {
             let known = self.state.members.get_key_value(id).map(|(id, _)| id.clone());
             let unknown = || format!("Member {id} is not a member of group {}.", self.id);
-            return known.ok_or_else(|| Refused::new(ErrorCode::UnknownMemberId, unknown()));
+            return known.ok_or_else(|| GroupError::new(ErrorCode::UnknownMemberId, unknown()));
         };
         match self.static_member(instance_id) {
-            None => Err(Refused::new(ErrorCode::UnknownMemberId, format!("Instance id {instance} is unknown."))),
+            None => Err(GroupError::new(ErrorCode::UnknownMemberId, format!("Instance id {instance} is unknown."))),
             Some(existing) if existing == id => Ok(existing.clone()),
             Some(existing) => {
                 let message =
                     format!("Static member {id} with instance id {instance} was fenced by member {existing}.");
-                Err(Refused::new(ErrorCode::FencedInstanceId, message))
+                Err(GroupError::new(ErrorCode::FencedInstanceId, message))
             }
         }
     }
 
-    /// Whether a member may join. Who is in the group, or takes the place of a static member, needs no more room.
-    pub(super) fn check_room(&self, env: &Env<'_>, id: &str, instance_id: Option<&Text>) -> Result<(), Refused> {
+    /// Checks the group size limit. An existing member, or one that replaces a static member, always fits.
+    pub(super) fn check_capacity(&self, env: &Env<'_>, id: &str, instance_id: Option<&Text>) -> Result<(), GroupError> {
         let max_size = env.settings.consumer.max_size;
-        let has_place = self.state.members.contains_key(id) || self.static_member(instance_id).is_some();
-        if has_place || self.state.members.len() < max_size { Ok(()) } else { Err(Refused::full(max_size)) }
+        let is_member = self.state.members.contains_key(id) || self.static_member(instance_id).is_some();
+        if is_member || self.state.members.len() < max_size {
+            Ok(())
+        } else {
+            Err(GroupError::max_size_reached(max_size))
+        }
     }
 
-    /// What is known of a member, or of the static member that it replaces.
-    pub(super) fn known_profile(&self, id: &str, instance_id: Option<&Text>) -> Profile {
+    /// Returns the stored metadata of a member, or of the static member that it replaces.
+    pub(super) fn stored_info(&self, id: &str, instance_id: Option<&Text>) -> MemberInfo {
         let id = self.static_member(instance_id).map_or(id, Text::as_str);
-        self.state.members.get(id).map(|member| member.profile.clone()).unwrap_or_default()
+        self.state.members.get(id).map(|member| member.info.clone()).unwrap_or_default()
     }
 
-    /// Notes what a member says about itself. Returns whether it wants other topics than before.
-    pub(super) fn enrol(&mut self, env: &mut Env<'_>, id: &Text, profile: Profile) -> Result<bool, Refused> {
-        let written = self.write_profile(env, id, profile);
-        self.renew_session(env, id); // it was heard of, whatever could be written
+    /// Stores a member's metadata and renews its session. Returns whether its subscription changed.
+    pub(super) fn upsert_member(&mut self, env: &mut Env<'_>, id: &Text, info: MemberInfo) -> Result<bool, GroupError> {
+        let written = self.write_member(env, id, info);
+        self.renew_session(env, id); // even if the write failed, because the member is alive
         Ok(written?)
     }
 
-    fn write_profile(&mut self, env: &mut Env<'_>, id: &Text, profile: Profile) -> Result<bool, AppendError> {
-        let replaced = self.static_member(profile.instance_id.as_ref()).filter(|existing| *existing != id).cloned();
+    fn write_member(&mut self, env: &mut Env<'_>, id: &Text, info: MemberInfo) -> Result<bool, AppendError> {
+        let replaced = self.static_member(info.instance_id.as_ref()).filter(|existing| *existing != id).cloned();
         let known = self.state.members.get(replaced.as_ref().unwrap_or(id));
-        let old = known.map(|member| &member.profile);
-        if replaced.is_none() && old == Some(&profile) {
+        let old = known.map(|member| &member.info);
+        if replaced.is_none() && old == Some(&info) {
             return Ok(false);
         }
-        self.check_memory(env, old.map(|old| (replaced.as_ref().unwrap_or(id), old)), (id, &profile))?;
+        self.check_memory(env, old.map(|old| (replaced.as_ref().unwrap_or(id), old)), (id, &info))?;
         let mut changes = Vec::new();
         if let Some((replaced, member)) = replaced.as_ref().zip(known) {
-            changes.extend(removal(replaced));
-            changes.extend(inheritance(id, member));
+            changes.extend(member_tombstones(replaced));
+            changes.extend(copy_assignments(id, member));
         }
-        changes.push(Change::Profile(id.clone(), Some(profile.clone())));
-        let resubscribes = old.is_none_or(|old| old.subscription != profile.subscription);
-        if resubscribes {
-            let gone: Vec<_> = old.iter().map(|old| old.subscription.clone()).collect();
-            changes.extend(self.next_epoch(env, &gone, Some(&profile.subscription)));
+        changes.push(Change::Member(id.clone(), Some(info.clone())));
+        let resubscribed = old.is_none_or(|old| old.subscription != info.subscription);
+        if resubscribed {
+            let removed: Vec<_> = old.iter().map(|old| old.subscription.clone()).collect();
+            changes.extend(self.bump_epoch(env, &removed, Some(&info.subscription)));
         }
         self.write(env, changes)?;
-        self.has_new_pattern |= resubscribes && self.has_unmatched_pattern();
-        Ok(resubscribes)
+        self.has_new_pattern |= resubscribed && self.has_unresolved_pattern();
+        Ok(resubscribed)
     }
 
     /// Checks that the memory budget covers replacing the `old` member with the `new` one.
     fn check_memory(
         &self,
         env: &Env<'_>,
-        old: Option<(&Text, &Profile)>,
-        new: (&Text, &Profile),
+        old: Option<(&Text, &MemberInfo)>,
+        new: (&Text, &MemberInfo),
     ) -> Result<(), AppendError> {
         // A subscription is stored once, so it counts only for a member that does not share it with others.
-        let bytes = |(id, profile): (&Text, &Profile)| {
-            let subscribers = self.state.index.subscriptions().get(&profile.subscription).copied().unwrap_or(0);
-            let is_own = old.is_some_and(|(_, old)| old.subscription == profile.subscription);
-            profile.bytes(id) + if subscribers > usize::from(is_own) { 0 } else { profile.subscription.bytes() }
+        let bytes = |(id, info): (&Text, &MemberInfo)| {
+            let subscribers = self.state.index.subscriptions().get(&info.subscription).copied().unwrap_or(0);
+            let is_own = old.is_some_and(|(_, old)| old.subscription == info.subscription);
+            info.bytes(id) + if subscribers > usize::from(is_own) { 0 } else { info.subscription.bytes() }
         };
         env.member_budget.admit(old.map_or(0, bytes), bytes(new))
     }
 
-    /// Brings a member as far as possible. Returns whether its partitions are others now.
-    pub(super) fn advance(
+    /// Moves a member towards its target assignment. Returns whether its assigned partitions changed.
+    pub(super) fn reconcile(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
-        owned: &Owned,
+        owned: &OwnedPartitions,
         resubscribed: bool,
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, GroupError> {
         let member = &self.state.members[id];
         if !resubscribed && member.current.is_reconciled_to(self.state.assignment.epoch) {
             return Ok(false);
         }
-        let Some(next) = self.next_step(env, id, member, owned, resubscribed) else {
+        let Some(next) = self.next_assignment(env, id, member, owned, resubscribed) else {
             let message = "The consumer group member is in a unknown state. The member must abandon all its partitions \
                            and rejoin.";
-            return Err(Refused::new(ErrorCode::FencedMemberEpoch, message));
+            return Err(GroupError::new(ErrorCode::FencedMemberEpoch, message));
         };
         if next == member.current {
             return Ok(false);
         }
         let assignment_changed = next.assigned != member.current.assigned;
-        let must_revoke = next.state == MemberState::UnrevokedPartitions && member.profile.classic.is_none();
-        let act_by = must_revoke.then(|| env.now.plus(member.profile.rebalance_timeout_ms()));
+        let must_revoke = next.state == MemberState::UnrevokedPartitions && member.info.classic.is_none();
+        let deadline = must_revoke.then(|| env.now.plus(member.info.rebalance_timeout_ms()));
         self.write(env, vec![Change::Current(id.clone(), Some(next))])?;
-        self.sessions.act_by(id, act_by);
+        self.sessions.set_deadline(id, deadline);
         Ok(assignment_changed)
     }
 
-    fn next_step(
+    fn next_assignment(
         &self,
         env: &Env<'_>,
         id: &Text,
-        member: &Member,
-        owned: &Owned,
+        member: &ConsumerMember,
+        owned: &OwnedPartitions,
         resubscribed: bool,
-    ) -> Option<Current> {
+    ) -> Option<CurrentAssignment> {
         let topics = env.image.topics();
-        let reconciliation = Reconciliation {
+        let builder = AssignmentBuilder {
             current: &member.current,
             target: &member.target,
             target_epoch: self.state.assignment.epoch,
             owned: owned.as_ref(),
             is_subscribed: &|topic| {
-                topics.get(topic).is_some_and(|topic| self.is_subscribed(&member.profile.subscription, &topic.name))
+                topics.get(topic).is_some_and(|topic| self.is_subscribed(&member.info.subscription, &topic.name))
             },
-            is_free: &|partition| self.state.index.holder(partition).is_none_or(|holder| holder == id),
+            is_free: &|partition| self.state.index.owner(partition).is_none_or(|holder| holder == id),
         };
-        reconciliation.next(resubscribed)
+        builder.build(resubscribed)
     }
 
-    /// A member was heard of, if it is one.
+    /// Renews the session of member `id`, if it is in the group.
     pub(super) fn renew_session(&mut self, env: &Env<'_>, id: &Text) {
         if let Some(member) = self.state.members.get(id) {
-            let ends = env.now.plus(self.session_ms(env, member));
-            self.sessions.renew(id, ends);
+            let deadline = env.now.plus(self.session_timeout_ms(env, member));
+            self.sessions.renew(id, deadline);
         }
     }
 
-    /// Takes members out of the group. Their partitions are free at once.
-    pub(super) fn remove(&mut self, env: &mut Env<'_>, ids: &[Text]) -> Result<(), AppendError> {
-        write_in_parts(ids, |part| self.remove_together(env, part))
+    /// Removes members from the group and releases their partitions immediately.
+    pub(super) fn remove_members(&mut self, env: &mut Env<'_>, ids: &[Text]) -> Result<(), AppendError> {
+        write_in_chunks(ids, |part| self.remove_batch(env, part))
     }
 
-    fn remove_together(&mut self, env: &mut Env<'_>, ids: &[Text]) -> Result<(), AppendError> {
-        let gone: Vec<Arc<Subscription>> =
-            ids.iter().filter_map(|id| Some(self.state.members.get(id)?.profile.subscription.clone())).collect();
-        let mut changes: Vec<Change> = ids.iter().flat_map(removal).collect();
-        changes.extend(self.next_epoch(env, &gone, None));
-        if gone.len() == self.state.members.len() {
-            // Nobody is left to assign to. That this is done tells since when the group is empty.
-            changes.push(Change::Assignment(Some(AssignmentEpoch { epoch: self.state.group.next(), at: env.wall })));
+    fn remove_batch(&mut self, env: &mut Env<'_>, ids: &[Text]) -> Result<(), AppendError> {
+        let removed: Vec<Arc<Subscription>> =
+            ids.iter().filter_map(|id| Some(self.state.members.get(id)?.info.subscription.clone())).collect();
+        let mut changes: Vec<Change> = ids.iter().flat_map(member_tombstones).collect();
+        changes.extend(self.bump_epoch(env, &removed, None));
+        if removed.len() == self.state.members.len() {
+            // The group becomes empty. The timestamp of this empty assignment records when that happened.
+            changes.push(Change::Assignment(Some(AssignmentEpoch {
+                epoch: self.state.group.next(),
+                timestamp: env.wall,
+            })));
         }
         self.write(env, changes)
     }
 }
 
-/// The tombstones of a member, in the order in which Kafka reads them.
-fn removal(id: &Text) -> [Change; 3] {
-    [Change::Current(id.clone(), None), Change::Target(id.clone(), None), Change::Profile(id.clone(), None)]
+/// Returns the tombstones that delete a member, in the order that Kafka expects.
+fn member_tombstones(id: &Text) -> [Change; 3] {
+    [Change::Current(id.clone(), None), Change::Target(id.clone(), None), Change::Member(id.clone(), None)]
 }
 
-/// A static member that is back has another id, and the partitions that it had.
-fn inheritance(id: &Text, member: &Member) -> [Change; 2] {
-    let current = Current { epoch: 0, previous_epoch: 0, ..member.current.clone() };
+/// Returns the changes that copy a static member's target and current assignment to its new member id.
+fn copy_assignments(id: &Text, member: &ConsumerMember) -> [Change; 2] {
+    let current = CurrentAssignment { epoch: 0, previous_epoch: 0, ..member.current.clone() };
     [Change::Target(id.clone(), Some(member.target.clone())), Change::Current(id.clone(), Some(current))]
 }

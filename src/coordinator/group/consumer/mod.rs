@@ -1,14 +1,14 @@
 //! Consumer groups whose coordinator assigns the partitions (KIP-848).
 //!
 //! ```text
-//!   a member joins, leaves, subscribes anew; topics change ──► group epoch
-//!   group epoch ahead of the target assignment's           ──► target assignment   (`target`, `assignor`)
-//!   target assignment ahead of a member's                  ──► the member's next step   (`reconcile`)
+//!   members, subscriptions or topics change ──► bump the group epoch
+//!   group epoch > assignment epoch          ──► compute the target assignment   (`target`, `assignor`)
+//!   assignment epoch > member epoch         ──► reconcile the member            (`reconcile`)
 //! ```
 //!
-//! All of it happens on heartbeats, so a group without members does nothing.
+//! Heartbeats drive all three steps, so a group without members does no work.
 //!
-//! Reading order: `member`, `change`, `state`; then `heartbeat`, which brings everything about.
+//! Start reading with `member`, `change` and `state`, then continue with `heartbeat`, the entry point.
 
 mod change;
 mod member;
@@ -37,5 +37,5 @@ mod tests;
 pub use change::Change;
 pub use commits::CommitPermission;
 pub use group::ConsumerGroup;
-pub use refused::Refused;
-pub use request::{JOIN, check};
+pub use refused::GroupError;
+pub use request::{JOIN_EPOCH, check_heartbeat};

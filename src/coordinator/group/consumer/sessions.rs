@@ -1,6 +1,6 @@
-//! Until when members have to do something, else they are taken out of the group.
+//! Tracks the session and rebalance deadlines of consumer group members. A member that misses one is removed.
 //!
-//! All of it is only in memory: members bring it back with their next heartbeat.
+//! This state is kept only in memory, and the members' next heartbeats restore it.
 
 use std::collections::BTreeMap;
 
@@ -9,42 +9,42 @@ use crate::base::time::Millis;
 use crate::wire::Text;
 
 #[derive(Default)]
-pub struct Sessions {
-    members: BTreeMap<Text, Session>,
-    /// No deadline is before this. Heartbeats put deadlines off, and need not look for the earliest then.
+pub struct MemberSessions {
+    members: BTreeMap<Text, MemberSession>,
+    /// A lower bound on all deadlines, so that a heartbeat can postpone a deadline without rescanning the members.
     earliest: Option<Millis>,
 }
 
-/// What is known of a member besides what the log says.
+/// The in-memory state of a member, which is not stored in the log.
 #[derive(Clone, Copy, Default)]
-pub struct Session {
-    ends: Option<Millis>,
-    /// By when it has to do what it was told: give up partitions, or join or sync if it speaks the classic protocol.
-    act_by: Option<Millis>,
-    /// Where its last record is.
+pub struct MemberSession {
+    expires_at: Option<Millis>,
+    /// The time by which the member must revoke partitions or, with the classic protocol, join or sync.
+    rebalance_deadline: Option<Millis>,
+    /// The log offset of the member's latest record.
     written_at: Option<Offset>,
 }
 
-impl Sessions {
+impl MemberSessions {
     pub fn next_deadline(&self) -> Option<Millis> {
         self.earliest
     }
 
-    /// A member was heard of.
-    pub fn renew(&mut self, id: &Text, ends: Millis) {
-        self.change(id, |session| session.ends = Some(ends));
+    /// Extends the member's session until `expires_at`.
+    pub fn renew(&mut self, id: &Text, expires_at: Millis) {
+        self.update(id, |session| session.expires_at = Some(expires_at));
     }
 
-    pub fn act_by(&mut self, id: &Text, deadline: Option<Millis>) {
-        self.change(id, |session| session.act_by = deadline);
+    pub fn set_deadline(&mut self, id: &Text, deadline: Option<Millis>) {
+        self.update(id, |session| session.rebalance_deadline = deadline);
     }
 
-    /// Like `act_by`, unless there is an earlier deadline for it.
-    pub fn act_by_at_latest(&mut self, id: &Text, deadline: Millis) {
-        self.change(id, |session| session.act_by = session.act_by.or(Some(deadline)));
+    /// Sets the rebalance deadline unless the member already has one.
+    pub fn ensure_deadline(&mut self, id: &Text, deadline: Millis) {
+        self.update(id, |session| session.rebalance_deadline = session.rebalance_deadline.or(Some(deadline)));
     }
 
-    pub fn wrote(&mut self, id: &Text, offset: Offset) {
+    pub fn record_write(&mut self, id: &Text, offset: Offset) {
         self.members.entry(id.clone()).or_default().written_at = Some(offset);
     }
 
@@ -52,11 +52,11 @@ impl Sessions {
         self.members.get(id)?.written_at
     }
 
-    pub fn forget(&mut self, id: &str) {
+    pub fn remove(&mut self, id: &str) {
         self.members.remove(id);
     }
 
-    /// The members that have missed a deadline. They have until they are forgotten.
+    /// Returns the members that have missed a deadline. They stay expired until `remove` is called.
     pub fn expired(&self, now: Millis) -> Vec<Text> {
         if self.earliest.is_none_or(|earliest| now < earliest) {
             return Vec::new();
@@ -65,20 +65,20 @@ impl Sessions {
         missed.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Looks for the earliest deadline anew: what was the earliest may have been put off.
-    pub fn find_earliest(&mut self) {
-        self.earliest = self.members.values().filter_map(Session::deadline).min();
+    /// Recomputes the earliest deadline, which heartbeats may have postponed.
+    pub fn update_earliest(&mut self) {
+        self.earliest = self.members.values().filter_map(MemberSession::deadline).min();
     }
 
-    fn change(&mut self, id: &Text, change: impl FnOnce(&mut Session)) {
+    fn update(&mut self, id: &Text, update: impl FnOnce(&mut MemberSession)) {
         let session = self.members.entry(id.clone()).or_default();
-        change(session);
+        update(session);
         self.earliest = self.earliest.into_iter().chain(session.deadline()).min();
     }
 }
 
-impl Session {
+impl MemberSession {
     fn deadline(&self) -> Option<Millis> {
-        [self.ends, self.act_by].into_iter().flatten().min()
+        [self.expires_at, self.rebalance_deadline].into_iter().flatten().min()
     }
 }

@@ -1,107 +1,109 @@
-//! What the log says about a consumer group, and what follows from it.
+//! The persistent state of a consumer group, and the indexes derived from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::change::{AssignmentEpoch, Change, GroupEpoch, Matches};
-use super::member::{Current, Member, Profile, Subscription};
+use super::change::{AssignmentEpoch, Change, GroupEpoch, ResolvedRegex};
+use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, Subscription};
 use crate::coordinator::group::assignor::TopicPartition;
 use crate::wire::Text;
 
 #[derive(Clone, PartialEq, Default, Debug)]
-pub struct State {
+pub struct GroupState {
     pub group: GroupEpoch,
     pub assignment: AssignmentEpoch,
-    pub members: BTreeMap<Text, Member>,
-    /// The subscribed regular expressions.
-    pub patterns: BTreeMap<Text, Matches>,
-    pub index: Index,
+    pub members: BTreeMap<Text, ConsumerMember>,
+    /// The subscribed regular expressions, each with the topics that it matches.
+    pub patterns: BTreeMap<Text, ResolvedRegex>,
+    pub index: MemberIndex,
 }
 
-/// Other ways to the members.
+/// Lookup tables derived from a group's members.
 #[derive(Clone, PartialEq, Default, Debug)]
-pub struct Index {
-    /// Who has a partition, or has not yet said that it gave it up.
-    holders: BTreeMap<TopicPartition, Text>,
-    /// Static members by instance id.
+pub struct MemberIndex {
+    /// The owner of each partition. A member remains the owner until it confirms the revocation.
+    owners: BTreeMap<TopicPartition, Text>,
+    /// The member id for each static member's instance id.
     instances: BTreeMap<Text, Text>,
-    /// The subscriptions that differ, and how many members have them.
+    /// The number of members with each distinct subscription.
     subscriptions: BTreeMap<Arc<Subscription>, usize>,
-    /// Estimated memory of all profiles and distinct subscriptions.
+    /// The estimated memory of all member metadata and distinct subscriptions.
     bytes: usize,
 }
 
-impl State {
+impl GroupState {
     pub fn apply(&mut self, change: Change) {
         match change {
             Change::Group(epoch) => self.group = epoch.unwrap_or_default(),
             Change::Assignment(epoch) => self.assignment = epoch.unwrap_or_default(),
-            Change::Pattern(pattern, Some(matches)) => drop(self.patterns.insert(pattern, matches)),
-            Change::Pattern(pattern, None) => drop(self.patterns.remove(&pattern)),
-            Change::Profile(id, Some(profile)) => self.set_profile(&id, profile),
-            Change::Profile(id, None) => self.remove(&id),
-            Change::Target(id, Some(target)) => self.member(&id).target = target,
+            Change::Regex(pattern, Some(resolved)) => drop(self.patterns.insert(pattern, resolved)),
+            Change::Regex(pattern, None) => drop(self.patterns.remove(&pattern)),
+            Change::Member(id, Some(info)) => self.set_info(&id, info),
+            Change::Member(id, None) => self.remove(&id),
+            Change::Target(id, Some(target)) => self.get_or_insert(&id).target = target,
             Change::Current(id, Some(current)) => self.set_current(&id, current),
             Change::Target(id, None) => {
                 self.members.entry(id).and_modify(|member| member.target.clear());
             }
-            Change::Current(id, None) if self.members.contains_key(&id) => self.set_current(&id, Current::default()),
+            Change::Current(id, None) if self.members.contains_key(&id) => {
+                self.set_current(&id, CurrentAssignment::default())
+            }
             Change::Current(_, None) => {}
         }
     }
 
-    /// Computes the index anew. While a log is replayed in the midst of its compaction, partitions may seem to have two
-    /// holders for a time.
+    /// Rebuilds the index. This is needed after replaying a partly compacted log, in which a partition can temporarily
+    /// appear to have two owners.
     pub fn reindex(&mut self) {
-        self.index = Index::default();
+        self.index = MemberIndex::default();
         for (id, member) in &self.members {
-            self.index.add_profile(id, &member.profile);
-            self.index.hold(id, &member.current);
+            self.index.add_info(id, &member.info);
+            self.index.add_owner(id, &member.current);
         }
     }
 
-    /// A member's first record may be any of its three: compaction keeps the last one of each.
-    fn member(&mut self, id: &Text) -> &mut Member {
+    /// Returns the member, creating it if needed. After compaction, any of its three record types may come first.
+    fn get_or_insert(&mut self, id: &Text) -> &mut ConsumerMember {
         self.members.entry(id.clone()).or_insert_with(|| {
-            let member = Member::default();
-            self.index.add_profile(id, &member.profile);
+            let member = ConsumerMember::default();
+            self.index.add_info(id, &member.info);
             member
         })
     }
 
-    fn set_profile(&mut self, id: &Text, mut profile: Profile) {
-        profile.subscription = self.index.shared(profile.subscription);
-        let old = std::mem::replace(&mut self.member(id).profile, profile.clone());
-        self.index.remove_profile(id, &old);
-        self.index.add_profile(id, &profile);
+    fn set_info(&mut self, id: &Text, mut info: MemberInfo) {
+        info.subscription = self.index.intern(info.subscription);
+        let old = std::mem::replace(&mut self.get_or_insert(id).info, info.clone());
+        self.index.remove_info(id, &old);
+        self.index.add_info(id, &info);
     }
 
-    fn set_current(&mut self, id: &Text, current: Current) {
-        self.member(id);
+    fn set_current(&mut self, id: &Text, current: CurrentAssignment) {
+        self.get_or_insert(id);
         let Some(member) = self.members.get_mut(id) else { return };
-        self.index.release(id, &member.current);
-        self.index.hold(id, &current);
+        self.index.remove_owner(id, &member.current);
+        self.index.add_owner(id, &current);
         member.current = current;
     }
 
     fn remove(&mut self, id: &Text) {
         if let Some(member) = self.members.remove(id) {
-            self.index.release(id, &member.current);
-            self.index.remove_profile(id, &member.profile);
+            self.index.remove_owner(id, &member.current);
+            self.index.remove_info(id, &member.info);
         }
     }
 }
 
-impl Index {
-    pub fn holder(&self, partition: &TopicPartition) -> Option<&Text> {
-        self.holders.get(partition)
+impl MemberIndex {
+    pub fn owner(&self, partition: &TopicPartition) -> Option<&Text> {
+        self.owners.get(partition)
     }
 
-    pub fn with_instance(&self, instance_id: &str) -> Option<&Text> {
+    pub fn static_member(&self, instance_id: &str) -> Option<&Text> {
         self.instances.get(instance_id)
     }
 
-    /// The subscriptions that differ, and how many members have them.
+    /// Returns the number of members with each distinct subscription.
     pub fn subscriptions(&self) -> &BTreeMap<Arc<Subscription>, usize> {
         &self.subscriptions
     }
@@ -110,42 +112,42 @@ impl Index {
         self.bytes
     }
 
-    /// The same subscription of another member, if there is one, so that many members need not have many copies.
-    pub fn shared(&self, subscription: Arc<Subscription>) -> Arc<Subscription> {
+    /// Returns an equal subscription that is already stored, if any, so that members share one copy.
+    pub fn intern(&self, subscription: Arc<Subscription>) -> Arc<Subscription> {
         self.subscriptions.get_key_value(&subscription).map_or(subscription, |(shared, _)| shared.clone())
     }
 
-    fn hold(&mut self, id: &Text, current: &Current) {
-        self.holders.extend(current.held().map(|partition| (*partition, id.clone())));
+    fn add_owner(&mut self, id: &Text, current: &CurrentAssignment) {
+        self.owners.extend(current.owned().map(|partition| (*partition, id.clone())));
     }
 
-    fn release(&mut self, id: &Text, current: &Current) {
-        for partition in current.held() {
-            if self.holders.get(partition) == Some(id) {
-                self.holders.remove(partition);
+    fn remove_owner(&mut self, id: &Text, current: &CurrentAssignment) {
+        for partition in current.owned() {
+            if self.owners.get(partition) == Some(id) {
+                self.owners.remove(partition);
             }
         }
     }
 
-    fn add_profile(&mut self, id: &Text, profile: &Profile) {
-        let count = self.subscriptions.entry(profile.subscription.clone()).or_default();
+    fn add_info(&mut self, id: &Text, info: &MemberInfo) {
+        let count = self.subscriptions.entry(info.subscription.clone()).or_default();
         *count += 1;
-        self.bytes += profile.bytes(id) + if *count == 1 { profile.subscription.bytes() } else { 0 };
-        if let Some(instance) = &profile.instance_id {
+        self.bytes += info.bytes(id) + if *count == 1 { info.subscription.bytes() } else { 0 };
+        if let Some(instance) = &info.instance_id {
             self.instances.insert(instance.clone(), id.clone());
         }
     }
 
-    fn remove_profile(&mut self, id: &Text, profile: &Profile) {
-        if let Some(count) = self.subscriptions.get_mut(&profile.subscription) {
+    fn remove_info(&mut self, id: &Text, info: &MemberInfo) {
+        if let Some(count) = self.subscriptions.get_mut(&info.subscription) {
             *count -= 1;
-            self.bytes -= profile.bytes(id);
+            self.bytes -= info.bytes(id);
             if *count == 0 {
-                self.bytes -= profile.subscription.bytes();
-                self.subscriptions.remove(&profile.subscription);
+                self.bytes -= info.subscription.bytes();
+                self.subscriptions.remove(&info.subscription);
             }
         }
-        if let Some(instance) = profile.instance_id.as_ref().filter(|it| self.instances.get(*it) == Some(id)) {
+        if let Some(instance) = info.instance_id.as_ref().filter(|it| self.instances.get(*it) == Some(id)) {
             self.instances.remove(instance);
         }
     }

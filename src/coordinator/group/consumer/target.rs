@@ -1,4 +1,4 @@
-//! The target assignment: computed for all members at once, when the group epoch is ahead of it.
+//! Computes the target assignment of all members when the group epoch is ahead of the assignment epoch.
 
 use std::collections::BTreeMap;
 
@@ -7,74 +7,75 @@ use super::change::{AssignmentEpoch, Change};
 use super::member::Subscription;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
-use crate::coordinator::group::assignor::{Assignor, Subscriber, Subscribers};
-use crate::coordinator::group::records::RETRY_MS;
-use crate::coordinator::log::write_in_parts;
+use crate::coordinator::group::assignor::{Assignor, GroupSpec, MemberSpec};
+use crate::coordinator::group::records::RETRY_BACKOFF_MS;
+use crate::coordinator::log::write_in_chunks;
 use crate::metadata::Image;
 
 impl ConsumerGroup {
-    /// Looks whether the subscribed topics have changed, and assigns them anew if it is time to.
+    /// Checks the subscribed topics for changes and computes a new target assignment if one is due.
     ///
     /// # Errors
-    /// When that could not be written. Until the log can be written, it then fails for some time without another look:
-    /// all of it is computed while other groups wait.
+    /// Fails if the result cannot be written. The error is then returned without recomputing for `RETRY_BACKOFF_MS` or
+    /// until another write succeeds, because the computation blocks other groups.
     pub(super) fn update_assignment(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
-        if let Some((error, at)) = self.update_failed
-            && env.now.ms_since(at) < RETRY_MS
+        if let Some((error, failed_at)) = self.update_error
+            && env.now.ms_since(failed_at) < RETRY_BACKOFF_MS
         {
             return Err(error);
         }
-        let updated = self.refresh_topics(env).and_then(|()| self.update_target(env));
-        self.update_failed = updated.err().map(|error| (error, env.now));
-        updated
+        let result = self.refresh_topics(env).and_then(|()| self.update_target(env));
+        self.update_error = result.err().map(|error| (error, env.now));
+        result
     }
 
-    /// Computes the target assignment. It may be written in parts: a member gets no partition before another has given
-    /// it up, whatever the targets say, and the epoch comes last.
+    /// Computes and writes the target assignment. Splitting it across batches is safe: the assignment epoch is written
+    /// last, and no member receives a partition before its owner has revoked it.
     fn update_target(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
-        if self.state.assignment.epoch >= self.state.group.epoch || !self.assignment_is_due(env) {
+        if self.state.assignment.epoch >= self.state.group.epoch || !self.is_assignment_due(env) {
             return Ok(());
         }
-        let assigned = self.assignor(env).assign(&self.subscribers(env.image));
+        let assigned = self.assignor(env).assign(&self.group_spec(env.image));
         let members = self.state.members.iter().zip(assigned);
         let changed = members.filter(|((_, member), target)| member.target != *target);
         let mut changes: Vec<Change> =
             changed.map(|((id, _), target)| Change::Target(id.clone(), Some(target))).collect();
-        changes.push(Change::Assignment(Some(AssignmentEpoch { epoch: self.state.group.epoch, at: env.wall })));
-        write_in_parts(&changes, |part| self.write(env, part.to_vec()))
+        changes.push(Change::Assignment(Some(AssignmentEpoch { epoch: self.state.group.epoch, timestamp: env.wall })));
+        write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
     }
 
-    /// Members often come one after the other, so the second assignment waits a little for more of them. The first does
-    /// not, nor that of a member that is alone. The clock may have been set back meanwhile, hence «apart».
-    fn assignment_is_due(&self, env: &Env<'_>) -> bool {
-        let last = self.state.assignment.at;
-        let has_passed = || env.wall.apart(last).as_millis() as u64 >= self.assignment_interval_ms(env);
-        last.0 == 0 || (self.state.members.len() == 1 || has_passed()) && !self.has_unmatched_pattern()
+    /// Returns whether a new assignment may be computed now. Members often join in quick succession, so assignments are
+    /// one interval apart, except for the first one and in a group of one member. The elapsed time is an absolute
+    /// difference, because the wall clock may have been set back.
+    fn is_assignment_due(&self, env: &Env<'_>) -> bool {
+        let last = self.state.assignment.timestamp;
+        let interval_elapsed = || env.wall.abs_diff(last).as_millis() as u64 >= self.assignment_interval_ms(env);
+        last.0 == 0 || (self.state.members.len() == 1 || interval_elapsed()) && !self.has_unresolved_pattern()
     }
 
-    /// The assignor that most members want.
+    /// Returns the assignor that most members request, or the default if none requests one.
     pub(super) fn assignor(&self, env: &Env<'_>) -> Assignor {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
-        for name in self.state.members.values().filter_map(|member| member.profile.assignor.as_deref()) {
+        for name in self.state.members.values().filter_map(|member| member.info.assignor.as_deref()) {
             *votes.entry(name).or_default() += 1;
         }
         let elected = votes.into_iter().max_by_key(|(_, votes)| *votes).map(|(name, _)| name);
         let default = env.settings.consumer.assignors.first().map(String::as_str);
-        elected.and_then(Assignor::named).or_else(|| Assignor::named(default?)).unwrap_or(Assignor::Uniform)
+        elected.and_then(Assignor::from_name).or_else(|| Assignor::from_name(default?)).unwrap_or(Assignor::Uniform)
     }
 
-    fn subscribers(&self, image: &Image) -> Subscribers<'_> {
+    fn group_spec(&self, image: &Image) -> GroupSpec<'_> {
         let subscriptions = self.state.index.subscriptions().keys();
-        let places: BTreeMap<&Subscription, usize> = subscriptions.clone().map(|it| &**it).zip(0..).collect();
-        let members = self.state.members.values().map(|member| Subscriber {
-            subscription: places[&*member.profile.subscription],
-            instance_id: member.profile.instance_id.as_deref(),
+        let indexes: BTreeMap<&Subscription, usize> = subscriptions.clone().map(|it| &**it).zip(0..).collect();
+        let members = self.state.members.values().map(|member| MemberSpec {
+            subscription: indexes[&*member.info.subscription],
+            instance_id: member.info.instance_id.as_deref(),
             partitions: &member.target,
         });
         let members = members.collect();
-        let subscriptions: Vec<_> = subscriptions.map(|subscription| self.topics_of(subscription, image)).collect();
+        let subscriptions: Vec<_> = subscriptions.map(|subscription| self.topic_ids(subscription, image)).collect();
         let topics = subscriptions.iter().flatten().filter_map(|id| image.topics().get(*id));
         let partition_counts = topics.map(|topic| (topic.id, topic.partition_count())).collect();
-        Subscribers { members, subscriptions, partition_counts }
+        GroupSpec { members, subscriptions, partition_counts }
     }
 }

@@ -1,14 +1,14 @@
-//! The values of a consumer group's records, as the log has them and as the state has them.
+//! Converts between a consumer group's in-memory state and the values of its log records.
 //!
-//! Text that is read from the log is copied: otherwise every name would hold on to the batch that it came in.
+//! Strings read from the log are copied, so that they do not keep their whole record batch alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::change::{AssignmentEpoch, GroupEpoch, Matches};
-use super::member::{Classic, Current, MemberState, Profile, Subscription};
+use super::change::{AssignmentEpoch, GroupEpoch, ResolvedRegex};
+use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::coordinator::group::assignor::TopicPartition;
@@ -38,32 +38,32 @@ impl From<&ConsumerGroupMetadataValue> for GroupEpoch {
 
 impl From<AssignmentEpoch> for ConsumerGroupTargetAssignmentMetadataValue {
     fn from(it: AssignmentEpoch) -> Self {
-        Self { assignment_epoch: it.epoch, assignment_timestamp: it.at.0, ..Self::default() }
+        Self { assignment_epoch: it.epoch, assignment_timestamp: it.timestamp.0, ..Self::default() }
     }
 }
 
 impl From<&ConsumerGroupTargetAssignmentMetadataValue> for AssignmentEpoch {
     fn from(it: &ConsumerGroupTargetAssignmentMetadataValue) -> Self {
-        Self { epoch: it.assignment_epoch, at: WallMillis(it.assignment_timestamp) }
+        Self { epoch: it.assignment_epoch, timestamp: WallMillis(it.assignment_timestamp) }
     }
 }
 
-impl From<&Matches> for ConsumerGroupRegularExpressionValue {
-    fn from(it: &Matches) -> Self {
+impl From<&ResolvedRegex> for ConsumerGroupRegularExpressionValue {
+    fn from(it: &ResolvedRegex) -> Self {
         let topics = it.topics.iter().cloned().collect();
-        Self { topics, version: it.version, timestamp: it.at.0, ..Self::default() }
+        Self { topics, version: it.version, timestamp: it.timestamp.0, ..Self::default() }
     }
 }
 
-impl From<&ConsumerGroupRegularExpressionValue> for Matches {
+impl From<&ConsumerGroupRegularExpressionValue> for ResolvedRegex {
     fn from(it: &ConsumerGroupRegularExpressionValue) -> Self {
         let topics = it.topics.iter().map(Text::detached).collect();
-        Self { topics, version: it.version, at: WallMillis(it.timestamp) }
+        Self { topics, version: it.version, timestamp: WallMillis(it.timestamp) }
     }
 }
 
-impl From<&Profile> for ConsumerGroupMemberMetadataValue {
-    fn from(it: &Profile) -> Self {
+impl From<&MemberInfo> for ConsumerGroupMemberMetadataValue {
+    fn from(it: &MemberInfo) -> Self {
         Self {
             instance_id: it.instance_id.clone(),
             rack_id: it.rack_id.clone(),
@@ -79,7 +79,7 @@ impl From<&Profile> for ConsumerGroupMemberMetadataValue {
     }
 }
 
-impl From<&ConsumerGroupMemberMetadataValue> for Profile {
+impl From<&ConsumerGroupMemberMetadataValue> for MemberInfo {
     fn from(it: &ConsumerGroupMemberMetadataValue) -> Self {
         let detached = |text: &Option<Text>| text.as_ref().map(Text::detached);
         Self {
@@ -95,8 +95,8 @@ impl From<&ConsumerGroupMemberMetadataValue> for Profile {
     }
 }
 
-impl From<&Classic> for ClassicMemberMetadata {
-    fn from(it: &Classic) -> Self {
+impl From<&ClassicMetadata> for ClassicMemberMetadata {
+    fn from(it: &ClassicMetadata) -> Self {
         let protocol = |(name, metadata): &(Text, Bytes)| ClassicProtocol {
             name: name.clone(),
             metadata: metadata.clone(),
@@ -107,7 +107,7 @@ impl From<&Classic> for ClassicMemberMetadata {
     }
 }
 
-impl From<&ClassicMemberMetadata> for Classic {
+impl From<&ClassicMemberMetadata> for ClassicMetadata {
     fn from(it: &ClassicMemberMetadata) -> Self {
         let protocols = it.supported_protocols.iter();
         let protocols = protocols.map(|it| (it.name.detached(), Bytes::copy_from_slice(&it.metadata)));
@@ -115,34 +115,34 @@ impl From<&ClassicMemberMetadata> for Classic {
     }
 }
 
-impl From<&Current> for ConsumerGroupCurrentMemberAssignmentValue {
-    fn from(it: &Current) -> Self {
+impl From<&CurrentAssignment> for ConsumerGroupCurrentMemberAssignmentValue {
+    fn from(it: &CurrentAssignment) -> Self {
         Self {
             member_epoch: it.epoch,
             previous_member_epoch: it.previous_epoch,
-            state: it.state.number(),
-            assigned_partitions: with_epochs(&it.assigned),
-            partitions_pending_revocation: with_epochs(&it.revoking),
+            state: it.state.code(),
+            assigned_partitions: encode_epochs(&it.assigned),
+            partitions_pending_revocation: encode_epochs(&it.revoking),
             ..Self::default()
         }
     }
 }
 
-impl From<&ConsumerGroupCurrentMemberAssignmentValue> for Current {
+impl From<&ConsumerGroupCurrentMemberAssignmentValue> for CurrentAssignment {
     fn from(it: &ConsumerGroupCurrentMemberAssignmentValue) -> Self {
         Self {
             epoch: it.member_epoch,
             previous_epoch: it.previous_member_epoch,
-            state: MemberState::from_number(it.state),
-            assigned: without_topics(&it.assigned_partitions, it.member_epoch),
-            revoking: without_topics(&it.partitions_pending_revocation, it.member_epoch),
+            state: MemberState::from_code(it.state),
+            assigned: decode_epochs(&it.assigned_partitions, it.member_epoch),
+            revoking: decode_epochs(&it.partitions_pending_revocation, it.member_epoch),
         }
     }
 }
 
-fn with_epochs(partitions: &BTreeMap<TopicPartition, i32>) -> Vec<TopicPartitions> {
+fn encode_epochs(partitions: &BTreeMap<TopicPartition, i32>) -> Vec<TopicPartitions> {
     let mut epochs = partitions.values().copied();
-    let topics = by_topic(partitions.keys()).into_iter().map(|(topic_id, partitions)| TopicPartitions {
+    let topics = group_by_topic(partitions.keys()).into_iter().map(|(topic_id, partitions)| TopicPartitions {
         topic_id,
         assignment_epochs: Some(epochs.by_ref().take(partitions.len()).collect()),
         partitions,
@@ -151,19 +151,19 @@ fn with_epochs(partitions: &BTreeMap<TopicPartition, i32>) -> Vec<TopicPartition
     topics.collect()
 }
 
-/// Before Kafka 4.3 there were no assignment epochs: the member's stands for them.
-fn without_topics(topics: &[TopicPartitions], member_epoch: i32) -> BTreeMap<TopicPartition, i32> {
+/// Maps each partition to its assignment epoch. Records from before Kafka 4.3 have none, so the member epoch is used.
+fn decode_epochs(topics: &[TopicPartitions], member_epoch: i32) -> BTreeMap<TopicPartition, i32> {
     let partitions = topics.iter().flat_map(|topic| {
         let epochs = topic.assignment_epochs.as_deref().unwrap_or_default();
-        let epoch = move |place: usize| epochs.get(place).copied().unwrap_or(member_epoch.max(0));
-        let partitions = partitions_of(topic.topic_id, &topic.partitions);
-        partitions.enumerate().map(move |(place, partition)| (partition, epoch(place)))
+        let epoch = move |index: usize| epochs.get(index).copied().unwrap_or(member_epoch.max(0));
+        let partitions = to_partitions(topic.topic_id, &topic.partitions);
+        partitions.enumerate().map(move |(index, partition)| (partition, epoch(index)))
     });
     partitions.collect()
 }
 
-pub fn target_value(partitions: &BTreeSet<TopicPartition>) -> ConsumerGroupTargetAssignmentMemberValue {
-    let topic_partitions = by_topic(partitions.iter());
+pub fn encode_target(partitions: &BTreeSet<TopicPartition>) -> ConsumerGroupTargetAssignmentMemberValue {
+    let topic_partitions = group_by_topic(partitions.iter());
     let topic_partitions = topic_partitions.into_iter().map(|(topic_id, partitions)| TopicWithPartitions {
         topic_id,
         partitions,
@@ -175,12 +175,12 @@ pub fn target_value(partitions: &BTreeSet<TopicPartition>) -> ConsumerGroupTarge
     }
 }
 
-pub fn target_of(value: &ConsumerGroupTargetAssignmentMemberValue) -> BTreeSet<TopicPartition> {
-    value.topic_partitions.iter().flat_map(|topic| partitions_of(topic.topic_id, &topic.partitions)).collect()
+pub fn decode_target(value: &ConsumerGroupTargetAssignmentMemberValue) -> BTreeSet<TopicPartition> {
+    value.topic_partitions.iter().flat_map(|topic| to_partitions(topic.topic_id, &topic.partitions)).collect()
 }
 
-/// The partitions of each topic, as messages have them.
-pub fn by_topic<'a>(partitions: impl Iterator<Item = &'a TopicPartition>) -> Vec<(Uuid, Vec<i32>)> {
+/// Groups sorted partitions by topic, as the wire format requires.
+pub fn group_by_topic<'a>(partitions: impl Iterator<Item = &'a TopicPartition>) -> Vec<(Uuid, Vec<i32>)> {
     let mut topics: Vec<(Uuid, Vec<i32>)> = Vec::new();
     for TopicPartition { topic, partition } in partitions {
         match topics.last_mut() {
@@ -191,7 +191,7 @@ pub fn by_topic<'a>(partitions: impl Iterator<Item = &'a TopicPartition>) -> Vec
     topics
 }
 
-pub fn partitions_of(topic: Uuid, partitions: &[i32]) -> impl Iterator<Item = TopicPartition> {
+pub fn to_partitions(topic: Uuid, partitions: &[i32]) -> impl Iterator<Item = TopicPartition> {
     let topic = TopicId(topic);
     partitions.iter().map(move |partition| TopicPartition { topic, partition: PartitionIndex(*partition) })
 }

@@ -1,4 +1,4 @@
-//! OffsetCommit: a group says how far it has come.
+//! Handles OffsetCommit, which stores a group's position in each partition.
 
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::base::mutants::Mutant;
@@ -6,8 +6,8 @@ use crate::base::time::Millis;
 use crate::coordinator::Reply;
 use crate::coordinator::group::consumer::CommitPermission;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::Groups;
-use crate::coordinator::group::kind::Kind;
+use crate::coordinator::group::groups::GroupCoordinatorShard;
+use crate::coordinator::group::kind::GroupKind;
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord, commit_error};
 use crate::metadata::topics::Topic;
 use crate::wire::messages::offset_commit::{
@@ -16,17 +16,17 @@ use crate::wire::messages::offset_commit::{
 };
 use crate::wire::{ErrorCode, Text};
 
-/// From here on topics are known by their id.
-const TOPIC_IDS_FIRST: i16 = 10;
+/// The first OffsetCommit version that identifies topics by ID.
+const MIN_TOPIC_ID_VERSION: i16 = 10;
 
-/// From here on a client learns that its group is gone, and not only its generation.
-const GROUP_NOT_FOUND_FIRST: i16 = 9;
+/// The first OffsetCommit version that reports a missing group as GROUP_ID_NOT_FOUND instead of ILLEGAL_GENERATION.
+const MIN_NOT_FOUND_VERSION: i16 = 9;
 
-/// For how many records of a commit room is made before any has been judged.
-const RECORDS_USUAL: usize = 64;
+/// The maximum number of records to preallocate before a commit has been validated.
+const MAX_PREALLOCATED_RECORDS: usize = 64;
 
-impl Groups {
-    /// Writes down how far a group has come. What is wrong with one partition does not keep others from being written.
+impl GroupCoordinatorShard {
+    /// Handles OffsetCommit. An error in one partition does not prevent the others from being committed.
     pub fn commit_offsets(
         &mut self,
         env: &mut Env<'_>,
@@ -34,10 +34,10 @@ impl Groups {
         request: &OffsetCommitRequest,
     ) -> Reply<OffsetCommitResponse> {
         let retention_ms = Some(request.retention_time_ms).filter(|retention_ms| *retention_ms >= 0);
-        let permission = self.may_commit(env.now, version, request);
-        let commit = Commit { group: request.group_id.detached(), permission, retention_ms };
-        let asked: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-        let mut records = Vec::with_capacity(asked.min(RECORDS_USUAL));
+        let permission = self.validate_commit(env.now, version, request);
+        let commit = CommitContext { group: request.group_id.detached(), permission, retention_ms };
+        let partition_count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let mut records = Vec::with_capacity(partition_count.min(MAX_PREALLOCATED_RECORDS));
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
         if records.is_empty() {
@@ -49,11 +49,11 @@ impl Groups {
             let accepted = partitions.filter(|partition| partition.error_code == ErrorCode::None);
             accepted.for_each(|partition| partition.error_code = commit_error(error));
         }
-        Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.lives()) }
+        Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.is_enabled()) }
     }
 
-    /// Who is in no generation may commit for a group that is not there, which makes one without members.
-    fn may_commit(
+    /// Checks whether the client may commit. With a negative generation, it may create an empty group by committing.
+    fn validate_commit(
         &mut self,
         now: Millis,
         version: i16,
@@ -62,33 +62,33 @@ impl Groups {
         let generation = request.generation_id_or_member_epoch;
         let instance = request.group_instance_id.as_ref();
         match self.by_id.get_mut(&request.group_id).map(|group| &mut group.kind) {
-            Some(Kind::Classic(group)) => {
+            Some(GroupKind::Classic(group)) => {
                 group.check_commit(now, &request.member_id, instance, generation).map(|()| CommitPermission::All)
             }
-            Some(Kind::Consumer(group)) => group.check_commit(version, false, &request.member_id, generation),
+            Some(GroupKind::Consumer(group)) => group.check_commit(version, false, &request.member_id, generation),
             None if generation < 0 => Ok(CommitPermission::All),
-            None if version >= GROUP_NOT_FOUND_FIRST => Err(ErrorCode::GroupIdNotFound),
+            None if version >= MIN_NOT_FOUND_VERSION => Err(ErrorCode::GroupIdNotFound),
             None => Err(ErrorCode::IllegalGeneration),
         }
     }
 }
 
-/// The answer for one topic; what can be written is added to the records.
+/// Builds the response for one topic, and adds a record to `records` for each accepted partition.
 fn commit_topic(
     env: &Env<'_>,
     version: i16,
-    commit: &Commit<'_>,
-    asked: &OffsetCommitRequestTopic,
+    commit: &CommitContext<'_>,
+    request: &OffsetCommitRequestTopic,
     records: &mut Vec<OffsetsRecord>,
 ) -> OffsetCommitResponseTopic {
     let topics = env.image.topics();
-    let topic = if version >= TOPIC_IDS_FIRST {
-        topics.get(TopicId(asked.topic_id)).ok_or(ErrorCode::UnknownTopicId)
+    let topic = if version >= MIN_TOPIC_ID_VERSION {
+        topics.get(TopicId(request.topic_id)).ok_or(ErrorCode::UnknownTopicId)
     } else {
-        topics.named(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition)
+        topics.named(&request.name).ok_or(ErrorCode::UnknownTopicOrPartition)
     };
-    let mut answer = |partition: &OffsetCommitRequestPartition| {
-        let position = Position {
+    let mut respond = |partition: &OffsetCommitRequestPartition| {
+        let position = PartitionOffset {
             partition: partition.partition_index,
             offset: partition.committed_offset,
             leader_epoch: partition.committed_leader_epoch,
@@ -102,60 +102,66 @@ fn commit_topic(
         }
     };
     OffsetCommitResponseTopic {
-        name: asked.name.clone(),
-        topic_id: asked.topic_id,
-        partitions: asked.partitions.iter().map(&mut answer).collect(),
+        name: request.name.clone(),
+        topic_id: request.topic_id,
+        partitions: request.partitions.iter().map(&mut respond).collect(),
         ..Default::default()
     }
 }
 
-/// What the offsets of one request have in common.
-pub(super) struct Commit<'a> {
+/// The parameters shared by all partitions of one commit request.
+pub(super) struct CommitContext<'a> {
     pub group: Text,
-    /// Whether the group lets the client commit at all.
+    /// The result of validating the client against the group.
     pub permission: Result<CommitPermission<'a>, ErrorCode>,
-    /// Old clients may set a retention of their own.
+    /// The retention time that old clients can set in the request.
     pub retention_ms: Option<i64>,
 }
 
-/// How far a client has come in one partition.
-pub(super) struct Position<'a> {
+/// The offset that a client wants to commit for one partition.
+pub(super) struct PartitionOffset<'a> {
     pub partition: i32,
     pub offset: i64,
     pub leader_epoch: i32,
     pub metadata: Option<&'a Text>,
 }
 
-impl Commit<'_> {
-    /// Adds what is written for one partition to the records, if it may be.
+impl CommitContext<'_> {
+    /// Validates the commit of one partition and adds its record to `records`.
     pub fn add(
         &self,
         env: &Env<'_>,
         topic: Result<&Topic, ErrorCode>,
-        asked: &Position<'_>,
+        position: &PartitionOffset<'_>,
         records: &mut Vec<OffsetsRecord>,
     ) -> Result<(), ErrorCode> {
-        let (topic, index) = (topic?, PartitionIndex(asked.partition));
+        let (topic, index) = (topic?, PartitionIndex(position.partition));
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         self.permission?.check(topic.id, index)?;
-        let metadata = asked.metadata.filter(|it| !it.is_empty()).map(Text::detached).unwrap_or_default();
+        let metadata = position.metadata.filter(|text| !text.is_empty()).map(Text::detached).unwrap_or_default();
         if metadata.encode_utf16().count() > env.settings.offset_metadata_max_bytes {
             return Err(ErrorCode::OffsetMetadataTooLarge);
         }
         let name = match records.last() {
-            Some(OffsetsRecord::OffsetCommit(before, _)) if before.topic == *topic.name => before.topic.clone(),
+            Some(OffsetsRecord::OffsetCommit(previous, _)) if previous.topic == *topic.name => previous.topic.clone(),
             _ => Text::from(topic.name.as_ref()),
         };
-        let key = OffsetCommitKey { group: self.group.clone(), topic: name, partition: asked.partition };
-        records.push(OffsetsRecord::OffsetCommit(key, Some(self.value(env, topic, asked, metadata))));
+        let key = OffsetCommitKey { group: self.group.clone(), topic: name, partition: position.partition };
+        records.push(OffsetsRecord::OffsetCommit(key, Some(self.build_value(env, topic, position, metadata))));
         Ok(())
     }
 
-    /// A record with a retention of its own has no place for the id of the topic.
-    fn value(&self, env: &Env<'_>, topic: &Topic, asked: &Position<'_>, metadata: Text) -> OffsetCommitValue {
+    /// Builds the record value. The record version with a custom expiry time has no field for the topic ID.
+    fn build_value(
+        &self,
+        env: &Env<'_>,
+        topic: &Topic,
+        position: &PartitionOffset<'_>,
+        metadata: Text,
+    ) -> OffsetCommitValue {
         OffsetCommitValue {
-            offset: asked.offset,
-            leader_epoch: asked.leader_epoch,
+            offset: position.offset,
+            leader_epoch: position.leader_epoch,
             metadata,
             commit_timestamp: env.wall.0,
             expire_timestamp: self.retention_ms.map_or(-1, |retention_ms| env.wall.0.saturating_add(retention_ms)),

@@ -1,13 +1,13 @@
-//! Offsets that go because somebody deletes them, their group or their topic.
+//! Deletes committed offsets on OffsetDelete, on DeleteGroups, and when their topic is deleted.
 
 use std::collections::BTreeSet;
 
-use super::{TopicsInUse, is_of_another_topic};
+use super::{TopicsInUse, has_stale_topic_id};
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::Groups;
+use crate::coordinator::group::groups::GroupCoordinatorShard;
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
-use crate::coordinator::log::write_in_parts;
+use crate::coordinator::log::write_in_chunks;
 use crate::coordinator::{AppendError, Reply};
 use crate::wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse, OffsetDeleteResponsePartition,
@@ -15,7 +15,7 @@ use crate::wire::messages::offset_delete::{
 };
 use crate::wire::{ErrorCode, Text};
 
-impl Groups {
+impl GroupCoordinatorShard {
     /// Deletes an empty group with its offsets.
     pub fn delete(&mut self, env: &mut Env<'_>, group: &str) -> Reply<ErrorCode> {
         let response = match self.by_id.get_key_value(group) {
@@ -29,13 +29,13 @@ impl Groups {
         Reply { response, after: self.deleted_at }
     }
 
-    /// The group itself goes last: if only a part can be written, it is still there to be deleted again.
+    /// Deletes a group's offsets and then the group, so that the deletion can be retried after a partial failure.
     pub(in crate::coordinator::group) fn delete_group(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
     ) -> Result<(), AppendError> {
-        let all = self.offsets_of(id, |_, _, _| true);
+        let all = self.select_partitions(id, |_, _, _| true);
         self.delete_committed(env, id, &all)?;
         let tombstones = self.by_id.get(id).map(|group| group.tombstones(id)).unwrap_or_default();
         if !tombstones.is_empty() {
@@ -44,85 +44,91 @@ impl Groups {
         Ok(())
     }
 
-    /// Deletes offsets of topics that the group does not read any more.
+    /// Handles OffsetDelete. Offsets of topics that the group subscribes to cannot be deleted.
     pub fn delete_offsets(&mut self, env: &mut Env<'_>, request: &OffsetDeleteRequest) -> Reply<OffsetDeleteResponse> {
-        let in_use = match self.topics_to_spare(&request.group_id) {
+        let in_use = match self.validate_offset_delete(&request.group_id) {
             Ok(in_use) => in_use,
             Err(error_code) => return Reply::now(OffsetDeleteResponse { error_code, ..Default::default() }),
         };
-        let judge = |topic: &str, partition: i32| {
-            let there = env.image.topics().named(topic).and_then(|topic| topic.partition(PartitionIndex(partition)));
-            match there {
+        let validate = |topic: &str, partition: i32| {
+            let found = env.image.topics().named(topic).and_then(|topic| topic.partition(PartitionIndex(partition)));
+            match found {
                 None => ErrorCode::UnknownTopicOrPartition,
-                Some(_) if in_use.contain(topic) => ErrorCode::GroupSubscribedToTopic,
+                Some(_) if in_use.contains(topic) => ErrorCode::GroupSubscribedToTopic,
                 Some(_) => ErrorCode::None,
             }
         };
-        let topics: Vec<_> = request.topics.iter().map(|topic| answer(topic, judge)).collect();
+        let topics: Vec<_> = request.topics.iter().map(|topic| build_topic_response(topic, validate)).collect();
         let accepted = topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
         let accepted = accepted.filter(|(_, partition)| partition.error_code == ErrorCode::None);
-        let which: BTreeSet<(&str, i32)> =
+        let keys: BTreeSet<(&str, i32)> =
             accepted.map(|(topic, partition)| (topic.name.as_str(), partition.partition_index)).collect();
-        let which = self.offsets_of(&request.group_id, |topic, partition, _| which.contains(&(topic, partition)));
-        match self.delete_committed(env, &request.group_id, &which) {
+        let partitions =
+            self.select_partitions(&request.group_id, |topic, partition, _| keys.contains(&(topic, partition)));
+        match self.delete_committed(env, &request.group_id, &partitions) {
             Ok(()) => Reply { response: OffsetDeleteResponse { topics, ..Default::default() }, after: self.deleted_at },
             Err(error) => Reply::now(OffsetDeleteResponse { error_code: error.code(), ..Default::default() }),
         }
     }
 
-    /// The topics whose offsets have to stay, if any may be deleted.
-    fn topics_to_spare(&self, id: &Text) -> Result<TopicsInUse, ErrorCode> {
+    /// Checks that the group allows offsets to be deleted, and returns the topics whose offsets must be kept.
+    fn validate_offset_delete(&self, id: &Text) -> Result<TopicsInUse, ErrorCode> {
         if id.is_empty() {
             return Err(ErrorCode::InvalidGroupId);
         }
         let group = self.by_id.get(id).ok_or(ErrorCode::GroupIdNotFound)?;
-        if group.tells_topics() { Ok(group.topics_in_use()) } else { Err(ErrorCode::NonEmptyGroup) }
+        if group.has_known_subscriptions() { Ok(group.topics_in_use()) } else { Err(ErrorCode::NonEmptyGroup) }
     }
 
-    /// Topics were deleted, and with them goes what groups have committed for them. What cannot be written now expires
-    /// later; nobody is told of it, even if a new topic has the same name.
-    pub fn topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
+    /// Deletes all offsets of deleted topics. If the append fails, the offsets expire later. Until then they are not
+    /// returned to clients, even if a new topic has the same name.
+    pub fn on_topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
         let is_deleted = |name: &str, committed: &OffsetCommitValue| {
-            topics.iter().any(|(id, deleted)| *deleted == name && !is_of_another_topic(committed, id.0))
+            topics.iter().any(|(id, deleted)| *deleted == name && !has_stale_topic_id(committed, id.0))
         };
-        for id in self.ids() {
-            let gone = self.offsets_of(&id, |topic, _, committed| is_deleted(topic, committed));
-            if self.delete_committed(env, &id, &gone).is_err() {
+        for id in self.group_ids() {
+            let partitions = self.select_partitions(&id, |topic, _, committed| is_deleted(topic, committed));
+            if self.delete_committed(env, &id, &partitions).is_err() {
                 return;
             }
         }
     }
 
-    /// Which offsets of a group are meant, also among the pending ones: a deletion is for both.
-    pub(super) fn offsets_of(
+    /// Returns the partitions whose committed or pending offset matches `predicate`. A tombstone deletes both kinds.
+    pub(super) fn select_partitions(
         &self,
         id: &Text,
-        is_meant: impl Fn(&str, i32, &OffsetCommitValue) -> bool,
+        predicate: impl Fn(&str, i32, &OffsetCommitValue) -> bool,
     ) -> Vec<(Text, i32)> {
         let offsets = self.by_id.get(id).map(|group| &group.offsets);
         let all = offsets.into_iter().flat_map(|offsets| offsets.iter().chain(offsets.pending()));
-        let meant = all.filter(|(topic, partition, committed)| is_meant(topic, *partition, committed));
-        let meant: BTreeSet<_> = meant.map(|(topic, partition, _)| (topic.clone(), partition)).collect();
-        meant.into_iter().collect()
+        let matching = all.filter(|(topic, partition, committed)| predicate(topic, *partition, committed));
+        let matching: BTreeSet<_> = matching.map(|(topic, partition, _)| (topic.clone(), partition)).collect();
+        matching.into_iter().collect()
     }
 
     pub(super) fn delete_committed(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
-        which: &[(Text, i32)],
+        partitions: &[(Text, i32)],
     ) -> Result<(), AppendError> {
-        let deletion = |(topic, partition): &(Text, i32)| {
+        let tombstone = |(topic, partition): &(Text, i32)| {
             let (group, topic, partition) = (id.clone(), topic.clone(), *partition);
             OffsetsRecord::OffsetCommit(OffsetCommitKey { group, topic, partition }, None)
         };
-        write_in_parts(which, |part| self.write(env, part.iter().map(deletion).collect()).map(drop))
+        write_in_chunks(partitions, |chunk| self.write(env, chunk.iter().map(tombstone).collect()).map(drop))
     }
 }
 
-fn answer(asked: &OffsetDeleteRequestTopic, judge: impl Fn(&str, i32) -> ErrorCode) -> OffsetDeleteResponseTopic {
-    let partition =
-        |index: i32| OffsetDeleteResponsePartition { partition_index: index, error_code: judge(&asked.name, index) };
-    let partitions = asked.partitions.iter().map(|asked| partition(asked.partition_index)).collect();
-    OffsetDeleteResponseTopic { name: asked.name.clone(), partitions }
+fn build_topic_response(
+    request: &OffsetDeleteRequestTopic,
+    validate: impl Fn(&str, i32) -> ErrorCode,
+) -> OffsetDeleteResponseTopic {
+    let partition = |index: i32| OffsetDeleteResponsePartition {
+        partition_index: index,
+        error_code: validate(&request.name, index),
+    };
+    let partitions = request.partitions.iter().map(|item| partition(item.partition_index)).collect();
+    OffsetDeleteResponseTopic { name: request.name.clone(), partitions }
 }

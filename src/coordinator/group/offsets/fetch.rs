@@ -1,14 +1,14 @@
-//! OffsetFetch: how far a group has come.
+//! Handles OffsetFetch, which returns a group's committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Offsets, is_of_another_topic};
+use super::{GroupOffsets, has_stale_topic_id};
 use crate::base::ids::{TopicId, Uuid};
 use crate::base::mutants::Mutant;
 use crate::coordinator::Reply;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::Groups;
-use crate::coordinator::group::kind::{Group, Kind};
+use crate::coordinator::group::groups::GroupCoordinatorShard;
+use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::OffsetCommitValue;
 use crate::metadata::topics::{Topic, Topics};
 use crate::wire::messages::offset_fetch::{
@@ -17,13 +17,14 @@ use crate::wire::messages::offset_fetch::{
 };
 use crate::wire::{ErrorCode, Text};
 
-/// From here on topics are known by their id.
-const TOPIC_IDS_FIRST: i16 = 10;
+/// The first OffsetFetch version that identifies topics by ID.
+const MIN_TOPIC_ID_VERSION: i16 = 10;
 
-impl Groups {
-    /// What a group has committed. Requests before version 8 are brought into this form by whoever calls. Who requires
-    /// stable offsets comes again while a transaction may change them: without that, the next owner of a partition
-    /// would begin before the end of what its predecessor has just committed.
+impl GroupCoordinatorShard {
+    /// Handles OffsetFetch for one group. The caller converts requests older than version 8 to this form.
+    ///
+    /// With `require_stable`, the client must retry while a transaction has an offset pending. Otherwise a partition's
+    /// new owner could start before the offset that the previous owner has just committed.
     pub fn fetch_offsets(
         &self,
         env: &Env<'_>,
@@ -32,7 +33,7 @@ impl Groups {
         request: &OffsetFetchRequestGroup,
     ) -> Reply<OffsetFetchResponseGroup> {
         let group = self.by_id.get(&request.group_id).map(Box::as_ref);
-        if let Some(Group { kind: Kind::Consumer(members), .. }) = group
+        if let Some(Group { kind: GroupKind::Consumer(members), .. }) = group
             && let Err(error_code) = members.check_fetch(request.member_id.as_ref(), request.member_epoch)
         {
             let group_id = request.group_id.clone();
@@ -40,10 +41,11 @@ impl Groups {
             return Reply { response, after: members.written_at() };
         }
         let offsets = group.map(|group| &group.offsets);
-        let fetch = Fetch { topics: env.image.topics(), is_by_id: version >= TOPIC_IDS_FIRST, require_stable };
+        let lookup =
+            OffsetLookup { topics: env.image.topics(), by_id: version >= MIN_TOPIC_ID_VERSION, require_stable };
         let topics = match (&request.topics, offsets) {
-            (Some(asked), _) => fetch.requested(asked, offsets),
-            (None, Some(offsets)) => fetch.all(offsets),
+            (Some(wanted), _) => lookup.fetch_requested(wanted, offsets),
+            (None, Some(offsets)) => lookup.fetch_all(offsets),
             (None, None) => Vec::new(),
         };
         let response = OffsetFetchResponseGroup { group_id: request.group_id.clone(), topics, ..Default::default() };
@@ -51,68 +53,73 @@ impl Groups {
     }
 }
 
-/// How offsets are asked for.
-struct Fetch<'a> {
+/// The parameters of one OffsetFetch request.
+struct OffsetLookup<'a> {
     topics: &'a Topics,
-    is_by_id: bool,
+    by_id: bool,
     require_stable: bool,
 }
 
-impl Fetch<'_> {
+impl OffsetLookup<'_> {
     /// Returns the offsets of the requested partitions. A repeated partition is returned once, because four bytes in
     /// the request can select kilobytes of commit metadata.
-    fn requested(
+    fn fetch_requested(
         &self,
         topics: &[OffsetFetchRequestTopics],
-        offsets: Option<&Offsets>,
+        offsets: Option<&GroupOffsets>,
     ) -> Vec<OffsetFetchResponseTopics> {
         let mut seen: BTreeMap<(&Text, Uuid), BTreeSet<i32>> = BTreeMap::new();
         let topics = topics
             .iter()
-            .map(|topic| self.some(topic, offsets, seen.entry((&topic.name, topic.topic_id)).or_default()));
+            .map(|topic| self.fetch_topic(topic, offsets, seen.entry((&topic.name, topic.topic_id)).or_default()));
         topics.collect()
     }
 
     /// Returns the offsets of one topic's requested partitions that are not in `seen`, and adds them to it.
-    fn some(
+    fn fetch_topic(
         &self,
-        asked: &OffsetFetchRequestTopics,
-        offsets: Option<&Offsets>,
+        request: &OffsetFetchRequestTopics,
+        offsets: Option<&GroupOffsets>,
         seen: &mut BTreeSet<i32>,
     ) -> OffsetFetchResponseTopics {
         let topic =
-            if self.is_by_id { self.topics.get(TopicId(asked.topic_id)) } else { self.topics.named(&asked.name) };
-        let name = topic.map_or(asked.name.as_str(), |topic| topic.name.as_ref());
+            if self.by_id { self.topics.get(TopicId(request.topic_id)) } else { self.topics.named(&request.name) };
+        let name = topic.map_or(request.name.as_str(), |topic| topic.name.as_ref());
         let found = |index: i32| {
             let committed = offsets.and_then(|offsets| offsets.get(name, index));
-            committed.filter(|committed| !is_of_another_topic(committed, id_of(topic)))
+            committed.filter(|committed| !has_stale_topic_id(committed, id_or_zero(topic)))
         };
         let partition = |index: &i32| match topic {
-            None if self.is_by_id => refused(*index, ErrorCode::UnknownTopicId),
-            _ if self.is_unstable(offsets, name, *index) => refused(*index, ErrorCode::UnstableOffsetCommit),
-            _ => found(*index).map_or_else(|| refused(*index, ErrorCode::None), |committed| told(*index, committed)),
+            None if self.by_id => no_offset(*index, ErrorCode::UnknownTopicId),
+            _ if self.is_unstable(offsets, name, *index) => no_offset(*index, ErrorCode::UnstableOffsetCommit),
+            _ => found(*index)
+                .map_or_else(|| no_offset(*index, ErrorCode::None), |committed| with_offset(*index, committed)),
         };
         OffsetFetchResponseTopics {
-            name: asked.name.clone(),
-            topic_id: asked.topic_id,
-            partitions: asked.partition_indexes.iter().filter(|index| seen.insert(**index)).map(partition).collect(),
+            name: request.name.clone(),
+            topic_id: request.topic_id,
+            partitions: request.partition_indexes.iter().filter(|index| seen.insert(**index)).map(partition).collect(),
             ..Default::default()
         }
     }
 
-    /// All offsets of a group; by id, only those of topics that still exist.
-    fn all(&self, offsets: &Offsets) -> Vec<OffsetFetchResponseTopics> {
+    /// Returns all offsets of a group. If topics are identified by ID, deleted topics are omitted.
+    fn fetch_all(&self, offsets: &GroupOffsets) -> Vec<OffsetFetchResponseTopics> {
         let mut topics = Vec::with_capacity(offsets.by_topic.len());
         for (name, partitions) in &offsets.by_topic {
-            let id = id_of(self.topics.named(name));
+            let id = id_or_zero(self.topics.named(name));
             let partitions = partitions.iter().map(|(index, committed)| (*index, &committed.value));
-            let current = partitions.filter(|(_, committed)| !is_of_another_topic(committed, id));
+            let current = partitions.filter(|(_, committed)| !has_stale_topic_id(committed, id));
             let partition = |(index, committed)| {
                 let is_unstable = self.is_unstable(Some(offsets), name, index);
-                if is_unstable { refused(index, ErrorCode::UnstableOffsetCommit) } else { told(index, committed) }
+                if is_unstable {
+                    no_offset(index, ErrorCode::UnstableOffsetCommit)
+                } else {
+                    with_offset(index, committed)
+                }
             };
             let partitions: Vec<_> = current.map(partition).collect();
-            if !partitions.is_empty() && (!self.is_by_id || !id.is_zero()) {
+            if !partitions.is_empty() && (!self.by_id || !id.is_zero()) {
                 topics.push(OffsetFetchResponseTopics {
                     name: name.clone(),
                     topic_id: id,
@@ -124,17 +131,17 @@ impl Fetch<'_> {
         topics
     }
 
-    fn is_unstable(&self, offsets: Option<&Offsets>, topic: &str, partition: i32) -> bool {
-        let is_asked = self.require_stable && !Mutant::PendingOffsetsIgnored.lives();
-        is_asked && offsets.is_some_and(|offsets| offsets.is_pending(topic, partition))
+    fn is_unstable(&self, offsets: Option<&GroupOffsets>, topic: &str, partition: i32) -> bool {
+        let is_required = self.require_stable && !Mutant::PendingOffsetsIgnored.is_enabled();
+        is_required && offsets.is_some_and(|offsets| offsets.is_pending(topic, partition))
     }
 }
 
-fn id_of(topic: Option<&Topic>) -> Uuid {
+fn id_or_zero(topic: Option<&Topic>) -> Uuid {
     topic.map_or(Uuid::ZERO, |topic| topic.id.0)
 }
 
-fn told(partition_index: i32, committed: &OffsetCommitValue) -> OffsetFetchResponsePartitions {
+fn with_offset(partition_index: i32, committed: &OffsetCommitValue) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: committed.offset,
@@ -144,8 +151,8 @@ fn told(partition_index: i32, committed: &OffsetCommitValue) -> OffsetFetchRespo
     }
 }
 
-/// No offset, which without an error means that none was committed.
-fn refused(partition_index: i32, error_code: ErrorCode) -> OffsetFetchResponsePartitions {
+/// Builds a partition response without an offset. If there is no error, it means that no offset was committed.
+fn no_offset(partition_index: i32, error_code: ErrorCode) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: -1,

@@ -1,8 +1,8 @@
-//! Committed offsets: how far a group has come in each partition.
+//! Stores the committed offsets of a group.
 //!
-//! Those that are committed within a transaction are pending until a marker ends it. Of one for the same partition that
-//! is committed plainly meanwhile, the later in the log counts, whenever the marker comes: who reads the log after its
-//! compaction finds no other.
+//! An offset committed in a transaction is pending until a marker ends the transaction. If the same partition gets
+//! another commit before then, the record that is later in the log wins, regardless of when the marker arrives.
+//! Compaction keeps only that record, so a replay could not give any other result.
 
 mod commit;
 mod delete;
@@ -19,35 +19,35 @@ use crate::wire::Text;
 
 /// The offsets of one group.
 #[derive(Default)]
-pub struct Offsets {
-    /// Boxed, because a map reserves room for eleven, and most topics have fewer partitions.
-    by_topic: BTreeMap<Text, BTreeMap<i32, Box<Committed>>>,
-    /// Offsets that count if the transaction of their producer is committed.
-    pending: BTreeMap<(Text, i32), BTreeMap<ProducerId, Committed>>,
-    /// Where the last record about any of them is in the log.
+pub struct GroupOffsets {
+    /// The committed offsets. Boxed because a B-tree node has eleven slots, and most topics have fewer partitions.
+    by_topic: BTreeMap<Text, BTreeMap<i32, Box<CommittedOffset>>>,
+    /// The offsets that take effect if their producer's transaction commits.
+    pending: BTreeMap<(Text, i32), BTreeMap<ProducerId, CommittedOffset>>,
+    /// The log offset of the latest record that changed these offsets.
     written_at: Option<Offset>,
 }
 
-/// An offset, and where the log says so.
-struct Committed {
-    at: Offset,
+/// A committed offset and the log offset of its record.
+struct CommittedOffset {
+    log_offset: Offset,
     value: OffsetCommitValue,
 }
 
-/// Topics that a group reads now, so that its offsets in them are kept.
+/// The topics that a group subscribes to. Their offsets must not be deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TopicsInUse {
-    These(BTreeSet<Text>),
-    /// What its members said could not be read, so it may be any.
+    Only(BTreeSet<Text>),
+    /// Any topic may be in use, because the members' subscriptions could not be decoded.
     All,
 }
 
-impl Offsets {
-    /// Takes in a record: a commit, or a deletion if it has no value. That takes the pending ones with it.
-    pub fn apply(&mut self, at: Offset, topic: Text, partition: i32, value: Option<OffsetCommitValue>) {
-        self.written_at = Some(at);
+impl GroupOffsets {
+    /// Applies an offset commit record. A tombstone (no value) also deletes the partition's pending offsets.
+    pub fn apply(&mut self, log_offset: Offset, topic: Text, partition: i32, value: Option<OffsetCommitValue>) {
+        self.written_at = Some(log_offset);
         if let Some(value) = value {
-            self.insert(topic, partition, Committed { at, value });
+            self.insert(topic, partition, CommittedOffset { log_offset, value });
             return;
         }
         if let Some(partitions) = self.by_topic.get_mut(&topic) {
@@ -59,14 +59,14 @@ impl Offsets {
         self.pending.remove(&(topic, partition));
     }
 
-    fn insert(&mut self, topic: Text, partition: i32, committed: Committed) {
+    fn insert(&mut self, topic: Text, partition: i32, committed: CommittedOffset) {
         match self.by_topic.entry(topic).or_default().entry(partition) {
-            Entry::Occupied(mut known) => **known.get_mut() = committed,
-            Entry::Vacant(place) => drop(place.insert(Box::new(committed))),
+            Entry::Occupied(mut entry) => **entry.get_mut() = committed,
+            Entry::Vacant(entry) => drop(entry.insert(Box::new(committed))),
         }
     }
 
-    /// Whether there are none, not even pending ones.
+    /// Returns whether there are no committed or pending offsets.
     pub fn is_empty(&self) -> bool {
         self.by_topic.is_empty() && self.pending.is_empty()
     }
@@ -84,15 +84,15 @@ impl Offsets {
 }
 
 impl TopicsInUse {
-    pub fn contain(&self, topic: &str) -> bool {
+    pub fn contains(&self, topic: &str) -> bool {
         match self {
-            Self::These(topics) => topics.contains(topic),
+            Self::Only(topics) => topics.contains(topic),
             Self::All => true,
         }
     }
 }
 
-/// Whether an offset is of an earlier topic with the same name. Old records do not say.
-fn is_of_another_topic(committed: &OffsetCommitValue, topic: Uuid) -> bool {
+/// Returns whether an offset belongs to an earlier topic with the same name. Old records have no topic ID to compare.
+fn has_stale_topic_id(committed: &OffsetCommitValue, topic: Uuid) -> bool {
     !committed.topic_id.is_zero() && !topic.is_zero() && committed.topic_id != topic
 }

@@ -1,15 +1,15 @@
-//! TxnOffsetCommit: how far a group has come, once the transaction of a producer commits.
+//! Handles TxnOffsetCommit, whose offsets take effect when the producer's transaction commits.
 
 use bytes::Bytes;
 
-use super::commit::{Commit, Position};
-use super::{Committed, Offsets};
+use super::commit::{CommitContext, PartitionOffset};
+use super::{CommittedOffset, GroupOffsets};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::coordinator::group::consumer::CommitPermission;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::Groups;
-use crate::coordinator::group::kind::{Group, Kind};
+use crate::coordinator::group::groups::GroupCoordinatorShard;
+use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::{self, OffsetCommitValue, OffsetsRecord, commit_error};
 use crate::coordinator::{AppendError, Reply};
 use crate::record::TransactionMarker;
@@ -19,17 +19,16 @@ use crate::wire::messages::txn_offset_commit::{
 };
 use crate::wire::{DecodeError, ErrorCode, Text};
 
-impl Groups {
-    /// Writes down how far a group has come if a transaction commits. Whoever calls knows that the partition with the
-    /// group is in the transaction.
-    pub fn commit_offsets_in_transaction(
+impl GroupCoordinatorShard {
+    /// Handles TxnOffsetCommit. The caller has verified that the group's partition is part of the transaction.
+    pub fn commit_txn_offsets(
         &mut self,
         env: &mut Env<'_>,
         version: i16,
         request: &TxnOffsetCommitRequest,
     ) -> Reply<TxnOffsetCommitResponse> {
-        let permission = self.may_commit_in_transaction(version, request);
-        let commit = Commit { group: request.group_id.detached(), permission, retention_ms: None };
+        let permission = self.validate_txn_commit(version, request);
+        let commit = CommitContext { group: request.group_id.detached(), permission, retention_ms: None };
         let mut records = Vec::new();
         let topics = request.topics.iter().map(|topic| commit_topic(env, &commit, topic, &mut records));
         let mut response = TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() };
@@ -46,9 +45,9 @@ impl Groups {
         Reply { response, after: written.ok() }
     }
 
-    /// Old clients do not say which member they are. The state of the group does not matter: its partitions may be on
-    /// their way to another member, who asks for stable offsets and so waits for this transaction.
-    fn may_commit_in_transaction(
+    /// Checks whether the producer may commit offsets. Old clients send no member ID. Commits are allowed during a
+    /// rebalance, because a partition's next owner fetches stable offsets and so waits for this transaction.
+    fn validate_txn_commit(
         &self,
         version: i16,
         request: &TxnOffsetCommitRequest,
@@ -58,10 +57,10 @@ impl Groups {
             return Err(ErrorCode::InvalidGroupId);
         }
         match self.by_id.get(&request.group_id).map(|group| &group.kind) {
-            Some(Kind::Classic(group)) => group
-                .check_commit_in_transaction(member, request.group_instance_id.as_ref(), generation)
+            Some(GroupKind::Classic(group)) => group
+                .check_txn_commit(member, request.group_instance_id.as_ref(), generation)
                 .map(|()| CommitPermission::All),
-            Some(Kind::Consumer(group)) => group.check_commit(version, true, member, generation),
+            Some(GroupKind::Consumer(group)) => group.check_commit(version, true, member, generation),
             None if generation < 0 => Ok(CommitPermission::All),
             None => Err(ErrorCode::IllegalGeneration),
         }
@@ -74,85 +73,92 @@ impl Groups {
         epoch: ProducerEpoch,
         records: Vec<OffsetsRecord>,
     ) -> Result<Offset, AppendError> {
-        let at = env.log.append_in_transaction(producer, epoch, records::encoded(&records)?)?;
+        let log_offset = env.log.append_in_transaction(producer, epoch, records::encode_all(&records)?)?;
         for record in records {
-            self.apply_in_transaction(at, producer, record);
+            self.apply_in_transaction(log_offset, producer, record);
         }
-        Ok(at)
+        Ok(log_offset)
     }
 
-    /// Ends the transaction of a producer in this partition: its offsets count from now on, or are forgotten.
+    /// Appends a transaction marker, and commits or discards the producer's pending offsets.
     pub fn end_transaction(&mut self, env: &mut Env<'_>, marker: &TransactionMarker) -> Result<Offset, AppendError> {
-        let at = env.log.append_marker(marker)?;
-        self.replay_marker(at, marker.producer, marker.is_commit);
-        Ok(at)
+        let log_offset = env.log.append_marker(marker)?;
+        self.replay_marker(log_offset, marker.producer, marker.is_commit);
+        Ok(log_offset)
     }
 
-    /// Takes in a record of a transactional batch.
+    /// Applies a log record from a transactional batch.
     pub fn replay_in_transaction(
         &mut self,
-        at: Offset,
+        log_offset: Offset,
         producer: ProducerId,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), DecodeError> {
         let record = OffsetsRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))?;
-        if let Some(record) = record.filter(|_| !Mutant::PendingOffsetsForgotten.lives()) {
-            self.apply_in_transaction(at, producer, record);
+        if let Some(record) = record.filter(|_| !Mutant::PendingOffsetsForgotten.is_enabled()) {
+            self.apply_in_transaction(log_offset, producer, record);
         }
         Ok(())
     }
 
-    fn apply_in_transaction(&mut self, at: Offset, producer: ProducerId, record: OffsetsRecord) {
+    fn apply_in_transaction(&mut self, log_offset: Offset, producer: ProducerId, record: OffsetsRecord) {
         let OffsetsRecord::OffsetCommit(key, Some(value)) = record else {
-            return self.apply(at, record); // nobody writes anything else in a transaction
+            return self.apply(log_offset, record); // not expected: transactions contain only offset commits
         };
         let group = self.by_id.entry(key.group.clone()).or_insert_with_key(|id| Group::new(id.clone()));
-        group.offsets.add_pending(at, producer, key.topic, key.partition, value);
+        group.offsets.add_pending(log_offset, producer, key.topic, key.partition, value);
         self.open_transactions.entry(producer).or_default().insert(key.group);
     }
 
-    /// Takes in a marker, which ends the transaction of a producer.
-    pub fn replay_marker(&mut self, at: Offset, producer: ProducerId, is_commit: bool) {
+    /// Applies a transaction marker, which commits or discards the producer's pending offsets.
+    pub fn replay_marker(&mut self, log_offset: Offset, producer: ProducerId, is_commit: bool) {
         for id in self.open_transactions.remove(&producer).unwrap_or_default() {
             if let Some(group) = self.by_id.get_mut(&id) {
-                group.offsets.end_transaction(at, producer, is_commit);
+                group.offsets.end_transaction(log_offset, producer, is_commit);
             }
             if !is_commit {
-                self.deleted_at = Some(at); // the group may have been there only for this
-                self.forget_unused(&id);
+                self.deleted_at = Some(log_offset); // the group may have existed only for the aborted offsets
+                self.remove_if_unused(&id);
             }
         }
     }
 }
 
-impl Offsets {
-    fn add_pending(&mut self, at: Offset, producer: ProducerId, topic: Text, partition: i32, value: OffsetCommitValue) {
-        self.written_at = Some(at);
-        self.pending.entry((topic, partition)).or_default().insert(producer, Committed { at, value });
+impl GroupOffsets {
+    fn add_pending(
+        &mut self,
+        log_offset: Offset,
+        producer: ProducerId,
+        topic: Text,
+        partition: i32,
+        value: OffsetCommitValue,
+    ) {
+        self.written_at = Some(log_offset);
+        self.pending.entry((topic, partition)).or_default().insert(producer, CommittedOffset { log_offset, value });
     }
 
-    fn end_transaction(&mut self, at: Offset, producer: ProducerId, is_commit: bool) {
-        self.written_at = Some(at);
+    fn end_transaction(&mut self, log_offset: Offset, producer: ProducerId, is_commit: bool) {
+        self.written_at = Some(log_offset);
         let mut ended = Vec::new();
         self.pending.retain(|partition, by_producer| {
             ended.extend(by_producer.remove(&producer).map(|committed| (partition.clone(), committed)));
             !by_producer.is_empty()
         });
         for ((topic, partition), committed) in ended {
-            let present = self.by_topic.get(&topic).and_then(|partitions| partitions.get(&partition));
-            if is_commit && present.is_none_or(|present| present.at < committed.at) {
+            let current = self.by_topic.get(&topic).and_then(|partitions| partitions.get(&partition));
+            if is_commit && current.is_none_or(|current| current.log_offset < committed.log_offset) {
                 self.insert(topic, partition, committed);
             }
         }
     }
 
-    /// Whether an open transaction may change the offset of a partition.
+    /// Returns whether an open transaction has a pending offset for the partition.
     pub fn is_pending(&self, topic: &str, partition: i32) -> bool {
         !self.pending.is_empty() && self.pending.contains_key(&(topic.into(), partition))
     }
 
-    /// The offsets that count if their transactions commit.
+    /// Iterates over the pending offsets of all open transactions.
     pub fn pending(&self) -> impl Iterator<Item = (&Text, i32, &OffsetCommitValue)> {
         self.pending.iter().flat_map(|((topic, partition), by_producer)| {
             by_producer.values().map(move |committed| (topic, *partition, &committed.value))
@@ -160,16 +166,16 @@ impl Offsets {
     }
 }
 
-/// The answer for one topic; what can be written is added to the records.
+/// Builds the response for one topic, and adds a record to `records` for each accepted partition.
 fn commit_topic(
     env: &Env<'_>,
-    commit: &Commit<'_>,
-    asked: &TxnOffsetCommitRequestTopic,
+    commit: &CommitContext<'_>,
+    request: &TxnOffsetCommitRequestTopic,
     records: &mut Vec<OffsetsRecord>,
 ) -> TxnOffsetCommitResponseTopic {
-    let topic = env.image.topics().named(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition);
-    let mut answer = |partition: &TxnOffsetCommitRequestPartition| {
-        let position = Position {
+    let topic = env.image.topics().named(&request.name).ok_or(ErrorCode::UnknownTopicOrPartition);
+    let mut respond = |partition: &TxnOffsetCommitRequestPartition| {
+        let position = PartitionOffset {
             partition: partition.partition_index,
             offset: partition.committed_offset,
             leader_epoch: partition.committed_leader_epoch,
@@ -178,18 +184,18 @@ fn commit_topic(
         let result = commit.add(env, topic, &position, records);
         TxnOffsetCommitResponsePartition {
             partition_index: partition.partition_index,
-            error_code: result.err().map_or(ErrorCode::None, known_code),
+            error_code: result.err().map_or(ErrorCode::None, to_producer_error),
             ..Default::default()
         }
     };
     TxnOffsetCommitResponseTopic {
-        name: asked.name.clone(),
-        partitions: asked.partitions.iter().map(&mut answer).collect(),
+        name: request.name.clone(),
+        partitions: request.partitions.iter().map(&mut respond).collect(),
         ..Default::default()
     }
 }
 
-/// Producers know no epochs of members.
-fn known_code(code: ErrorCode) -> ErrorCode {
+/// Maps STALE_MEMBER_EPOCH, which producers do not understand, to ILLEGAL_GENERATION.
+fn to_producer_error(code: ErrorCode) -> ErrorCode {
     if code == ErrorCode::StaleMemberEpoch { ErrorCode::IllegalGeneration } else { code }
 }

@@ -1,221 +1,225 @@
-//! Classic groups: joining, rebalancing, leaving, and what becomes of who does not answer.
+//! Tests of classic groups: joining, rebalancing, leaving and the removal of unresponsive members.
 
 use super::shard::*;
-use crate::base::limits::{GROUP_PROTOCOLS_MAX, KAFKA_STRING_BYTES_MAX};
+use crate::base::limits::{MAX_GROUP_PROTOCOLS, MAX_KAFKA_STRING_BYTES};
 use crate::coordinator::AppendError;
 use crate::wire::ErrorCode;
 use crate::wire::messages::join_group::JoinGroupResponse;
 
 #[test]
 fn consumers_that_start_together_are_in_the_first_generation() {
-    let mut shard = Shard::new();
+    let mut shard = TestShard::new();
     let (first, one) = shard.join_with_id(&consumer());
-    shard.pass(150);
+    shard.advance(150);
     let (second, other) = shard.join_with_id(&consumer());
-    assert_eq!(shard.joined(one), None, "it may still grow");
-    shard.pass(500);
-    let (one, other) = (shard.joined(one).unwrap(), shard.joined(other).unwrap());
+    assert_eq!(shard.join_response(one), None, "the initial rebalance delay has not elapsed");
+    shard.advance(500);
+    let (one, other) = (shard.join_response(one).unwrap(), shard.join_response(other).unwrap());
     assert_eq!((one.generation_id, one.leader.clone(), one.members.len()), (1, first.clone(), 2));
     assert_eq!((other.generation_id, other.leader.clone(), other.members.len()), (1, first, 0));
     assert_eq!(other.protocol_name, Some("range".into()));
 
-    let waits = shard.sync(&other);
-    assert_eq!(shard.synced(waits), None, "the leader has not assigned yet");
+    let follower_sync = shard.sync(&other);
+    assert_eq!(shard.sync_result(follower_sync), None, "the leader has not sent the assignment yet");
     assert_eq!(shard.heartbeat(&other), ErrorCode::None);
-    let leads = shard.sync(&one);
-    assert_eq!(shard.synced(leads), Some(Ok(one.member_id)));
-    assert_eq!(shard.synced(waits), Some(Ok(second)));
+    let leader_sync = shard.sync(&one);
+    assert_eq!(shard.sync_result(leader_sync), Some(Ok(one.member_id)));
+    assert_eq!(shard.sync_result(follower_sync), Some(Ok(second)));
     assert_eq!(shard.state(), "Stable");
 }
 
 #[test]
 fn initial_delay_is_extended_as_kafka_does() {
-    let mut shard = Shard::new();
+    let mut shard = TestShard::new();
     shard.settings.initial_rebalance_delay_ms = 3_000;
     let (_, one) = shard.join_with_id(&consumer());
-    shard.pass(2_900);
+    shard.advance(2_900);
     let (_, other) = shard.join_with_id(&consumer());
-    shard.pass(2_900);
-    assert_eq!(shard.joined(one), None);
-    shard.pass(300);
-    assert!(shard.joined(one).is_some() && shard.joined(other).is_some());
+    shard.advance(2_900);
+    assert_eq!(shard.join_response(one), None);
+    shard.advance(300);
+    assert!(shard.join_response(one).is_some() && shard.join_response(other).is_some());
 
-    let mut shard = Shard::new();
+    let mut shard = TestShard::new();
     shard.settings.initial_rebalance_delay_ms = 0;
-    let (_, alone) = shard.join_with_id(&consumer());
-    assert!(shard.joined(alone).is_some(), "it need not wait");
+    let (_, only) = shard.join_with_id(&consumer());
+    assert!(shard.join_response(only).is_some(), "the join should complete without an initial delay");
 }
 
 #[test]
-fn newcomer_makes_the_others_join_again() {
-    let mut shard = Shard::new();
+fn new_member_triggers_a_rebalance() {
+    let mut shard = TestShard::new();
     let member = shard.stable_group(1).remove(0);
-    let (_, newcomer) = shard.join_with_id(&consumer());
+    let (_, joiner) = shard.join_with_id(&consumer());
     assert_eq!(shard.heartbeat(&member), ErrorCode::RebalanceInProgress);
-    assert_eq!(shard.commit(Some(&member), 5), ErrorCode::None, "it still has its partitions");
+    assert_eq!(shard.commit(Some(&member), 5), ErrorCode::None, "the member owns its partitions until it rejoins");
 
-    let again = shard.join(&Hello { member: member.member_id.clone(), ..consumer() });
-    let (leader, newcomer) = (shard.joined(again).unwrap(), shard.joined(newcomer).unwrap());
+    let rejoin = shard.join(&JoinParams { member: member.member_id.clone(), ..consumer() });
+    let (leader, joiner) = (shard.join_response(rejoin).unwrap(), shard.join_response(joiner).unwrap());
     assert_eq!((leader.generation_id, leader.members.len()), (2, 2));
     assert_eq!(shard.commit(Some(&member), 6), ErrorCode::IllegalGeneration);
     assert_eq!(shard.commit(Some(&leader), 6), ErrorCode::RebalanceInProgress);
     assert_eq!(shard.heartbeat(&member), ErrorCode::IllegalGeneration);
-    let waits = shard.sync(&newcomer);
+    let follower_sync = shard.sync(&joiner);
     shard.leave(&leader.member_id);
-    assert_eq!(shard.synced(waits), Some(Err(ErrorCode::RebalanceInProgress)));
+    assert_eq!(shard.sync_result(follower_sync), Some(Err(ErrorCode::RebalanceInProgress)));
 }
 
 #[test]
-fn repeated_join_is_told_of_the_same_generation() {
-    let mut shard = Shard::new();
+fn retried_join_returns_the_same_generation() {
+    let mut shard = TestShard::new();
     let members = shard.stable_group(2);
-    let again = |member: &JoinGroupResponse| Hello { member: member.member_id.clone(), ..consumer() };
-    let follower = shard.join(&again(&members[1]));
-    assert_eq!(shard.joined(follower).unwrap().generation_id, 1);
+    let rejoin = |member: &JoinGroupResponse| JoinParams { member: member.member_id.clone(), ..consumer() };
+    let follower = shard.join(&rejoin(&members[1]));
+    assert_eq!(shard.join_response(follower).unwrap().generation_id, 1);
     assert_eq!(shard.state(), "Stable");
 
-    let leader = shard.join(&again(&members[0]));
-    assert_eq!(shard.state(), "PreparingRebalance", "a leader joins to assign anew");
-    let follower = shard.join(&again(&members[1]));
-    let (leader, follower) = (shard.joined(leader).unwrap(), shard.joined(follower).unwrap());
-    let repeated = shard.join(&again(&leader));
-    assert_eq!(shard.joined(repeated), Some(leader), "the first answer may be lost");
-    let changed = shard.join(&Hello { protocols: vec!["sticky", "range"], ..again(&follower) });
-    assert_eq!(shard.joined(changed), None, "what it can do has changed");
+    let leader = shard.join(&rejoin(&members[0]));
+    assert_eq!(shard.state(), "PreparingRebalance", "a rejoin by the leader should trigger a rebalance");
+    let follower = shard.join(&rejoin(&members[1]));
+    let (leader, follower) = (shard.join_response(leader).unwrap(), shard.join_response(follower).unwrap());
+    let repeated = shard.join(&rejoin(&leader));
+    assert_eq!(shard.join_response(repeated), Some(leader), "a retried join should get the same response");
+    let changed = shard.join(&JoinParams { protocols: vec!["sticky", "range"], ..rejoin(&follower) });
+    assert_eq!(shard.join_response(changed), None, "changed protocols should trigger a rebalance");
 }
 
 #[test]
-fn silent_members_are_taken_out() {
-    let mut shard = Shard::new();
+fn members_are_removed_after_the_session_timeout() {
+    let mut shard = TestShard::new();
     let members = shard.stable_group(2);
-    shard.pass(30_000);
+    shard.advance(30_000);
     assert_eq!(shard.heartbeat(&members[0]), ErrorCode::None);
-    shard.pass(30_000);
+    shard.advance(30_000);
     assert_eq!(shard.heartbeat(&members[1]), ErrorCode::UnknownMemberId);
     assert_eq!(shard.heartbeat(&members[0]), ErrorCode::RebalanceInProgress);
-    shard.log.fails = Some(AppendError::NotAvailable);
-    shard.pass(60_000);
-    assert_eq!(shard.state(), "PreparingRebalance", "the last one goes when the log knows");
-    shard.log.fails = None;
-    shard.pass(1_000);
+    shard.log.error = Some(AppendError::NotAvailable);
+    shard.advance(60_000);
+    assert_eq!(shard.state(), "PreparingRebalance", "the last member should stay until its removal is in the log");
+    shard.log.error = None;
+    shard.advance(1_000);
     assert_eq!(shard.state(), "Empty");
 }
 
 #[test]
-fn members_that_are_late_are_left_behind() {
-    let mut shard = Shard::new();
+fn members_are_removed_after_the_rebalance_timeout() {
+    let mut shard = TestShard::new();
     let members = shard.stable_group(2);
-    let (_, newcomer) = shard.join_with_id(&consumer());
+    let (_, joiner) = shard.join_with_id(&consumer());
     for _ in 0..10 {
-        shard.pass(30_000);
+        shard.advance(30_000);
         members.iter().for_each(|member| _ = shard.heartbeat(member));
     }
-    let alone = shard.joined(newcomer).expect("the rebalance timeout is over");
-    assert_eq!((alone.leader.clone(), alone.members.len()), (alone.member_id.clone(), 1));
+    let only = shard.join_response(joiner).expect("the rebalance timeout should have elapsed");
+    assert_eq!((only.leader.clone(), only.members.len()), (only.member_id.clone(), 1));
     assert_eq!(shard.heartbeat(&members[0]), ErrorCode::UnknownMemberId);
 
     for _ in 0..10 {
-        shard.pass(30_000);
-        shard.heartbeat(&alone);
+        shard.advance(30_000);
+        shard.heartbeat(&only);
     }
-    assert_eq!(shard.state(), "Empty", "it never asked for its assignment");
+    assert_eq!(shard.state(), "Empty", "a member that never sends SyncGroup should be removed");
 }
 
 #[test]
-fn static_member_that_restarts_is_hardly_noticed() {
-    let mut shard = Shard::new();
-    let (one, other) = (shard.join(&instance("a")), shard.join(&instance("b")));
-    shard.pass(500);
-    let (leader, follower) = (shard.joined(one).unwrap(), shard.joined(other).unwrap());
-    let (leads, follows) = (shard.sync(&leader), shard.sync(&follower));
-    assert!(shard.synced(leads).unwrap().is_ok() && shard.synced(follows).unwrap().is_ok());
+fn static_member_restarts_without_a_rebalance() {
+    let mut shard = TestShard::new();
+    let (one, other) = (shard.join(&static_member("a")), shard.join(&static_member("b")));
+    shard.advance(500);
+    let (leader, follower) = (shard.join_response(one).unwrap(), shard.join_response(other).unwrap());
+    let (leader_sync, follower_sync) = (shard.sync(&leader), shard.sync(&follower));
+    assert!(shard.sync_result(leader_sync).unwrap().is_ok() && shard.sync_result(follower_sync).unwrap().is_ok());
 
-    let restarted = shard.join(&instance("a"));
-    let back = shard.joined(restarted).unwrap();
-    assert_eq!((back.generation_id, back.skip_assignment, back.members.len()), (1, true, 2));
+    let restarted = shard.join(&static_member("a"));
+    let rejoined = shard.join_response(restarted).unwrap();
+    assert_eq!((rejoined.generation_id, rejoined.skip_assignment, rejoined.members.len()), (1, true, 2));
     assert_eq!(shard.heartbeat(&leader), ErrorCode::UnknownMemberId);
     assert_eq!(shard.heartbeat(&follower), ErrorCode::None);
-    let sync = shard.sync(&JoinGroupResponse { members: Vec::new(), ..back.clone() });
-    assert_eq!(shard.synced(sync), Some(Ok(leader.member_id)), "it has what it had");
+    let sync = shard.sync(&JoinGroupResponse { members: Vec::new(), ..rejoined.clone() });
+    assert_eq!(shard.sync_result(sync), Some(Ok(leader.member_id)), "the restarted member should keep its assignment");
 
-    let old_client = shard.join(&Hello { version: 5, ..instance("a") });
-    let old_client = shard.joined(old_client).unwrap();
-    assert_eq!((old_client.leader, old_client.members.len()), (back.member_id.clone(), 0), "it must not assign");
-    let zombie = shard.join(&Hello { member: back.member_id, ..instance("a") });
-    assert_eq!(shard.joined(zombie).unwrap().error_code, ErrorCode::FencedInstanceId);
+    let old_client = shard.join(&JoinParams { version: 5, ..static_member("a") });
+    let old_client = shard.join_response(old_client).unwrap();
+    assert_eq!(
+        (old_client.leader, old_client.members.len()),
+        (rejoined.member_id.clone(), 0),
+        "an old client must not become leader"
+    );
+    let zombie = shard.join(&JoinParams { member: rejoined.member_id, ..static_member("a") });
+    assert_eq!(shard.join_response(zombie).unwrap().error_code, ErrorCode::FencedInstanceId);
 }
 
 #[test]
-fn leader_may_try_again_when_the_log_has_failed() {
-    let mut shard = Shard::new();
+fn leader_can_retry_sync_after_a_failed_append() {
+    let mut shard = TestShard::new();
     let joins = [shard.join_with_id(&consumer()).1, shard.join_with_id(&consumer()).1];
-    shard.pass(500);
-    let [leader, follower] = joins.map(|to| shard.joined(to).unwrap());
-    let waits = shard.sync(&follower);
-    shard.log.fails = Some(AppendError::NotAvailable);
-    let refused = shard.sync(&leader);
-    assert_eq!(shard.synced(refused), Some(Err(ErrorCode::CoordinatorNotAvailable)));
-    assert_eq!(shard.synced(waits), None);
-    shard.log.fails = None;
+    shard.advance(500);
+    let [leader, follower] = joins.map(|id| shard.join_response(id).unwrap());
+    let follower_sync = shard.sync(&follower);
+    shard.log.error = Some(AppendError::NotAvailable);
+    let rejected = shard.sync(&leader);
+    assert_eq!(shard.sync_result(rejected), Some(Err(ErrorCode::CoordinatorNotAvailable)));
+    assert_eq!(shard.sync_result(follower_sync), None);
+    shard.log.error = None;
     let accepted = shard.sync(&leader);
-    assert!(shard.synced(accepted).unwrap().is_ok() && shard.synced(waits).unwrap().is_ok());
+    assert!(shard.sync_result(accepted).unwrap().is_ok() && shard.sync_result(follower_sync).unwrap().is_ok());
 }
 
 #[test]
-fn next_coordinator_knows_the_last_generation() {
-    let mut shard = Shard::new();
+fn generation_survives_a_failover() {
+    let mut shard = TestShard::new();
     let members = shard.stable_group(2);
     shard.commit(Some(&members[0]), 42);
-    shard.pass(40_000);
+    shard.advance(40_000);
     shard.fail_over();
-    shard.pass(40_000);
-    assert_eq!(shard.heartbeat(&members[1]), ErrorCode::None, "its session began anew");
+    shard.advance(40_000);
+    assert_eq!(shard.heartbeat(&members[1]), ErrorCode::None, "the failover should restart the session timeout");
     assert_eq!(shard.committed(), 42);
     let sync = shard.sync(&members[1]);
-    assert_eq!(shard.synced(sync), Some(Ok(members[1].member_id.clone())));
+    assert_eq!(shard.sync_result(sync), Some(Ok(members[1].member_id.clone())));
 }
 
 #[test]
-fn strangers_are_refused() {
-    let mut shard = Shard::new();
-    let mut refusal = |hello: &Hello| {
-        let to = shard.join(hello);
-        shard.joined(to).unwrap().error_code
+fn invalid_joins_are_rejected() {
+    let mut shard = TestShard::new();
+    let mut join_error = |params: &JoinParams| {
+        let id = shard.join(params);
+        shard.join_response(id).unwrap().error_code
     };
-    assert_eq!(refusal(&Hello { member: "ghost".into(), ..consumer() }), ErrorCode::UnknownMemberId);
-    assert_eq!(refusal(&Hello { protocols: Vec::new(), ..consumer() }), ErrorCode::InconsistentGroupProtocol);
-    assert_eq!(shard.state(), "Dead", "nothing is left of a refused join");
+    assert_eq!(join_error(&JoinParams { member: "ghost".into(), ..consumer() }), ErrorCode::UnknownMemberId);
+    assert_eq!(join_error(&JoinParams { protocols: Vec::new(), ..consumer() }), ErrorCode::InconsistentGroupProtocol);
+    assert_eq!(shard.state(), "Dead", "a rejected join should not create the group");
     shard.stable_group(1);
-    let other = shard.join(&Hello { protocols: vec!["sticky"], ..consumer() });
-    assert_eq!(shard.joined(other).unwrap().error_code, ErrorCode::InconsistentGroupProtocol);
+    let other = shard.join(&JoinParams { protocols: vec!["sticky"], ..consumer() });
+    assert_eq!(shard.join_response(other).unwrap().error_code, ErrorCode::InconsistentGroupProtocol);
     shard.settings.max_size = 1;
     let second = shard.join(&consumer());
-    assert_eq!(shard.joined(second).unwrap().error_code, ErrorCode::GroupMaxSizeReached);
+    assert_eq!(shard.join_response(second).unwrap().error_code, ErrorCode::GroupMaxSizeReached);
 }
 
 #[test]
-fn member_that_offers_too_much_is_refused() {
-    let mut shard = Shard::new();
-    let protocols = vec!["range"; GROUP_PROTOCOLS_MAX + 1];
-    let asked = shard.join(&Hello { protocols, ..consumer() });
-    assert_eq!(shard.joined(asked).map(|answer| answer.error_code), Some(ErrorCode::InvalidRequest));
+fn join_with_too_many_protocols_is_rejected() {
+    let mut shard = TestShard::new();
+    let protocols = vec!["range"; MAX_GROUP_PROTOCOLS + 1];
+    let join = shard.join(&JoinParams { protocols, ..consumer() });
+    assert_eq!(shard.join_response(join).map(|response| response.error_code), Some(ErrorCode::InvalidRequest));
 }
 
 #[test]
 fn member_id_derived_from_the_longest_instance_id_can_be_written() {
-    let mut shard = Shard::new();
-    let join = shard.join(&instance(&"x".repeat(KAFKA_STRING_BYTES_MAX)));
-    shard.pass(3_000);
-    let member = shard.joined(join).unwrap();
+    let mut shard = TestShard::new();
+    let join = shard.join(&static_member(&"x".repeat(MAX_KAFKA_STRING_BYTES)));
+    shard.advance(3_000);
+    let member = shard.join_response(join).unwrap();
     let sync = shard.sync(&member);
-    assert!(shard.synced(sync).unwrap().is_ok());
+    assert!(shard.sync_result(sync).unwrap().is_ok());
 }
 
 #[test]
 fn last_member_expires_even_if_the_group_record_exceeds_the_batch_size_limit() {
-    let mut shard = Shard::new();
+    let mut shard = TestShard::new();
     shard.stable_group(1);
-    shard.log.batch_bytes_max = 1;
-    shard.pass(46_000);
+    shard.log.max_batch_bytes = 1;
+    shard.advance(46_000);
     assert_eq!(shard.state(), "Empty");
 }

@@ -1,4 +1,4 @@
-//! The memory budget for group members.
+//! Tests of the memory budget for group members.
 
 use super::shard::*;
 use crate::coordinator::group::MemberBudget;
@@ -8,21 +8,21 @@ use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssign
 
 const LIMIT_BYTES: usize = 400_000;
 
-fn limited_shard() -> Shard {
-    let mut shard = Shard::new();
+fn limited_shard() -> TestShard {
+    let mut shard = TestShard::new();
     shard.member_budget = MemberBudget::new(LIMIT_BYTES);
     shard
 }
 
-/// A member with 200 KB of metadata.
-fn large_member() -> Hello {
-    Hello { owned: vec![0; 50_000], version: 3, ..consumer() }
+/// Returns the join parameters of a member with 200 KB of metadata.
+fn large_member() -> JoinParams {
+    JoinParams { owned: vec![0; 50_000], version: 3, ..consumer() }
 }
 
 /// Returns the error of a join that is rejected at once.
-fn rejection(shard: &mut Shard, hello: &Hello) -> Option<ErrorCode> {
-    let join = shard.join(hello);
-    shard.joined(join).map(|response| response.error_code).filter(|code| code.is_error())
+fn rejection(shard: &mut TestShard, params: &JoinParams) -> Option<ErrorCode> {
+    let join = shard.join(params);
+    shard.join_response(join).map(|response| response.error_code).filter(|code| code.is_error())
 }
 
 #[test]
@@ -31,9 +31,9 @@ fn large_members_are_rejected_until_others_expire() {
     assert_eq!(rejection(&mut shard, &large_member()), None);
     assert_eq!(rejection(&mut shard, &large_member()), Some(ErrorCode::CoordinatorNotAvailable));
     assert!(shard.member_budget.take_rejection());
-    assert_eq!(rejection(&mut shard, &Hello { version: 3, ..consumer() }), None, "a small member still fits");
+    assert_eq!(rejection(&mut shard, &JoinParams { version: 3, ..consumer() }), None, "a small member still fits");
 
-    shard.pass(60_000);
+    shard.advance(60_000);
     assert_eq!(shard.member_budget.used_bytes(), 0);
     assert_eq!(rejection(&mut shard, &large_member()), None);
 }
@@ -47,13 +47,13 @@ fn existing_members_rejoin_when_the_budget_is_exceeded_after_a_failover() {
     assert!(shard.member_budget.used_bytes() > 1);
     assert_eq!(rejection(&mut shard, &consumer()), Some(ErrorCode::CoordinatorNotAvailable));
 
-    let join = shard.join(&Hello { member: member.member_id, ..consumer() });
-    let member = shard.joined(join).unwrap();
+    let join = shard.join(&JoinParams { member: member.member_id, ..consumer() });
+    let member = shard.join_response(join).unwrap();
     let sync = shard.sync(&member);
-    assert_eq!(shard.synced(sync), Some(Ok(member.member_id)));
+    assert_eq!(shard.sync_result(sync), Some(Ok(member.member_id)));
 
     shard.groups = Default::default();
-    assert_eq!(shard.member_budget.used_bytes(), 0, "a coordinator that resigns returns its memory");
+    assert_eq!(shard.member_budget.used_bytes(), 0, "dropping the shard should release its memory");
 }
 
 #[test]
@@ -63,21 +63,24 @@ fn existing_members_may_grow_in_a_rebalance_when_the_budget_is_full() {
     shard.member_budget = MemberBudget::new(shard.member_budget.used_bytes());
     shard.fail_over();
     assert_eq!(rejection(&mut shard, &consumer()), Some(ErrorCode::CoordinatorNotAvailable));
-    assert_eq!(rejection(&mut shard, &Hello { member: member.member_id, owned: vec![0; 100], ..consumer() }), None);
+    assert_eq!(
+        rejection(&mut shard, &JoinParams { member: member.member_id, owned: vec![0; 100], ..consumer() }),
+        None
+    );
 }
 
 #[test]
 fn assignments_are_charged() {
     let mut shard = limited_shard();
     let (member_id, _) = shard.join_with_id(&consumer());
-    shard.pass(3_000);
+    shard.advance(3_000);
     let assignment = vec![0; LIMIT_BYTES].into();
     let assignments =
         vec![SyncGroupRequestAssignment { member_id: member_id.clone(), assignment, ..Default::default() }];
     let request =
         SyncGroupRequest { group_id: "g".into(), generation_id: 1, member_id, assignments, ..Default::default() };
-    let sync = shard.begin_sync(&request);
-    assert_eq!(shard.synced(sync), Some(Err(ErrorCode::CoordinatorNotAvailable)));
+    let sync = shard.send_sync(&request);
+    assert_eq!(shard.sync_result(sync), Some(Err(ErrorCode::CoordinatorNotAvailable)));
 }
 
 #[test]
@@ -86,11 +89,11 @@ fn identical_subscriptions_of_a_consumer_group_are_charged_once() {
     let mut join = |member, prefix| {
         let subscribed_topic_names = Some((0..2_000).map(|number| format!("{prefix}-{number}").into()).collect());
         let request = ConsumerGroupHeartbeatRequest { subscribed_topic_names, ..consumer_request(member, 0) };
-        shard.ask_as_consumer(&request).error_code
+        shard.send_heartbeat(&request).error_code
     };
     assert_eq!(join("first", "orders"), ErrorCode::None);
     assert_eq!(join("second", "orders"), ErrorCode::None);
     assert_eq!(join("third", "traces"), ErrorCode::CoordinatorNotAvailable);
-    shard.pass(60_000);
+    shard.advance(60_000);
     assert_eq!(shard.member_budget.used_bytes(), 0);
 }

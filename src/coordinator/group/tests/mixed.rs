@@ -1,5 +1,5 @@
-//! Consumers of both protocols that come and go at random, on a log that fails now and then: no partition has two
-//! readers, nobody is told for good that it cannot be in the group, and in the end every partition is read.
+//! Randomized test in which consumers of both protocols join and leave while appends sometimes fail. Checks that no
+//! partition has two owners, that no consumer gets a fatal error, and that every partition is eventually owned.
 
 use std::collections::BTreeSet;
 
@@ -19,16 +19,16 @@ const PARTITIONS: i32 = 7;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Protocol {
-    /// Classic; gives up everything before it joins.
+    /// The classic protocol, in which a member revokes all its partitions before it joins.
     Eager,
-    /// Classic; gives up only what its leader takes from it, and then joins again.
+    /// The classic protocol, in which a member revokes only the partitions it loses and then rejoins.
     Cooperative,
-    /// The coordinator assigns (KIP-848).
+    /// The consumer protocol, in which the coordinator computes the assignment (KIP-848).
     Consumer,
 }
 
 #[derive(Debug)]
-struct Reader {
+struct TestConsumer {
     protocol: Protocol,
     member: Text,
     epoch: i32,
@@ -38,30 +38,31 @@ struct Reader {
 
 #[derive(Clone, PartialEq, Debug)]
 enum Phase {
-    Out,
+    Unjoined,
     Joining(RequestId),
     Joined(Box<JoinGroupResponse>),
     Syncing(RequestId),
-    Steady,
+    Stable,
 }
 
-impl Reader {
+impl TestConsumer {
     fn new(protocol: Protocol, number: usize) -> Self {
         let member =
             if protocol == Protocol::Consumer { format!("new-{number}").as_str().into() } else { Text::default() };
-        Self { protocol, member, epoch: 0, owned: BTreeSet::new(), phase: Phase::Out }
+        Self { protocol, member, epoch: 0, owned: BTreeSet::new(), phase: Phase::Unjoined }
     }
 
-    /// Does what it does next when nothing is wrong.
-    fn act(&mut self, shard: &mut Shard) {
+    /// Sends the consumer's next request and processes any response.
+    fn poll(&mut self, shard: &mut TestShard) {
         match self.phase.clone() {
-            _ if self.protocol == Protocol::Consumer => self.beat(shard),
-            Phase::Out => {
+            _ if self.protocol == Protocol::Consumer => self.heartbeat(shard),
+            Phase::Unjoined => {
                 if self.protocol == Protocol::Eager {
                     self.owned.clear();
                 }
                 let owned = self.owned.iter().copied().collect();
-                self.phase = Phase::Joining(shard.join(&Hello { member: self.member.clone(), owned, ..consumer() }));
+                self.phase =
+                    Phase::Joining(shard.join(&JoinParams { member: self.member.clone(), owned, ..consumer() }));
             }
             Phase::Joined(joined) => {
                 let request = SyncGroupRequest {
@@ -71,47 +72,47 @@ impl Reader {
                     assignments: assign(&joined),
                     ..Default::default()
                 };
-                self.phase = Phase::Syncing(shard.begin_sync(&request));
+                self.phase = Phase::Syncing(shard.send_sync(&request));
             }
-            Phase::Steady => {
+            Phase::Stable => {
                 let member = self.member.clone();
                 let error = shard.heartbeat(&JoinGroupResponse {
                     member_id: member,
                     generation_id: self.epoch,
                     ..Default::default()
                 });
-                self.react(error);
+                self.handle_error(error);
             }
             Phase::Joining(_) | Phase::Syncing(_) => {}
         }
-        self.read_answer(shard);
+        self.read_response(shard);
     }
 
-    fn read_answer(&mut self, shard: &mut Shard) {
-        let (Phase::Joining(to) | Phase::Syncing(to)) = self.phase else { return };
-        match shard.answered(to) {
+    fn read_response(&mut self, shard: &mut TestShard) {
+        let (Phase::Joining(id) | Phase::Syncing(id)) = self.phase else { return };
+        match shard.take_response(id) {
             Some(Response::JoinGroup(joined)) if joined.error_code == ErrorCode::None => {
                 self.member = joined.member_id.clone();
                 self.epoch = joined.generation_id;
                 self.phase = Phase::Joined(Box::new(joined));
             }
-            Some(Response::JoinGroup(refused)) if refused.error_code == ErrorCode::MemberIdRequired => {
-                self.member = refused.member_id;
-                self.phase = Phase::Out;
+            Some(Response::JoinGroup(response)) if response.error_code == ErrorCode::MemberIdRequired => {
+                self.member = response.member_id;
+                self.phase = Phase::Unjoined;
             }
             Some(Response::SyncGroup(synced)) if synced.error_code == ErrorCode::None => {
                 let partitions = ConsumerAssignment::decode(synced.assignment).unwrap().partitions;
                 let assigned = partitions.into_iter().flat_map(|(_, partitions)| partitions).collect();
-                let before = std::mem::replace(&mut self.owned, assigned);
-                self.phase = if before.is_subset(&self.owned) { Phase::Steady } else { Phase::Out };
+                let previous = std::mem::replace(&mut self.owned, assigned);
+                self.phase = if previous.is_subset(&self.owned) { Phase::Stable } else { Phase::Unjoined };
             }
-            Some(Response::JoinGroup(refused)) => self.react(refused.error_code),
-            Some(Response::SyncGroup(refused)) => self.react(refused.error_code),
+            Some(Response::JoinGroup(response)) => self.handle_error(response.error_code),
+            Some(Response::SyncGroup(response)) => self.handle_error(response.error_code),
             None => {}
         }
     }
 
-    fn react(&mut self, error: ErrorCode) {
+    fn handle_error(&mut self, error: ErrorCode) {
         match error {
             ErrorCode::None => return,
             ErrorCode::RebalanceInProgress | ErrorCode::CoordinatorNotAvailable => {}
@@ -120,35 +121,35 @@ impl Reader {
                 self.owned.clear();
                 self.member = Text::default();
             }
-            other => panic!("{other} would end {self:?}"),
+            other => panic!("fatal error {other} for {self:?}"),
         }
-        self.phase = Phase::Out;
+        self.phase = Phase::Unjoined;
     }
 
-    fn beat(&mut self, shard: &mut Shard) {
+    fn heartbeat(&mut self, shard: &mut TestShard) {
         let owned = TopicPartitions {
             topic_id: ORDERS.0,
             partitions: self.owned.iter().copied().collect(),
             ..Default::default()
         };
-        let answer = shard.ask_as_consumer(&ConsumerGroupHeartbeatRequest {
+        let response = shard.send_heartbeat(&ConsumerGroupHeartbeatRequest {
             topic_partitions: Some(if self.owned.is_empty() { Vec::new() } else { vec![owned] }),
             ..consumer_request(&self.member, self.epoch)
         });
-        match answer.error_code {
+        match response.error_code {
             ErrorCode::None => {
-                self.epoch = answer.member_epoch;
-                self.owned = share(&answer).into_iter().collect();
+                self.epoch = response.member_epoch;
+                self.owned = assigned_partitions(&response).into_iter().collect();
             }
             ErrorCode::CoordinatorNotAvailable => {}
             ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch => {
                 (self.epoch, self.owned) = (0, BTreeSet::new())
             }
-            other => panic!("{other} would end {self:?}"),
+            other => panic!("fatal error {other} for {self:?}"),
         }
     }
 
-    fn leave(&mut self, shard: &mut Shard) {
+    fn leave(&mut self, shard: &mut TestShard) {
         if self.protocol == Protocol::Consumer {
             shard.consumer_heartbeat(&self.member, -1);
         } else if !self.member.is_empty() {
@@ -157,18 +158,18 @@ impl Reader {
     }
 }
 
-/// What a leader gives to whom: the same number to all, but nothing that somebody else still has. The latest member
-/// comes first, so that partitions move whenever there is one.
+/// Computes an even assignment as the group leader, withholding partitions that another member still owns. The newest
+/// member is assigned first, so that every new member causes partitions to move.
 fn assign(joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
     let owned = |metadata| ConsumerSubscription::decode(metadata).unwrap().owned.into_iter().flat_map(|(_, it)| it);
     let owned: Vec<BTreeSet<i32>> = joined.members.iter().map(|it| owned(it.metadata.clone()).collect()).collect();
     let count = joined.members.len();
-    let has_another = |place: usize, partition: &i32| {
-        owned.iter().enumerate().any(|(other, owned)| other != place && owned.contains(partition))
+    let owned_by_other = |index: usize, partition: &i32| {
+        owned.iter().enumerate().any(|(other, owned)| other != index && owned.contains(partition))
     };
-    let given = joined.members.iter().enumerate().map(|(place, member)| {
-        let mine = (0..PARTITIONS).filter(|partition| *partition as usize % count == count - 1 - place);
-        let partitions = mine.filter(|partition| !has_another(place, partition)).collect();
+    let assignments = joined.members.iter().enumerate().map(|(index, member)| {
+        let targets = (0..PARTITIONS).filter(|partition| *partition as usize % count == count - 1 - index);
+        let partitions = targets.filter(|partition| !owned_by_other(index, partition)).collect();
         let assignment = ConsumerAssignment { partitions: vec![("orders".into(), partitions)], ..Default::default() };
         SyncGroupRequestAssignment {
             member_id: member.member_id.clone(),
@@ -176,94 +177,94 @@ fn assign(joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
             ..Default::default()
         }
     });
-    given.collect()
+    assignments.collect()
 }
 
 struct World {
-    shard: Shard,
-    readers: Vec<Reader>,
+    shard: TestShard,
+    consumers: Vec<TestConsumer>,
     classic: Protocol,
-    dice: u64,
+    rng: u64,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
         let classic = if seed.is_multiple_of(2) { Protocol::Eager } else { Protocol::Cooperative };
         Self {
-            shard: Shard::with_partitions(PARTITIONS as usize),
-            readers: Vec::new(),
+            shard: TestShard::with_partitions(PARTITIONS as usize),
+            consumers: Vec::new(),
             classic,
-            dice: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
+            rng: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
         }
     }
 
-    fn below(&mut self, bound: usize) -> usize {
-        self.dice ^= self.dice << 13;
-        self.dice ^= self.dice >> 7;
-        self.dice ^= self.dice << 17;
-        (self.dice % bound as u64) as usize
+    fn random_below(&mut self, bound: usize) -> usize {
+        self.rng ^= self.rng << 13;
+        self.rng ^= self.rng >> 7;
+        self.rng ^= self.rng << 17;
+        (self.rng % bound as u64) as usize
     }
 
     fn step(&mut self, number: usize) {
-        let pause_ms = 1 << self.below(9);
-        self.shard.pass(pause_ms);
-        let event = self.below(40);
-        if self.readers.is_empty() || event < 3 && self.readers.len() < 5 {
-            let protocol = if self.below(3) == 0 { Protocol::Consumer } else { self.classic };
-            let mut reader = Reader::new(protocol, number);
-            reader.act(&mut self.shard);
-            self.readers.push(reader);
+        let delay_ms = 1 << self.random_below(9);
+        self.shard.advance(delay_ms);
+        let event = self.random_below(40);
+        if self.consumers.is_empty() || event < 3 && self.consumers.len() < 5 {
+            let protocol = if self.random_below(3) == 0 { Protocol::Consumer } else { self.classic };
+            let mut client = TestConsumer::new(protocol, number);
+            client.poll(&mut self.shard);
+            self.consumers.push(client);
         }
-        let who = self.below(self.readers.len());
+        let index = self.random_below(self.consumers.len());
         match event {
-            3 => drop(self.readers.remove(who)), // crashed
-            4 | 5 => self.readers.remove(who).leave(&mut self.shard),
+            3 => drop(self.consumers.remove(index)), // crashed
+            4 | 5 => self.consumers.remove(index).leave(&mut self.shard),
             6 => self.fail_over(),
             7 => {
-                self.shard.log.fails = Some(AppendError::NotAvailable);
-                self.shard.log.fails_after = self.below(4);
+                self.shard.log.error = Some(AppendError::NotAvailable);
+                self.shard.log.fail_after = self.random_below(4);
             }
-            8..12 => self.shard.log.fails = None,
-            _ => self.readers[who].act(&mut self.shard),
+            8..12 => self.shard.log.error = None,
+            _ => self.consumers[index].poll(&mut self.shard),
         }
     }
 
-    /// Who waited is told to look for the new coordinator, and joins there.
+    /// Fails over to a new coordinator. Consumers with a pending request rejoin there.
     fn fail_over(&mut self) {
         self.shard.fail_over();
-        let waiting = self.readers.iter_mut().filter(|it| matches!(it.phase, Phase::Joining(_) | Phase::Syncing(_)));
-        waiting.for_each(|reader| reader.phase = Phase::Out);
+        let waiting = self.consumers.iter_mut().filter(|it| matches!(it.phase, Phase::Joining(_) | Phase::Syncing(_)));
+        waiting.for_each(|client| client.phase = Phase::Unjoined);
     }
 
     fn check(&self) {
-        let read: Vec<i32> = self.readers.iter().flat_map(|reader| reader.owned.iter().copied()).collect();
-        let distinct: BTreeSet<i32> = read.iter().copied().collect();
-        assert_eq!(read.len(), distinct.len(), "a partition has two readers: {:#?}", self.readers);
+        let owned: Vec<i32> = self.consumers.iter().flat_map(|client| client.owned.iter().copied()).collect();
+        let distinct: BTreeSet<i32> = owned.iter().copied().collect();
+        assert_eq!(owned.len(), distinct.len(), "a partition has two owners: {:#?}", self.consumers);
     }
 
-    fn calm_down(&mut self) {
-        self.shard.log.fails = None;
+    fn converge(&mut self) {
+        self.shard.log.error = None;
         for _ in 0..400 {
-            self.shard.pass(1_000);
-            self.readers.iter_mut().for_each(|reader| reader.act(&mut self.shard));
+            self.shard.advance(1_000);
+            self.consumers.iter_mut().for_each(|client| client.poll(&mut self.shard));
             self.check();
         }
-        let read: usize = self.readers.iter().map(|reader| reader.owned.len()).sum();
-        let all = if self.readers.is_empty() { 0 } else { PARTITIONS as usize };
-        assert_eq!(read, all, "{:#?}", self.readers);
+        let owned: usize = self.consumers.iter().map(|client| client.owned.len()).sum();
+        let all = if self.consumers.is_empty() { 0 } else { PARTITIONS as usize };
+        assert_eq!(owned, all, "{:#?}", self.consumers);
     }
 }
 
 #[test]
-fn consumers_of_both_protocols_share_a_group_whatever_happens() {
-    let readers = for_seeds("GROUP", SEEDS, |seed| {
+fn mixed_protocol_group_converges_under_random_faults() {
+    let consumers = for_seeds("GROUP", SEEDS, |seed| {
         let mut world = World::new(seed);
         for number in 0..STEPS {
             world.step(number);
             world.check();
         }
-        world.calm_down();
-        world.readers.len() as u64
+        world.converge();
+        world.consumers.len() as u64
     });
-    assert!(readers > 0, "no run ended with a reader");
+    assert!(consumers > 0, "no run ended with a live consumer");
 }

@@ -1,6 +1,6 @@
-//! Tests of groups: the stories of Kafka's protocol, and all of it at random.
+//! Scenario tests and randomized tests of the group coordinator.
 //!
-//! `GROUP_SEED=17 cargo test coordinator` replays one seed of the random ones; `GROUP_SEEDS=5000` runs more of them.
+//! `GROUP_SEED=17 cargo test coordinator` replays one seed of the randomized tests. `GROUP_SEEDS=5000` runs more seeds.
 
 mod classic;
 mod memory;

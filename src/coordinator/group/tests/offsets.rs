@@ -1,4 +1,4 @@
-//! Offsets: who may commit, what is told, and when they go.
+//! Tests of committing, fetching, expiring and deleting offsets.
 
 use super::shard::*;
 use crate::base::ids::{TopicId, Uuid};
@@ -12,14 +12,14 @@ use crate::wire::{ErrorCode, Text};
 const HOUR: u64 = 60 * 60 * 1000;
 const DAY: u64 = 24 * HOUR;
 
-fn commit(shard: &mut Shard, version: i16, request: &OffsetCommitRequest) -> ErrorCode {
+fn commit(shard: &mut TestShard, version: i16, request: &OffsetCommitRequest) -> ErrorCode {
     let response = shard.with(|groups, env| groups.commit_offsets(env, version, request)).response;
     response.topics[0].partitions[0].error_code
 }
 
 #[test]
-fn offsets_need_no_members() {
-    let mut shard = Shard::new();
+fn offsets_can_be_committed_without_joining() {
+    let mut shard = TestShard::new();
     assert_eq!(shard.committed(), -1);
     assert_eq!(shard.commit(None, 3), ErrorCode::None);
     assert_eq!((shard.committed(), shard.state().as_str()), (3, "Empty"));
@@ -30,59 +30,59 @@ fn offsets_need_no_members() {
 }
 
 #[test]
-fn commits_are_refused_as_their_version_knows_it() {
-    let mut shard = Shard::new();
+fn commit_errors_depend_on_the_request_version() {
+    let mut shard = TestShard::new();
     let request = |topic: TopicId, partition: i32| commit_request(None, topic, partition, 1);
     assert_eq!(commit(&mut shard, 10, &request(TopicId(Uuid([1; 16])), 0)), ErrorCode::UnknownTopicId);
     assert_eq!(commit(&mut shard, 10, &request(ORDERS, 3)), ErrorCode::UnknownTopicOrPartition);
-    assert_eq!(commit(&mut shard, 9, &request(ORDERS, 0)), ErrorCode::UnknownTopicOrPartition, "it has no name");
+    assert_eq!(commit(&mut shard, 9, &request(ORDERS, 0)), ErrorCode::UnknownTopicOrPartition, "v9 needs a topic name");
 
-    let mut of_a_generation = request(ORDERS, 0);
-    of_a_generation.generation_id_or_member_epoch = 1;
-    assert_eq!(commit(&mut shard, 10, &of_a_generation), ErrorCode::GroupIdNotFound);
-    of_a_generation.topics[0].name = "orders".into();
-    assert_eq!(commit(&mut shard, 8, &of_a_generation), ErrorCode::IllegalGeneration);
+    let mut with_generation = request(ORDERS, 0);
+    with_generation.generation_id_or_member_epoch = 1;
+    assert_eq!(commit(&mut shard, 10, &with_generation), ErrorCode::GroupIdNotFound);
+    with_generation.topics[0].name = "orders".into();
+    assert_eq!(commit(&mut shard, 8, &with_generation), ErrorCode::IllegalGeneration);
 
-    let mut wordy = request(ORDERS, 0);
-    wordy.topics[0].partitions[0].committed_metadata = Some("much too long".into());
-    assert_eq!(commit(&mut shard, 10, &wordy), ErrorCode::OffsetMetadataTooLarge);
-    assert_eq!(shard.state(), "Dead", "nothing was written");
+    let mut oversized = request(ORDERS, 0);
+    oversized.topics[0].partitions[0].committed_metadata = Some("much too long".into());
+    assert_eq!(commit(&mut shard, 10, &oversized), ErrorCode::OffsetMetadataTooLarge);
+    assert_eq!(shard.state(), "Dead", "rejected commits should not create the group");
 
     for (failure, code) in [
         (AppendError::NotCoordinator, ErrorCode::NotCoordinator),
         (AppendError::NotAvailable, ErrorCode::CoordinatorNotAvailable),
         (AppendError::TooLarge, ErrorCode::InvalidCommitOffsetSize),
     ] {
-        shard.log.fails = Some(failure);
+        shard.log.error = Some(failure);
         assert_eq!(shard.commit(None, 1), code);
     }
 }
 
 #[test]
 fn offsets_expire_after_their_group_is_empty() {
-    let mut shard = Shard::new();
+    let mut shard = TestShard::new();
     let member = shard.stable_group(1).remove(0);
     shard.commit(Some(&member), 9);
     for _ in 0..(8 * DAY / 40_000) {
-        shard.pass(40_000);
+        shard.advance(40_000);
         assert_eq!(shard.heartbeat(&member), ErrorCode::None);
     }
-    assert_eq!(shard.committed(), 9, "its group reads the topic");
+    assert_eq!(shard.committed(), 9, "offsets of a subscribed topic should not expire");
     shard.leave(&member.member_id);
-    shard.pass(6 * DAY);
+    shard.advance(6 * DAY);
     assert_eq!(shard.committed(), 9);
-    shard.pass(2 * DAY);
+    shard.advance(2 * DAY);
     assert_eq!((shard.committed(), shard.state().as_str()), (-1, "Dead"));
 }
 
-/// A group whose coordinator assigned, and which has lost its last member just now, long after its last commit.
-fn consumer_group_that_is_left() -> Shard {
-    let mut shard = Shard::new();
+/// Creates a consumer group (KIP-848) whose last member has just left, long after the last commit.
+fn emptied_consumer_group() -> TestShard {
+    let mut shard = TestShard::new();
     shard.settings.offsets_retention_ms = HOUR as i64;
     shard.commit(None, 9);
     let epoch = shard.consumer_heartbeat("ada", 0).member_epoch;
     for _ in 0..(2 * HOUR / 40_000) {
-        shard.pass(40_000);
+        shard.advance(40_000);
         assert_eq!(shard.consumer_heartbeat("ada", epoch).error_code, ErrorCode::None);
     }
     assert_eq!(shard.consumer_heartbeat("ada", -1).error_code, ErrorCode::None);
@@ -90,52 +90,52 @@ fn consumer_group_that_is_left() -> Shard {
 }
 
 #[test]
-fn offsets_of_consumers_expire_after_their_group_is_empty() {
-    let mut shard = consumer_group_that_is_left();
-    shard.pass(HOUR / 2);
+fn consumer_group_offsets_expire_after_the_group_is_empty() {
+    let mut shard = emptied_consumer_group();
+    shard.advance(HOUR / 2);
     assert_eq!(shard.committed(), 9);
     shard.fail_over();
-    shard.pass(HOUR / 3);
+    shard.advance(HOUR / 3);
     assert_eq!(shard.committed(), 9);
-    shard.pass(HOUR / 2);
+    shard.advance(HOUR / 2);
     assert_eq!((shard.committed(), shard.state().as_str()), (-1, "Dead"));
 }
 
 #[test]
-fn empty_group_keeps_its_offsets_as_long_when_a_client_of_the_other_protocol_fails_to_join() {
-    let mut shard = consumer_group_that_is_left();
-    shard.pass(HOUR / 3);
-    shard.join(&consumer()); // it is told its id, and never comes back
-    shard.pass(HOUR / 3);
+fn failed_join_with_the_other_protocol_does_not_change_offset_expiry() {
+    let mut shard = emptied_consumer_group();
+    shard.advance(HOUR / 3);
+    shard.join(&consumer()); // the client gets a member ID but never rejoins
+    shard.advance(HOUR / 3);
     assert_eq!(shard.committed(), 9);
 
-    shard.log.fails_after = 1;
-    shard.log.fails = Some(AppendError::NotAvailable);
+    shard.log.fail_after = 1;
+    shard.log.error = Some(AppendError::NotAvailable);
     assert_eq!(shard.consumer_heartbeat("bob", 0).error_code, ErrorCode::CoordinatorNotAvailable);
-    shard.log.fails = None;
-    shard.pass(HOUR / 6);
+    shard.log.error = None;
+    shard.advance(HOUR / 6);
     assert_eq!(shard.committed(), 9);
-    shard.pass(HOUR / 2);
+    shard.advance(HOUR / 2);
     assert_eq!(shard.committed(), -1);
 }
 
 #[test]
 fn offsets_are_deleted_unless_they_are_in_use() {
-    let mut shard = Shard::new();
+    let mut shard = TestShard::new();
     let member = shard.stable_group(1).remove(0);
     shard.commit(Some(&member), 9);
     let partitions = vec![0, 9].into_iter().map(|partition_index| OffsetDeleteRequestPartition { partition_index });
     let topics = vec![OffsetDeleteRequestTopic { name: "orders".into(), partitions: partitions.collect() }];
     let request = OffsetDeleteRequest { group_id: "g".into(), topics };
-    let delete = |shard: &mut Shard| {
+    let delete = |shard: &mut TestShard| {
         let response = shard.with(|groups, env| groups.delete_offsets(env, &request)).response;
         let topic = response.topics.first();
-        let beyond = topic.map(|topic| topic.partitions[1].error_code);
-        assert_eq!(beyond, Some(ErrorCode::UnknownTopicOrPartition), "the topic has fewer partitions");
+        let out_of_range = topic.map(|topic| topic.partitions[1].error_code);
+        assert_eq!(out_of_range, Some(ErrorCode::UnknownTopicOrPartition), "partition 9 does not exist");
         topic.map_or(response.error_code, |topic| topic.partitions[0].error_code)
     };
     assert_eq!(delete(&mut shard), ErrorCode::GroupSubscribedToTopic);
-    let delete_group = |shard: &mut Shard| shard.with(|groups, env| groups.delete(env, "g")).response;
+    let delete_group = |shard: &mut TestShard| shard.with(|groups, env| groups.delete(env, "g")).response;
     assert_eq!(delete_group(&mut shard), ErrorCode::NonEmptyGroup);
 
     shard.leave(&member.member_id);
@@ -149,19 +149,19 @@ fn offsets_are_deleted_unless_they_are_in_use() {
 }
 
 #[test]
-fn offsets_go_with_their_topic() {
-    let mut shard = Shard::new();
+fn offsets_are_deleted_with_their_topic() {
+    let mut shard = TestShard::new();
     shard.commit(None, 5);
     let other = TopicId(Uuid([1; 16]));
-    shard.with(|groups, env| groups.topics_deleted(env, &[(other, "orders")]));
-    assert_eq!(shard.committed(), 5, "an earlier topic had the same name");
-    shard.with(|groups, env| groups.topics_deleted(env, &[(ORDERS, "orders")]));
+    shard.with(|groups, env| groups.on_topics_deleted(env, &[(other, "orders")]));
+    assert_eq!(shard.committed(), 5, "the deleted topic had the same name but a different ID");
+    shard.with(|groups, env| groups.on_topics_deleted(env, &[(ORDERS, "orders")]));
     assert_eq!(shard.committed(), -1);
 }
 
 #[test]
-fn group_with_a_long_name_and_many_offsets_is_deleted_in_parts() {
-    let mut shard = Shard::new();
+fn group_with_a_long_name_and_many_offsets_is_deleted_in_chunks() {
+    let mut shard = TestShard::new();
     let group = Text::from("g".repeat(2_000));
     for partition in 0..1_000 {
         let key = OffsetCommitKey { group: group.clone(), topic: "orders".into(), partition };
@@ -169,14 +169,14 @@ fn group_with_a_long_name_and_many_offsets_is_deleted_in_parts() {
         records::append(&mut shard.log, &[committed]).unwrap();
     }
     shard.fail_over();
-    let delete = |shard: &mut Shard| shard.with(|groups, env| groups.delete(env, &group)).response;
+    let delete = |shard: &mut TestShard| shard.with(|groups, env| groups.delete(env, &group)).response;
     assert_eq!(delete(&mut shard), ErrorCode::None);
     assert_eq!(delete(&mut shard), ErrorCode::GroupIdNotFound);
 }
 
 #[test]
 fn repeated_partitions_are_fetched_once() {
-    let mut shard = Shard::new();
+    let mut shard = TestShard::new();
     shard.commit(None, 5);
     let topic =
         |partition_indexes| OffsetFetchRequestTopics { name: "orders".into(), partition_indexes, ..Default::default() };

@@ -1,13 +1,13 @@
-//! Clients that join, commit, restart and vanish at random, on a log that fails now and then. After every step, whoever
-//! reads the log knows the same as the coordinator, whether the log was compacted before or not.
+//! Randomized test in which clients join, commit, restart and crash while appends sometimes fail. After every step,
+//! replaying the log must reproduce the coordinator's state, with or without compaction.
 
 use std::collections::BTreeMap;
 
 use super::shard::*;
 use crate::base::ids::ProducerId;
-use crate::coordinator::group::groups::Groups;
-use crate::coordinator::group::kind::{Group, Kind};
-use crate::coordinator::tests::fixtures::{Dice, compacted, for_seeds};
+use crate::coordinator::group::groups::GroupCoordinatorShard;
+use crate::coordinator::group::kind::{Group, GroupKind};
+use crate::coordinator::tests::fixtures::{Rng, compact, for_seeds};
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::join_group::JoinGroupResponse;
 use crate::wire::{ErrorCode, Text};
@@ -16,27 +16,27 @@ const SEEDS: u64 = 60;
 const STEPS: usize = 400;
 
 #[test]
-fn groups_are_what_their_log_says() {
+fn replayed_log_matches_the_coordinator_state() {
     let commits = for_seeds("GROUP", SEEDS, |seed| World::new(seed).run());
-    assert!(commits > 0, "no run got as far as a commit");
+    assert!(commits > 0, "no run committed an offset");
 }
 
 struct World {
-    shard: Shard,
-    clients: Vec<Client>,
-    dice: Dice,
-    /// The offset that counts, and at which commit that was.
+    shard: TestShard,
+    clients: Vec<TestClient>,
+    rng: Rng,
+    /// The expected committed offset, as a pair of the commit's sequence number and the offset.
     committed: (u64, i64),
-    /// The same for those that wait for the end of a transaction.
+    /// The sequence number and offset of each producer's pending transactional commit.
     pending: BTreeMap<ProducerId, (u64, i64)>,
     commits: u64,
-    /// Who was told to lead which generation since the coordinator took over.
+    /// The leader of each generation since the last failover.
     leaders: BTreeMap<i32, Text>,
 }
 
-struct Client {
-    hello: Hello,
-    waits: Option<(Phase, RequestId)>,
+struct TestClient {
+    params: JoinParams,
+    in_flight: Option<(Phase, RequestId)>,
     joined: Option<JoinGroupResponse>,
     has_assignment: bool,
 }
@@ -49,12 +49,13 @@ enum Phase {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let hellos = [consumer(), consumer(), instance("a"), instance("b"), Hello { version: 3, ..consumer() }];
-        let client = |hello| Client { hello, waits: None, joined: None, has_assignment: false };
+        let all_params =
+            [consumer(), consumer(), static_member("a"), static_member("b"), JoinParams { version: 3, ..consumer() }];
+        let client = |params| TestClient { params, in_flight: None, joined: None, has_assignment: false };
         Self {
-            shard: Shard::new(),
-            clients: hellos.map(client).into(),
-            dice: Dice::new(seed),
+            shard: TestShard::new(),
+            clients: all_params.map(client).into(),
+            rng: Rng::new(seed),
             committed: (0, -1),
             pending: BTreeMap::new(),
             commits: 0,
@@ -62,106 +63,106 @@ impl World {
         }
     }
 
-    fn below(&mut self, bound: u64) -> u64 {
-        self.dice.below(bound)
+    fn random_below(&mut self, bound: u64) -> u64 {
+        self.rng.below(bound)
     }
 
     fn run(mut self) -> u64 {
         for _ in 0..STEPS {
             self.step();
-            self.read_answers();
+            self.read_responses();
             self.check();
         }
-        self.shard.log.fails = None;
-        self.shard.pass(60 * 60_000);
-        self.read_answers();
-        assert!(self.clients.iter().all(|client| client.waits.is_none()), "a request was never answered");
+        self.shard.log.error = None;
+        self.shard.advance(60 * 60_000);
+        self.read_responses();
+        assert!(self.clients.iter().all(|client| client.in_flight.is_none()), "a request never got a response");
         self.check();
         self.commits
     }
 
     fn step(&mut self) {
-        let who = self.below(self.clients.len() as u64) as usize;
-        match self.below(100) {
-            0..3 => self.shard.log.fails = Some(AppendError::NotAvailable),
-            3..10 => self.shard.log.fails = None,
+        let index = self.random_below(self.clients.len() as u64) as usize;
+        match self.random_below(100) {
+            0..3 => self.shard.log.error = Some(AppendError::NotAvailable),
+            3..10 => self.shard.log.error = None,
             10..30 => {
-                let ms = 1 << self.below(17);
-                self.shard.pass(ms);
+                let ms = 1 << self.random_below(17);
+                self.shard.advance(ms);
             }
             30..32 => self.fail_over(),
-            32..35 => self.restart(who),
-            35..38 => self.leave(who),
-            38..48 => self.go_on_with_transaction(who),
+            32..35 => self.restart(index),
+            35..38 => self.leave(index),
+            38..48 => self.step_transaction(index),
             48 => self.delete_topic(),
-            _ => self.go_on(who),
+            _ => self.poll(index),
         }
     }
 
-    /// Whoever waited is told to look for the new coordinator.
+    /// Fails over to a new coordinator. Clients abandon their pending requests.
     fn fail_over(&mut self) {
         self.shard.fail_over();
         self.leaders.clear();
-        self.clients.iter_mut().for_each(|client| client.waits = None);
+        self.clients.iter_mut().for_each(|client| client.in_flight = None);
     }
 
-    /// A client that was killed knows nothing any more but its instance id.
-    fn restart(&mut self, who: usize) {
-        let client = &mut self.clients[who];
-        client.hello.member = Text::default();
-        (client.waits, client.joined, client.has_assignment) = (None, None, false);
+    /// Restarts a client, which loses all state except its group instance ID.
+    fn restart(&mut self, index: usize) {
+        let client = &mut self.clients[index];
+        client.params.member = Text::default();
+        (client.in_flight, client.joined, client.has_assignment) = (None, None, false);
     }
 
-    fn leave(&mut self, who: usize) {
-        let member = self.clients[who].hello.member.clone();
+    fn leave(&mut self, index: usize) {
+        let member = self.clients[index].params.member.clone();
         if !member.is_empty() && self.shard.leave(&member) == ErrorCode::None {
-            self.read_answers();
-            self.restart(who);
+            self.read_responses();
+            self.restart(index);
         }
     }
 
-    /// What a client does next when nothing is wrong.
-    fn go_on(&mut self, who: usize) {
-        let client = &self.clients[who];
-        if client.waits.is_some() {
+    /// Sends the client's next request, unless one is already in flight.
+    fn poll(&mut self, index: usize) {
+        let client = &self.clients[index];
+        if client.in_flight.is_some() {
             return;
         }
         match client.joined.clone() {
             None => {
-                let hello = client.hello.clone();
-                self.clients[who].waits = Some((Phase::Join, self.shard.join(&hello)));
+                let params = client.params.clone();
+                self.clients[index].in_flight = Some((Phase::Join, self.shard.join(&params)));
             }
             Some(joined) if !client.has_assignment => {
-                self.clients[who].waits = Some((Phase::Sync, self.shard.sync(&joined)));
+                self.clients[index].in_flight = Some((Phase::Sync, self.shard.sync(&joined)));
             }
-            Some(joined) if self.below(2) == 0 => self.commit(&joined),
+            Some(joined) if self.random_below(2) == 0 => self.commit(&joined),
             Some(joined) => {
                 let error = self.shard.heartbeat(&joined);
-                self.react(who, error);
+                self.handle_error(index, error);
             }
         }
     }
 
     fn commit(&mut self, joined: &JoinGroupResponse) {
-        let offset = self.below(1_000) as i64;
+        let offset = self.random_below(1_000) as i64;
         if self.shard.commit(Some(joined), offset) == ErrorCode::None {
             self.commits += 1;
             self.committed = (self.commits, offset);
         }
     }
 
-    /// A producer commits an offset in a transaction, or ends that. The later commit counts, not the later end.
-    fn go_on_with_transaction(&mut self, who: usize) {
-        let (producer, offset) = (ProducerId(who as i64), self.below(1_000) as i64);
-        let member = self.clients[who].joined.clone().filter(|_| who.is_multiple_of(2));
-        if self.below(2) == 0 {
+    /// Commits an offset in a transaction, or ends the transaction. The later commit wins, not the later marker.
+    fn step_transaction(&mut self, index: usize) {
+        let (producer, offset) = (ProducerId(index as i64), self.random_below(1_000) as i64);
+        let member = self.clients[index].joined.clone().filter(|_| index.is_multiple_of(2));
+        if self.random_below(2) == 0 {
             if self.shard.commit_in_transaction(producer, member.as_ref(), offset) == ErrorCode::None {
                 self.commits += 1;
                 self.pending.insert(producer, (self.commits, offset));
             }
             return;
         }
-        let is_commit = self.below(3) > 0;
+        let is_commit = self.random_below(3) > 0;
         if self.shard.end_transaction(producer, is_commit).is_ok()
             && let Some(ended) = self.pending.remove(&producer).filter(|_| is_commit)
         {
@@ -169,40 +170,40 @@ impl World {
         }
     }
 
-    /// The offsets go with the topic, those of open transactions too.
+    /// Deletes the topic, which deletes its committed and pending offsets.
     fn delete_topic(&mut self) {
-        if self.shard.log.fails.is_none() {
-            self.shard.with(|groups, env| groups.topics_deleted(env, &[(ORDERS, "orders")]));
+        if self.shard.log.error.is_none() {
+            self.shard.with(|groups, env| groups.on_topics_deleted(env, &[(ORDERS, "orders")]));
             self.committed = (self.commits, -1);
             self.pending.clear();
         }
     }
 
-    fn react(&mut self, who: usize, error: ErrorCode) {
-        let client = &mut self.clients[who];
+    fn handle_error(&mut self, index: usize, error: ErrorCode) {
+        let client = &mut self.clients[index];
         match error {
             ErrorCode::None => return,
             ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration | ErrorCode::CoordinatorNotAvailable => {}
-            ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId => client.hello.member = Text::default(),
-            other => panic!("{other} is not expected"),
+            ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId => client.params.member = Text::default(),
+            other => panic!("unexpected error {other}"),
         }
         (client.joined, client.has_assignment) = (None, false);
     }
 
-    fn read_answers(&mut self) {
-        for who in 0..self.clients.len() {
-            match self.clients[who].waits {
-                Some((Phase::Join, to)) => {
-                    if let Some(response) = self.shard.joined(to) {
-                        self.clients[who].waits = None;
-                        self.take_generation(who, response);
+    fn read_responses(&mut self) {
+        for index in 0..self.clients.len() {
+            match self.clients[index].in_flight {
+                Some((Phase::Join, id)) => {
+                    if let Some(response) = self.shard.join_response(id) {
+                        self.clients[index].in_flight = None;
+                        self.on_join_response(index, response);
                     }
                 }
-                Some((Phase::Sync, to)) => {
-                    if let Some(result) = self.shard.synced(to) {
-                        self.clients[who].waits = None;
-                        self.clients[who].has_assignment = result.is_ok();
-                        self.react(who, result.err().unwrap_or(ErrorCode::None));
+                Some((Phase::Sync, id)) => {
+                    if let Some(result) = self.shard.sync_result(id) {
+                        self.clients[index].in_flight = None;
+                        self.clients[index].has_assignment = result.is_ok();
+                        self.handle_error(index, result.err().unwrap_or(ErrorCode::None));
                     }
                 }
                 None => {}
@@ -210,42 +211,42 @@ impl World {
         }
     }
 
-    fn take_generation(&mut self, who: usize, response: JoinGroupResponse) {
+    fn on_join_response(&mut self, index: usize, response: JoinGroupResponse) {
         match response.error_code {
             ErrorCode::None => {}
-            ErrorCode::MemberIdRequired => return self.clients[who].hello.member = response.member_id,
-            error => return self.react(who, error),
+            ErrorCode::MemberIdRequired => return self.clients[index].params.member = response.member_id,
+            error => return self.handle_error(index, error),
         }
         if response.leader == response.member_id && !response.skip_assignment {
-            let before = self.leaders.insert(response.generation_id, response.member_id.clone());
-            assert!(before.is_none_or(|before| before == response.member_id), "a generation has two leaders");
+            let previous = self.leaders.insert(response.generation_id, response.member_id.clone());
+            assert!(previous.is_none_or(|previous| previous == response.member_id), "a generation has two leaders");
         }
-        self.clients[who].hello.member = response.member_id.clone();
-        self.clients[who].joined = Some(response);
+        self.clients[index].params.member = response.member_id.clone();
+        self.clients[index].joined = Some(response);
     }
 
     fn check(&mut self) {
         let (_, committed) = self.committed;
-        assert_eq!(self.shard.committed(), committed, "a committed offset has changed by itself");
+        assert_eq!(self.shard.committed(), committed, "the committed offset changed unexpectedly");
         let stable = if self.pending.is_empty() { Ok(committed) } else { Err(ErrorCode::UnstableOffsetCommit) };
-        assert_eq!(self.shard.stable(), stable);
+        assert_eq!(self.shard.stable_offset(), stable);
         let records = &self.shard.log.records;
-        for log in [records.clone(), compacted(records)] {
-            compare(&self.shard.groups, &replayed(&log));
+        for log in [records.clone(), compact(records)] {
+            assert_same_state(&self.shard.groups, &replay_log(&log));
         }
     }
 }
 
-fn compare(live: &Groups, replayed: &Groups) {
-    for id in live.ids().iter().chain(&replayed.ids()) {
-        let offsets = |groups: &Groups| {
+fn assert_same_state(live: &GroupCoordinatorShard, replayed: &GroupCoordinatorShard) {
+    for id in live.group_ids().iter().chain(&replayed.group_ids()) {
+        let offsets = |groups: &GroupCoordinatorShard| {
             let group = groups.by_id.get(id);
             let all = group.into_iter().flat_map(|group| group.offsets.iter().chain(group.offsets.pending()));
             all.map(|(topic, partition, value)| (topic.clone(), partition, value.clone())).collect::<Vec<_>>()
         };
         assert_eq!(offsets(live), offsets(replayed), "offsets of {id}");
         let record = |group: &Group| {
-            let Kind::Classic(classic) = &group.kind else { return None };
+            let GroupKind::Classic(classic) = &group.kind else { return None };
             classic.expected_record().filter(|_| group.written_at().is_some())
         };
         let expected = live.by_id.get(id).map(Box::as_ref).and_then(record);

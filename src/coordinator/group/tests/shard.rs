@@ -1,4 +1,4 @@
-//! The groups of a partition with a log, a clock and clients that exist only in a test.
+//! A test harness that runs the group coordinator with an in-memory log, a manual clock and simulated clients.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
 use crate::base::time::Millis;
 use crate::coordinator::group::*;
-use crate::coordinator::tests::fixtures::{Log, Logged, Origin};
+use crate::coordinator::tests::fixtures::{LogEntry, Origin, TestLog};
 use crate::coordinator::{AppendError, RequestId};
 use crate::metadata::partitions::Partition;
-use crate::metadata::{Fact, Image};
+use crate::metadata::{Image, MetadataRecord};
 use crate::record::TransactionMarker;
 use crate::wire::messages::{
     consumer_group_heartbeat::*, heartbeat::*, join_group::*, leave_group::*, offset_commit::*, offset_fetch::*,
@@ -23,73 +23,73 @@ pub const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 pub const TRACES: TopicId = TopicId(Uuid([8; 16]));
 const MINUTE: u64 = 60_000;
 
-pub struct Shard {
-    pub groups: Groups,
-    pub log: Log,
+pub struct TestShard {
+    pub groups: GroupCoordinatorShard,
+    pub log: TestLog,
     pub now: u64,
     pub settings: GroupSettings,
     pub member_budget: MemberBudget,
     image: Image,
-    ids: u8,
-    requests: u64,
-    answers: BTreeMap<RequestId, Answer>,
+    last_id: u8,
+    last_request: u64,
+    replies: BTreeMap<RequestId, DelayedReply>,
 }
 
-/// What a client says when it joins.
+/// The parameters of a test client's JoinGroup request.
 #[derive(Clone, Debug)]
-pub struct Hello {
+pub struct JoinParams {
     pub member: Text,
-    pub instance: Option<Text>,
+    pub instance_id: Option<Text>,
     pub protocols: Vec<&'static str>,
-    /// The partitions of `orders` that it still reads.
+    /// The partitions of `orders` that the member still owns.
     pub owned: Vec<i32>,
     pub version: i16,
 }
 
-/// A consumer that has not joined before.
-pub fn consumer() -> Hello {
-    Hello { member: Text::default(), instance: None, protocols: vec!["range"], owned: Vec::new(), version: 9 }
+/// Returns the join parameters of a new dynamic member.
+pub fn consumer() -> JoinParams {
+    JoinParams { member: Text::default(), instance_id: None, protocols: vec!["range"], owned: Vec::new(), version: 9 }
 }
 
-/// A static consumer that has just started.
-pub fn instance(name: &str) -> Hello {
-    Hello { instance: Some(name.into()), ..consumer() }
+/// Returns the join parameters of a newly started static member.
+pub fn static_member(name: &str) -> JoinParams {
+    JoinParams { instance_id: Some(name.into()), ..consumer() }
 }
 
-impl Shard {
-    /// Each topic has three partitions.
+impl TestShard {
+    /// Creates a harness in which each topic has three partitions.
     pub fn new() -> Self {
         Self::with_partitions(3)
     }
 
     pub fn with_partitions(count: usize) -> Self {
         let mut shard = Self {
-            groups: Groups::default(),
-            log: Log::default(),
+            groups: GroupCoordinatorShard::default(),
+            log: TestLog::default(),
             now: 0,
             settings: settings(),
             member_budget: MemberBudget::new(usize::MAX),
             image: image(count),
-            ids: 0,
-            requests: 0,
-            answers: BTreeMap::new(),
+            last_id: 0,
+            last_request: 0,
+            replies: BTreeMap::new(),
         };
-        shard.with(|groups, env| groups.take_over(env));
+        shard.with(|groups, env| groups.activate(env));
         shard
     }
 
-    /// Another node takes over what is in the log.
+    /// Replaces the coordinator with a new one that has replayed the log.
     pub fn fail_over(&mut self) {
-        self.groups = replayed(&self.log.records);
-        self.answers.clear();
-        self.with(|groups, env| groups.take_over(env));
+        self.groups = replay_log(&self.log.records);
+        self.replies.clear();
+        self.with(|groups, env| groups.activate(env));
     }
 
-    pub fn with<T>(&mut self, step: impl FnOnce(&mut Groups, &mut Env<'_>) -> T) -> T {
-        let (ids, mut answers) = (&mut self.ids, Vec::new());
+    pub fn with<T>(&mut self, step: impl FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> T) -> T {
+        let (last_id, mut replies) = (&mut self.last_id, Vec::new());
         let mut new_id = || {
-            *ids = ids.wrapping_add(1);
-            Uuid([*ids; 16])
+            *last_id = last_id.wrapping_add(1);
+            Uuid([*last_id; 16])
         };
         let result = step(
             &mut self.groups,
@@ -101,79 +101,79 @@ impl Shard {
                 member_budget: &self.member_budget,
                 log: &mut self.log,
                 new_id: &mut new_id,
-                answers: &mut answers,
+                replies: &mut replies,
             },
         );
-        for answer in answers {
-            let before = self.answers.insert(answer.to, answer);
-            assert_eq!(before, None, "a request was answered twice");
+        for reply in replies {
+            let previous = self.replies.insert(reply.request_id, reply);
+            assert_eq!(previous, None, "a request got two responses");
         }
         result
     }
 
-    /// Lets time pass, with everything that is due on the way.
-    pub fn pass(&mut self, ms: u64) {
+    /// Advances the clock by `ms`, running every timer that expires on the way.
+    pub fn advance(&mut self, ms: u64) {
         let end = self.now + ms;
         while let Some(due) = self.groups.next_deadline().filter(|due| due.0 <= end) {
             self.now = self.now.max(due.0);
             self.with(|groups, env| groups.tick(env));
-            assert!(self.groups.next_deadline() > Some(Millis(self.now)), "a tick left something undone");
+            assert!(self.groups.next_deadline() > Some(Millis(self.now)), "a tick left an expired deadline behind");
         }
         self.now = end;
     }
 
-    fn request(&mut self) -> RequestId {
-        self.requests += 1;
-        RequestId(self.requests)
+    fn next_request_id(&mut self) -> RequestId {
+        self.last_request += 1;
+        RequestId(self.last_request)
     }
 
-    pub fn join(&mut self, hello: &Hello) -> RequestId {
+    pub fn join(&mut self, params: &JoinParams) -> RequestId {
         let protocol = |name: &&str| JoinGroupRequestProtocol {
             name: (*name).into(),
-            metadata: subscription("orders", &hello.owned),
+            metadata: subscription("orders", &params.owned),
             ..Default::default()
         };
         let request = JoinGroupRequest {
             group_id: "g".into(),
             session_timeout_ms: 45_000,
             rebalance_timeout_ms: 5 * MINUTE as i32,
-            member_id: hello.member.clone(),
-            group_instance_id: hello.instance.clone(),
+            member_id: params.member.clone(),
+            group_instance_id: params.instance_id.clone(),
             protocol_type: "consumer".into(),
-            protocols: hello.protocols.iter().map(protocol).collect(),
+            protocols: params.protocols.iter().map(protocol).collect(),
             ..Default::default()
         };
-        let (to, client) = (self.request(), Client { id: "app", host: "/10.0.0.1" });
-        self.with(|groups, env| groups.join(env, to, client, hello.version, &request));
-        to
+        let (id, client) = (self.next_request_id(), ClientInfo { id: "app", host: "/10.0.0.1" });
+        self.with(|groups, env| groups.join(env, id, client, params.version, &request));
+        id
     }
 
-    /// The answer to a request, if there is one.
-    pub fn answered(&mut self, to: RequestId) -> Option<Response> {
-        Some(self.answers.remove(&to)?.response)
+    /// Takes the response to a request, if it has arrived.
+    pub fn take_response(&mut self, id: RequestId) -> Option<Response> {
+        Some(self.replies.remove(&id)?.response)
     }
 
-    /// The answer to a join, if there is one.
-    pub fn joined(&mut self, to: RequestId) -> Option<JoinGroupResponse> {
-        match self.answered(to)? {
+    /// Takes the response to a JoinGroup request, if it has arrived.
+    pub fn join_response(&mut self, id: RequestId) -> Option<JoinGroupResponse> {
+        match self.take_response(id)? {
             Response::JoinGroup(response) => Some(response),
-            Response::SyncGroup(response) => panic!("a join was answered with {response:?}"),
+            Response::SyncGroup(response) => panic!("expected a JoinGroup response, got {response:?}"),
         }
     }
 
-    /// Joins with the id that the group gives out first.
-    pub fn join_with_id(&mut self, hello: &Hello) -> (Text, RequestId) {
-        let first = self.join(hello);
-        let refusal = self.joined(first).expect("an id is given out at once");
-        assert_eq!(refusal.error_code, ErrorCode::MemberIdRequired);
-        let member = refusal.member_id;
-        let to = self.join(&Hello { member: member.clone(), ..hello.clone() });
-        (member, to)
+    /// Obtains a member ID with a first JoinGroup request, and then joins with that ID.
+    pub fn join_with_id(&mut self, params: &JoinParams) -> (Text, RequestId) {
+        let first = self.join(params);
+        let response = self.join_response(first).expect("a member ID should be returned immediately");
+        assert_eq!(response.error_code, ErrorCode::MemberIdRequired);
+        let member = response.member_id;
+        let id = self.join(&JoinParams { member: member.clone(), ..params.clone() });
+        (member, id)
     }
 
-    /// The leader gives every member its own name as assignment.
+    /// Sends SyncGroup. The leader uses each member's ID as that member's assignment.
     pub fn sync(&mut self, joined: &JoinGroupResponse) -> RequestId {
-        let given = joined.members.iter().map(|member| SyncGroupRequestAssignment {
+        let assignments = joined.members.iter().map(|member| SyncGroupRequestAssignment {
             member_id: member.member_id.clone(),
             assignment: Bytes::copy_from_slice(member.member_id.as_bytes()),
             ..Default::default()
@@ -182,43 +182,44 @@ impl Shard {
             group_id: "g".into(),
             generation_id: joined.generation_id,
             member_id: joined.member_id.clone(),
-            assignments: given.collect(),
+            assignments: assignments.collect(),
             ..Default::default()
         };
-        self.begin_sync(&request)
+        self.send_sync(&request)
     }
 
-    pub fn begin_sync(&mut self, request: &SyncGroupRequest) -> RequestId {
-        let to = self.request();
-        self.with(|groups, env| groups.sync(env, to, request));
-        to
+    pub fn send_sync(&mut self, request: &SyncGroupRequest) -> RequestId {
+        let id = self.next_request_id();
+        self.with(|groups, env| groups.sync(env, id, request));
+        id
     }
 
-    /// The answer to a sync that need not wait.
-    pub fn ask_to_sync(&mut self, request: &SyncGroupRequest) -> Answer {
-        let to = self.begin_sync(request);
-        self.answers.remove(&to).expect("it is answered at once")
+    /// Sends a SyncGroup request that must complete immediately, and returns the reply.
+    pub fn sync_now(&mut self, request: &SyncGroupRequest) -> DelayedReply {
+        let id = self.send_sync(request);
+        self.replies.remove(&id).expect("SyncGroup should complete immediately")
     }
 
-    pub fn synced(&mut self, to: RequestId) -> Option<Result<Text, ErrorCode>> {
-        match self.answered(to)? {
+    pub fn sync_result(&mut self, id: RequestId) -> Option<Result<Text, ErrorCode>> {
+        match self.take_response(id)? {
             Response::SyncGroup(SyncGroupResponse { error_code: ErrorCode::None, assignment, .. }) => {
-                Some(Ok(assignment.try_into().expect("an assignment is a member id here")))
+                Some(Ok(assignment.try_into().expect("test assignments are member IDs")))
             }
             Response::SyncGroup(response) => Some(Err(response.error_code)),
-            Response::JoinGroup(response) => panic!("a sync was answered with {response:?}"),
+            Response::JoinGroup(response) => panic!("expected a SyncGroup response, got {response:?}"),
         }
     }
 
-    /// A group of this many members that have all got their assignments, the leader first.
+    /// Creates a stable group of `size` members and returns their join responses, the leader's first.
     pub fn stable_group(&mut self, size: usize) -> Vec<JoinGroupResponse> {
         let joins: Vec<_> = (0..size).map(|_| self.join_with_id(&consumer()).1).collect();
-        self.pass(3_000);
-        let mut members: Vec<_> = joins.into_iter().map(|to| self.joined(to).expect("the delay is over")).collect();
+        self.advance(3_000);
+        let mut members: Vec<_> =
+            joins.into_iter().map(|id| self.join_response(id).expect("the delay has elapsed")).collect();
         members.sort_by_key(|member| member.members.is_empty());
         for member in &members {
-            let to = self.sync(member);
-            assert_eq!(self.synced(to), Some(Ok(member.member_id.clone())));
+            let id = self.sync(member);
+            assert_eq!(self.sync_result(id), Some(Ok(member.member_id.clone())));
         }
         members
     }
@@ -233,13 +234,13 @@ impl Shard {
         self.with(|groups, env| groups.heartbeat(env, &request)).response.error_code
     }
 
-    /// What a consumer says whose coordinator assigns (KIP-848), with everything in it.
+    /// Sends a full ConsumerGroupHeartbeat request (KIP-848) that subscribes to `orders`.
     pub fn consumer_heartbeat(&mut self, member: &str, epoch: i32) -> ConsumerGroupHeartbeatResponse {
-        self.ask_as_consumer(&consumer_request(member, epoch))
+        self.send_heartbeat(&consumer_request(member, epoch))
     }
 
-    pub fn ask_as_consumer(&mut self, request: &ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse {
-        let client = Client { id: "app", host: "/10.0.0.1" };
+    pub fn send_heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse {
+        let client = ClientInfo { id: "app", host: "/10.0.0.1" };
         self.with(|groups, env| groups.consumer_heartbeat(env, client, 1, request)).response
     }
 
@@ -261,10 +262,10 @@ impl Shard {
         self.fetch(false).committed_offset
     }
 
-    /// The offset that is told to who requires a stable one.
-    pub fn stable(&mut self) -> Result<i64, ErrorCode> {
-        let told = self.fetch(true);
-        if told.error_code.is_error() { Err(told.error_code) } else { Ok(told.committed_offset) }
+    /// Fetches the committed offset with `require_stable` set.
+    pub fn stable_offset(&mut self) -> Result<i64, ErrorCode> {
+        let fetched = self.fetch(true);
+        if fetched.error_code.is_error() { Err(fetched.error_code) } else { Ok(fetched.committed_offset) }
     }
 
     fn fetch(&mut self, require_stable: bool) -> OffsetFetchResponsePartitions {
@@ -292,7 +293,7 @@ impl Shard {
             topics: vec![TxnOffsetCommitRequestTopic { name: "orders".into(), partitions, ..Default::default() }],
             ..Default::default()
         };
-        let response = self.with(|groups, env| groups.commit_offsets_in_transaction(env, 5, &request)).response;
+        let response = self.with(|groups, env| groups.commit_txn_offsets(env, 5, &request)).response;
         response.topics[0].partitions[0].error_code
     }
 
@@ -319,9 +320,9 @@ pub fn consumer_request(member: &str, epoch: i32) -> ConsumerGroupHeartbeatReque
     }
 }
 
-/// The partitions that a consumer is told to read.
-pub fn share(answer: &ConsumerGroupHeartbeatResponse) -> Vec<i32> {
-    let topics = answer.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
+/// Returns the partitions that a heartbeat response assigns to the consumer.
+pub fn assigned_partitions(response: &ConsumerGroupHeartbeatResponse) -> Vec<i32> {
+    let topics = response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
     topics.flat_map(|topic| topic.partitions.clone()).collect()
 }
 
@@ -346,23 +347,23 @@ pub fn commit_request(
     }
 }
 
-/// What a node knows that reads a log from its start.
-pub fn replayed(records: &[Logged]) -> Groups {
-    let mut groups = Groups::default();
-    for Logged { at, origin, record } in records {
+/// Builds a coordinator shard by replaying a log from the start.
+pub fn replay_log(records: &[LogEntry]) -> GroupCoordinatorShard {
+    let mut groups = GroupCoordinatorShard::default();
+    for LogEntry { offset, origin, record } in records {
         let value = record.value.as_deref();
         match *origin {
-            Origin::Plain => groups.replay(*at, &record.key, value).expect("we wrote it"),
+            Origin::Plain => groups.replay(*offset, &record.key, value).expect("valid record"),
             Origin::Transaction(producer) => {
-                groups.replay_in_transaction(*at, producer, &record.key, value).expect("we wrote it");
+                groups.replay_in_transaction(*offset, producer, &record.key, value).expect("valid record");
             }
-            Origin::Marker(producer, is_commit) => groups.replay_marker(*at, producer, is_commit),
+            Origin::Marker(producer, is_commit) => groups.replay_marker(*offset, producer, is_commit),
         }
     }
     groups
 }
 
-/// A consumer's metadata: version 1, one topic, no user data, the partitions of it that the consumer still has.
+/// Encodes a version 1 consumer subscription with one topic, the owned partitions and no user data.
 fn subscription(topic: &str, owned: &[i32]) -> Bytes {
     let name = [&[0, topic.len() as u8], topic.as_bytes()].concat();
     let mut bytes = [&[0, 1, 0, 0, 0, 1], name.as_slice(), &[0xff; 4], &[0, 0, 0, 1], &name].concat();
@@ -386,7 +387,7 @@ fn settings() -> GroupSettings {
             assignment_interval_ms: 0,
             max_size: 100,
             assignors: Vec::new(),
-            migration: Migration::Bidirectional,
+            migration: MigrationPolicy::Bidirectional,
             regex_refresh_interval_ms: 10 * MINUTE,
         },
     }
@@ -397,11 +398,11 @@ fn image(partition_count: usize) -> Image {
     for (topic, name) in [(ORDERS, "orders"), (TRACES, "traces")] {
         let partition = Partition { replicas: [NodeId(1)].into(), state: Default::default() };
         let partitions = vec![partition; partition_count];
-        for fact in [
-            Fact::TopicCreated { topic, name: name.to_owned() },
-            Fact::PartitionsCreated { topic, first: PartitionIndex(0), partitions },
+        for record in [
+            MetadataRecord::TopicCreated { topic, name: name.to_owned() },
+            MetadataRecord::PartitionsCreated { topic, first: PartitionIndex(0), partitions },
         ] {
-            image.apply(MetadataIndex(1), &fact);
+            image.apply(MetadataIndex(1), &record);
         }
     }
     image

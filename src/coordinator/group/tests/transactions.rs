@@ -1,4 +1,4 @@
-//! Offsets in transactions: who may commit them, when they count, and what becomes of them meanwhile.
+//! Tests of transactional offset commits: validation, visibility, expiry and deletion.
 
 use super::shard::*;
 use crate::base::ids::ProducerId;
@@ -7,115 +7,116 @@ use crate::wire::messages::join_group::JoinGroupResponse;
 use crate::wire::{ErrorCode, Text};
 
 const DAY: u64 = 24 * 60 * 60 * 1000;
-const ONE: ProducerId = ProducerId(1);
-const TWO: ProducerId = ProducerId(2);
+const PRODUCER_1: ProducerId = ProducerId(1);
+const PRODUCER_2: ProducerId = ProducerId(2);
 
 #[test]
-fn offset_counts_once_its_transaction_is_committed() {
-    let mut shard = Shard::new();
+fn offset_becomes_visible_when_its_transaction_commits() {
+    let mut shard = TestShard::new();
     shard.commit(None, 3);
-    assert_eq!(shard.commit_in_transaction(ONE, None, 4), ErrorCode::None);
-    assert_eq!((shard.committed(), shard.stable()), (3, Err(ErrorCode::UnstableOffsetCommit)));
+    assert_eq!(shard.commit_in_transaction(PRODUCER_1, None, 4), ErrorCode::None);
+    assert_eq!((shard.committed(), shard.stable_offset()), (3, Err(ErrorCode::UnstableOffsetCommit)));
     shard.fail_over();
-    assert_eq!((shard.committed(), shard.stable()), (3, Err(ErrorCode::UnstableOffsetCommit)));
-    shard.end_transaction(ONE, true).unwrap();
-    assert_eq!(shard.stable(), Ok(4));
+    assert_eq!((shard.committed(), shard.stable_offset()), (3, Err(ErrorCode::UnstableOffsetCommit)));
+    shard.end_transaction(PRODUCER_1, true).unwrap();
+    assert_eq!(shard.stable_offset(), Ok(4));
 
-    shard.commit_in_transaction(ONE, None, 5);
-    shard.end_transaction(TWO, true).unwrap();
-    assert_eq!(shard.stable(), Err(ErrorCode::UnstableOffsetCommit), "another producer has ended its transaction");
-    shard.end_transaction(ONE, false).unwrap();
-    assert_eq!(shard.stable(), Ok(4));
+    shard.commit_in_transaction(PRODUCER_1, None, 5);
+    shard.end_transaction(PRODUCER_2, true).unwrap();
+    assert_eq!(shard.stable_offset(), Err(ErrorCode::UnstableOffsetCommit), "the marker was for another producer");
+    shard.end_transaction(PRODUCER_1, false).unwrap();
+    assert_eq!(shard.stable_offset(), Ok(4));
 }
 
 #[test]
-fn later_commit_counts_and_not_the_later_marker() {
-    let mut shard = Shard::new();
-    shard.commit_in_transaction(ONE, None, 1);
+fn later_commit_wins_regardless_of_marker_order() {
+    let mut shard = TestShard::new();
+    shard.commit_in_transaction(PRODUCER_1, None, 1);
     shard.commit(None, 2);
-    shard.end_transaction(ONE, true).unwrap();
-    assert_eq!(shard.stable(), Ok(2));
+    shard.end_transaction(PRODUCER_1, true).unwrap();
+    assert_eq!(shard.stable_offset(), Ok(2));
 
-    shard.commit_in_transaction(ONE, None, 3);
-    shard.commit_in_transaction(TWO, None, 4);
-    shard.end_transaction(TWO, true).unwrap();
-    assert_eq!((shard.committed(), shard.stable()), (4, Err(ErrorCode::UnstableOffsetCommit)));
-    shard.end_transaction(ONE, true).unwrap();
-    assert_eq!(shard.stable(), Ok(4));
+    shard.commit_in_transaction(PRODUCER_1, None, 3);
+    shard.commit_in_transaction(PRODUCER_2, None, 4);
+    shard.end_transaction(PRODUCER_2, true).unwrap();
+    assert_eq!((shard.committed(), shard.stable_offset()), (4, Err(ErrorCode::UnstableOffsetCommit)));
+    shard.end_transaction(PRODUCER_1, true).unwrap();
+    assert_eq!(shard.stable_offset(), Ok(4));
 }
 
 #[test]
-fn group_without_other_offsets_goes_when_its_transaction_is_aborted() {
-    let mut shard = Shard::new();
-    shard.commit_in_transaction(ONE, None, 1);
+fn abort_removes_a_group_that_had_only_pending_offsets() {
+    let mut shard = TestShard::new();
+    shard.commit_in_transaction(PRODUCER_1, None, 1);
     assert_eq!((shard.committed(), shard.state().as_str()), (-1, "Empty"));
-    shard.end_transaction(ONE, false).unwrap();
+    shard.end_transaction(PRODUCER_1, false).unwrap();
     assert_eq!(shard.state(), "Dead");
 }
 
 #[test]
 fn offset_does_not_expire_while_a_transaction_may_change_it() {
-    let mut shard = Shard::new();
+    let mut shard = TestShard::new();
     shard.commit(None, 1);
-    shard.commit_in_transaction(ONE, None, 2);
-    shard.pass(9 * DAY);
+    shard.commit_in_transaction(PRODUCER_1, None, 2);
+    shard.advance(9 * DAY);
     assert_eq!(shard.committed(), 1);
-    shard.end_transaction(ONE, false).unwrap();
-    shard.pass(DAY);
+    shard.end_transaction(PRODUCER_1, false).unwrap();
+    shard.advance(DAY);
     assert_eq!((shard.committed(), shard.state().as_str()), (-1, "Dead"));
 }
 
 #[test]
-fn deleted_offsets_do_not_come_back_with_a_marker() {
-    let delete_group = |shard: &mut Shard| {
+fn commit_marker_does_not_restore_deleted_offsets() {
+    let delete_group = |shard: &mut TestShard| {
         assert_eq!(shard.with(|groups, env| groups.delete(env, "g")).response, ErrorCode::None);
     };
-    let delete_topic = |shard: &mut Shard| shard.with(|groups, env| groups.topics_deleted(env, &[(ORDERS, "orders")]));
-    for (delete, has_offset) in [delete_group as fn(&mut Shard), delete_topic].into_iter().zip([true, false]) {
-        let mut shard = Shard::new();
+    let delete_topic =
+        |shard: &mut TestShard| shard.with(|groups, env| groups.on_topics_deleted(env, &[(ORDERS, "orders")]));
+    for (delete, has_offset) in [delete_group as fn(&mut TestShard), delete_topic].into_iter().zip([true, false]) {
+        let mut shard = TestShard::new();
         if has_offset {
             shard.commit(None, 1);
         }
-        shard.commit_in_transaction(ONE, None, 2);
+        shard.commit_in_transaction(PRODUCER_1, None, 2);
         delete(&mut shard);
-        assert_eq!((shard.stable(), shard.state().as_str()), (Ok(-1), "Dead"));
+        assert_eq!((shard.stable_offset(), shard.state().as_str()), (Ok(-1), "Dead"));
         shard.fail_over();
-        shard.end_transaction(ONE, true).unwrap();
-        assert_eq!((shard.stable(), shard.state().as_str()), (Ok(-1), "Dead"));
+        shard.end_transaction(PRODUCER_1, true).unwrap();
+        assert_eq!((shard.stable_offset(), shard.state().as_str()), (Ok(-1), "Dead"));
     }
 }
 
 #[test]
-fn commits_in_transactions_are_refused_to_other_members() {
-    let mut shard = Shard::new();
+fn transactional_commit_from_a_stale_or_unknown_member_is_rejected() {
+    let mut shard = TestShard::new();
     let member = shard.stable_group(1).remove(0);
-    let former = JoinGroupResponse { generation_id: member.generation_id - 1, ..member.clone() };
-    let stranger = JoinGroupResponse { member_id: Text::from("stranger"), ..member.clone() };
-    for (who, code) in [
+    let stale = JoinGroupResponse { generation_id: member.generation_id - 1, ..member.clone() };
+    let unknown = JoinGroupResponse { member_id: Text::from("stranger"), ..member.clone() };
+    for (sender, code) in [
         (None, ErrorCode::None),
         (Some(&member), ErrorCode::None),
-        (Some(&former), ErrorCode::IllegalGeneration),
-        (Some(&stranger), ErrorCode::UnknownMemberId),
+        (Some(&stale), ErrorCode::IllegalGeneration),
+        (Some(&unknown), ErrorCode::UnknownMemberId),
     ] {
-        assert_eq!(shard.commit_in_transaction(ONE, who, 1), code, "{who:?}");
+        assert_eq!(shard.commit_in_transaction(PRODUCER_1, sender, 1), code, "{sender:?}");
     }
-    assert_eq!(shard.commit(None, 1), ErrorCode::UnknownMemberId, "without a transaction it has to say who it is");
+    assert_eq!(shard.commit(None, 1), ErrorCode::UnknownMemberId, "a plain commit requires a member ID");
 
-    let mut empty = Shard::new();
-    assert_eq!(empty.commit_in_transaction(ONE, Some(&member), 1), ErrorCode::IllegalGeneration);
+    let mut empty = TestShard::new();
+    assert_eq!(empty.commit_in_transaction(PRODUCER_1, Some(&member), 1), ErrorCode::IllegalGeneration);
 }
 
 #[test]
-fn commits_in_transactions_that_cannot_be_written_are_refused() {
-    let mut shard = Shard::new();
+fn transactional_commit_reports_append_errors() {
+    let mut shard = TestShard::new();
     for (failure, code) in [
         (AppendError::NotCoordinator, ErrorCode::NotCoordinator),
         (AppendError::ProducerFenced, ErrorCode::InvalidProducerEpoch),
         (AppendError::TooLarge, ErrorCode::InvalidCommitOffsetSize),
     ] {
-        shard.log.fails = Some(failure);
-        assert_eq!(shard.commit_in_transaction(ONE, None, 1), code);
-        assert_eq!(shard.end_transaction(ONE, true), Err(failure));
+        shard.log.error = Some(failure);
+        assert_eq!(shard.commit_in_transaction(PRODUCER_1, None, 1), code);
+        assert_eq!(shard.end_transaction(PRODUCER_1, true), Err(failure));
     }
-    assert_eq!(shard.stable(), Ok(-1));
+    assert_eq!(shard.stable_offset(), Ok(-1));
 }

@@ -1,13 +1,13 @@
-//! The records of `__transaction_state`, beside what Kafka's own classes write.
+//! Compares `__transaction_state` records with the bytes that Kafka's own classes produce.
 
 use bytes::Bytes;
 
 use super::shard::producer;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{ProducerEpoch, ProducerId};
-use crate::coordinator::transaction::lifecycle::Transaction;
-use crate::coordinator::transaction::records::{TransactionRecord, record, transaction};
-use crate::coordinator::transaction::state::State;
+use crate::coordinator::transaction::lifecycle::TxnMetadata;
+use crate::coordinator::transaction::records::{TransactionRecord, from_value, to_record};
+use crate::coordinator::transaction::state::TxnState;
 use crate::record::TxnOutcome;
 use crate::wire::Writer;
 
@@ -19,36 +19,36 @@ fn hex(text: &str) -> Bytes {
     (0..text.len()).step_by(2).map(digits).collect()
 }
 
-fn read(value: &str) -> Transaction {
+fn decode(value: &str) -> TxnMetadata {
     match TransactionRecord::decode(hex(KEY), Some(hex(value))) {
         Ok(Some(TransactionRecord::TransactionLog(key, Some(value)))) if key.transactional_id == "copier" => {
-            transaction(value).unwrap()
+            from_value(value).unwrap()
         }
         other => panic!("{other:?}"),
     }
 }
 
-fn empty() -> Transaction {
-    Transaction::new(ProducerId(1_000), 60_000, WallMillis(START))
+fn empty() -> TxnMetadata {
+    TxnMetadata::new(ProducerId(1_000), 60_000, WallMillis(START))
 }
 
-fn ongoing(version: i16) -> Transaction {
+fn ongoing(version: i16) -> TxnMetadata {
     let partitions = [("orders".into(), 0)].into();
-    let joined = empty().joined_by(partitions, version, WallMillis(START + 1));
-    Transaction { updated: WallMillis(START + 2), ..joined }
+    let txn = empty().add_partitions(partitions, version, WallMillis(START + 1));
+    TxnMetadata { updated: WallMillis(START + 2), ..txn }
 }
 
 #[test]
 fn transactions_are_written_as_kafka_writes_them() {
-    let preparing = Transaction {
+    let preparing = TxnMetadata {
         producer: producer(1_000, i16::MAX),
         next_id: Some(ProducerId(1_001)),
-        state: State::Prepare(TxnOutcome::Commit),
+        state: TxnState::Prepare(TxnOutcome::Commit),
         updated: WallMillis(START + 3),
         ..ongoing(2)
     };
-    let complete = preparing.completed(TxnOutcome::Commit, WallMillis(START + 4));
-    for (known, value) in [
+    let complete = preparing.complete(TxnOutcome::Commit, WallMillis(START + 4));
+    for (txn, value) in [
         (empty(), "000100000000000003e800000000ea6000000000018bcfe56800ffffffffffffffff01000800000000000003e8"),
         (
             ongoing(2),
@@ -65,25 +65,25 @@ fn transactions_are_written_as_kafka_writes_them() {
             "000100000000000003e900000000ea6004010000018bcfe568040000018bcfe5680102000800000000000003e802020002",
         ),
     ] {
-        let written = record(&"copier".into(), Some(&known)).encode(&mut Writer::new());
-        assert_eq!(written, Ok((hex(KEY), Some(hex(value)))), "{known:?}");
-        assert_eq!(read(value), known);
+        let written = to_record(&"copier".into(), Some(&txn)).encode(&mut Writer::new());
+        assert_eq!(written, Ok((hex(KEY), Some(hex(value)))), "{txn:?}");
+        assert_eq!(decode(value), txn);
     }
 }
 
 #[test]
-fn records_of_the_first_version_are_read() {
+fn version_0_records_are_decoded() {
     let value =
         "000000000000000003e800000000ea60010000000100066f726465727300000001000000000000018bcfe568020000018bcfe56801";
-    assert_eq!(read(value), Transaction { previous_id: ProducerId(-1), ..ongoing(0) });
+    assert_eq!(decode(value), TxnMetadata { previous_id: ProducerId(-1), ..ongoing(0) });
 }
 
-/// Kafka skips the field that only we write.
+/// The last epoch is stored in a Dohle-specific tagged field, which Kafka skips.
 #[test]
-fn last_epoch_is_written_where_kafka_does_not_look() {
-    let known = Transaction { last_epoch: Some(ProducerEpoch(i16::MAX - 1)), ..empty() };
+fn last_epoch_is_written_in_a_field_that_kafka_ignores() {
+    let txn = TxnMetadata { last_epoch: Some(ProducerEpoch(i16::MAX - 1)), ..empty() };
     let value = "000100000000000003e800000000ea6000000000018bcfe56800ffffffffffffffff02000800000000000003e81f027ffe";
-    let written = record(&"copier".into(), Some(&known)).encode(&mut Writer::new());
+    let written = to_record(&"copier".into(), Some(&txn)).encode(&mut Writer::new());
     assert_eq!(written, Ok((hex(KEY), Some(hex(value)))));
-    assert_eq!(read(value), known);
+    assert_eq!(decode(value), txn);
 }

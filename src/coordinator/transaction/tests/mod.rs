@@ -1,4 +1,4 @@
-//! Tests of transactions: the stories of Kafka's protocol, and all of it at random.
+//! Scenario tests and randomized tests of the transaction coordinator.
 
 mod codes;
 mod log;

@@ -1,20 +1,20 @@
-//! Clients that begin, write, commit, crash and come back at random, on a log that fails now and then, and whose end is
-//! lost with its coordinator. No transaction ends in two ways, none stays open, and who was replaced writes no more. At
-//! any time, whoever reads the log knows the same as the coordinator, whether the log was compacted or not.
+//! Randomized test in which producers write, commit, crash and restart, appends fail, and failovers lose the
+//! uncommitted log tail. Checks that no transaction has two outcomes or stays open, that fenced producers cannot write,
+//! and that replaying the log reproduces the coordinator's state, with or without compaction.
 //!
-//! `TRANSACTION_SEED=17 cargo test coordinator` replays one seed; `TRANSACTION_SEEDS=5000` runs more of them.
+//! `TRANSACTION_SEED=17 cargo test coordinator` replays one seed. `TRANSACTION_SEEDS=5000` runs more seeds.
 
 use std::collections::BTreeMap;
 
 use super::shard::*;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
-use crate::coordinator::log::log_records;
-use crate::coordinator::tests::fixtures::{Dice, compacted, for_seeds};
-use crate::coordinator::transaction::lifecycle::Transaction;
-use crate::coordinator::transaction::producer::Producer;
-use crate::coordinator::transaction::records::record;
-use crate::coordinator::transaction::{MarkersToWrite, Transactions};
+use crate::coordinator::log::collect_batch;
+use crate::coordinator::tests::fixtures::{Rng, compact, for_seeds};
+use crate::coordinator::transaction::lifecycle::TxnMetadata;
+use crate::coordinator::transaction::producer::ProducerIdAndEpoch;
+use crate::coordinator::transaction::records::to_record;
+use crate::coordinator::transaction::{MarkerRequest, TxnCoordinatorShard};
 use crate::coordinator::{AppendError, CoordinatorLog, RequestId};
 use crate::record::TransactionMarker;
 use crate::wire::{ErrorCode, Text, Writer};
@@ -22,49 +22,49 @@ use crate::wire::{ErrorCode, Text, Writer};
 const SEEDS: u64 = 150;
 const STEPS: usize = 500;
 
-/// The producer of this id has few epochs left.
-const WORN: &str = "worn";
+/// A transactional ID whose producer has almost exhausted its epochs.
+const HIGH_EPOCH_ID: &str = "worn";
 
 #[test]
-fn transactions_end_in_one_way_and_are_what_their_log_says() {
+fn transactions_are_atomic_and_replay_matches_the_coordinator_state() {
     let commits = for_seeds("TRANSACTION", SEEDS, |seed| World::new(seed).run());
-    assert!(commits > SEEDS, "hardly any run got as far as a commit: {commits}");
+    assert!(commits > SEEDS, "too few transactions committed: {commits}");
 }
 
 struct World {
-    shard: Shard,
-    dice: Dice,
-    clients: Vec<Client>,
-    /// What the leaders of partitions know of each producer id.
-    partitions: BTreeMap<(ProducerId, i32), Partition>,
-    /// Whether each transaction was committed, as far as anybody has seen.
+    shard: TestShard,
+    rng: Rng,
+    clients: Vec<TestClient>,
+    /// The state that each partition leader keeps for each producer ID.
+    partitions: BTreeMap<(ProducerId, i32), PartitionState>,
+    /// The outcome observed so far for each transaction: `true` for commit, `false` for abort.
     outcomes: Vec<Option<bool>>,
     commits: u64,
 }
 
-struct Client {
+struct TestClient {
     id: &'static str,
-    /// Of EndTxn: from 5 on it knows that each transaction has its epoch.
+    /// The client's EndTxn version. From version 5, the epoch is bumped after each transaction.
     version: i16,
-    producer: Option<Producer>,
-    /// The transaction in which it has written something.
+    producer: Option<ProducerIdAndEpoch>,
+    /// The index of the open transaction in which the client has written.
     transaction: Option<usize>,
-    /// What it does next, because it has heard nothing or that it should come again.
-    again: Option<Ask>,
-    waits: Option<(Ask, RequestId)>,
-    /// It was fenced, and does not come back at once.
-    rests: bool,
+    /// The request to resend after a lost response or a retriable error.
+    retry: Option<Operation>,
+    in_flight: Option<(Operation, RequestId)>,
+    /// Set after the client was fenced, to delay its restart.
+    is_paused: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Ask {
-    Init(Option<Producer>),
+enum Operation {
+    Init(Option<ProducerIdAndEpoch>),
     Add(i32),
     End(bool),
 }
 
 #[derive(Default)]
-struct Partition {
+struct PartitionState {
     epoch: i16,
     coordinator_epoch: i32,
     open: Option<usize>,
@@ -72,25 +72,25 @@ struct Partition {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let client = |(id, version)| Client {
+        let client = |(id, version)| TestClient {
             id,
             version,
             producer: None,
             transaction: None,
-            again: None,
-            waits: None,
-            rests: false,
+            retry: None,
+            in_flight: None,
+            is_paused: false,
         };
-        let mut shard = Shard::new();
-        let new = Transaction::new(ProducerId(500), TIMEOUT_MS, WallMillis(0));
-        let worn = Transaction { producer: producer(500, i16::MAX - 8), updated: shard.wall(), ..new };
-        let encoded = record(&WORN.into(), Some(&worn)).encode(&mut Writer::new());
-        shard.log.append(log_records([encoded].into_iter()).unwrap()).unwrap();
+        let mut shard = TestShard::new();
+        let new = TxnMetadata::new(ProducerId(500), TIMEOUT_MS, WallMillis(0));
+        let txn = TxnMetadata { producer: producer(500, i16::MAX - 8), updated: shard.wall(), ..new };
+        let encoded = to_record(&HIGH_EPOCH_ID.into(), Some(&txn)).encode(&mut Writer::new());
+        shard.log.append(collect_batch([encoded].into_iter()).unwrap()).unwrap();
         shard.fail_over();
         Self {
             shard,
-            dice: Dice::new(seed),
-            clients: [(ID, 5), (ID, 4), (ID, 5), (WORN, 5), ("old", 4)].map(client).into(),
+            rng: Rng::new(seed),
+            clients: [(ID, 5), (ID, 4), (ID, 5), (HIGH_EPOCH_ID, 5), ("old", 4)].map(client).into(),
             partitions: BTreeMap::new(),
             outcomes: Vec::new(),
             commits: 0,
@@ -101,190 +101,190 @@ impl World {
         self.shard.committed = Some(self.shard.log.end());
         for _ in 0..STEPS {
             self.step();
-            self.read_answers();
-            if self.dice.below(8) == 0 {
+            self.read_responses();
+            if self.rng.below(8) == 0 {
                 self.check();
             }
         }
-        self.calm_down();
+        self.converge();
         self.commits
     }
 
     fn step(&mut self) {
-        let who = self.dice.below(self.clients.len() as u64) as usize;
-        match self.dice.below(100) {
-            0..3 => self.shard.log.fails = Some(AppendError::NotAvailable),
-            3..10 => self.shard.log.fails = None,
-            10..12 => self.shard.ids = 0,
-            12..16 => self.shard.ids = i64::MAX,
+        let index = self.rng.below(self.clients.len() as u64) as usize;
+        match self.rng.below(100) {
+            0..3 => self.shard.log.error = Some(AppendError::NotAvailable),
+            3..10 => self.shard.log.error = None,
+            10..12 => self.shard.ids_left = 0,
+            12..16 => self.shard.ids_left = i64::MAX,
             16..22 => {
-                let ms = 1 << self.dice.below(17);
-                self.shard.pass(ms);
+                let ms = 1 << self.rng.below(17);
+                self.shard.advance(ms);
             }
             22..24 => self.fail_over(),
-            24..26 => self.crash(who),
+            24..26 => self.crash(index),
             26..45 => self.shard.committed = Some(self.shard.log.end()),
             45..60 => self.write_markers(),
-            _ => self.go_on(who),
+            _ => self.poll(index),
         }
     }
 
-    /// What was not committed may be lost, and so are all answers that were not sent.
+    /// Fails over, losing a random part of the uncommitted log tail and all unsent responses.
     fn fail_over(&mut self) {
         let committed = self.shard.committed.map_or(0, |end| end.0);
         let lost = self.shard.log.end().0 - committed;
-        let end = Offset(committed + self.dice.below(lost as u64 + 1) as i64);
-        self.shard.log.records.retain(|record| record.at < end);
+        let end = Offset(committed + self.rng.below(lost as u64 + 1) as i64);
+        self.shard.log.records.retain(|record| record.offset < end);
         self.shard.committed = Some(end);
         self.shard.fail_over();
         for client in &mut self.clients {
-            client.again = client.waits.take().map(|(ask, _)| ask).or(client.again);
+            client.retry = client.in_flight.take().map(|(op, _)| op).or(client.retry);
         }
     }
 
-    fn crash(&mut self, who: usize) {
-        let client = &mut self.clients[who];
-        (client.producer, client.transaction, client.again, client.waits) = (None, None, None, None);
+    fn crash(&mut self, index: usize) {
+        let client = &mut self.clients[index];
+        (client.producer, client.transaction, client.retry, client.in_flight) = (None, None, None, None);
     }
 
-    fn go_on(&mut self, who: usize) {
-        let dice = self.dice.below(100);
-        let client = &mut self.clients[who];
-        if client.waits.is_some() || client.rests && dice < 90 {
+    fn poll(&mut self, index: usize) {
+        let roll = self.rng.below(100);
+        let client = &mut self.clients[index];
+        if client.in_flight.is_some() || client.is_paused && roll < 90 {
             return;
         }
-        client.rests = false;
-        let ask = match (client.again.take(), client.producer) {
-            (Some(ask), _) => ask,
-            (None, None) => Ask::Init(None),
-            (None, Some(producer)) if dice < 5 => Ask::Init(Some(producer)),
-            (None, Some(_)) if dice < 40 && client.transaction.is_some() => Ask::End(dice < 30),
-            (None, Some(_)) if dice < 45 && client.version >= 5 => Ask::End(client.transaction.is_some()),
-            _ => Ask::Add((dice % 3) as i32),
+        client.is_paused = false;
+        let op = match (client.retry.take(), client.producer) {
+            (Some(op), _) => op,
+            (None, None) => Operation::Init(None),
+            (None, Some(producer)) if roll < 5 => Operation::Init(Some(producer)),
+            (None, Some(_)) if roll < 40 && client.transaction.is_some() => Operation::End(roll < 30),
+            (None, Some(_)) if roll < 45 && client.version >= 5 => Operation::End(client.transaction.is_some()),
+            _ => Operation::Add((roll % 3) as i32),
         };
-        let (id, version, known) = (client.id, client.version, client.producer.unwrap_or(producer(-1, -1)));
-        let to = match ask {
-            Ask::Init(continued) => self.shard.ask_init(5, id, continued),
-            Ask::Add(partition) => self.shard.ask_partitions(version.min(5), id, known, &[partition], false),
-            Ask::End(is_commit) => self.shard.ask_end(version, id, known, is_commit),
+        let (id, version, current) = (client.id, client.version, client.producer.unwrap_or(producer(-1, -1)));
+        let request = match op {
+            Operation::Init(expected) => self.shard.send_init(5, id, expected),
+            Operation::Add(partition) => self.shard.send_add(version.min(5), id, current, &[partition], false),
+            Operation::End(is_commit) => self.shard.send_end(version, id, current, is_commit),
         };
-        self.clients[who].waits = Some((ask, to));
+        self.clients[index].in_flight = Some((op, request));
     }
 
-    fn read_answers(&mut self) {
-        for who in 0..self.clients.len() {
-            let Some((ask, to)) = self.clients[who].waits else { continue };
-            let Some(told) = self.shard.told(to) else { continue };
-            self.clients[who].waits = None;
-            match told {
-                Ok(producer) => self.take_answer(who, ask, producer),
-                Err(error) => self.react(who, ask, error),
+    fn read_responses(&mut self) {
+        for index in 0..self.clients.len() {
+            let Some((op, request)) = self.clients[index].in_flight else { continue };
+            let Some(result) = self.shard.result(request) else { continue };
+            self.clients[index].in_flight = None;
+            match result {
+                Ok(producer) => self.on_success(index, op, producer),
+                Err(error) => self.on_error(index, op, error),
             }
         }
     }
 
-    fn take_answer(&mut self, who: usize, ask: Ask, told: Option<Producer>) {
-        match ask {
-            Ask::Init(_) => (self.clients[who].producer, self.clients[who].transaction) = (told, None),
-            Ask::Add(partition) => self.write(who, partition),
-            Ask::End(is_commit) => {
-                let client = &mut self.clients[who];
-                client.producer = if client.version >= 5 { told } else { client.producer };
+    fn on_success(&mut self, index: usize, op: Operation, assigned: Option<ProducerIdAndEpoch>) {
+        match op {
+            Operation::Init(_) => (self.clients[index].producer, self.clients[index].transaction) = (assigned, None),
+            Operation::Add(partition) => self.write(index, partition),
+            Operation::End(is_commit) => {
+                let client = &mut self.clients[index];
+                client.producer = if client.version >= 5 { assigned } else { client.producer };
                 if let Some(transaction) = client.transaction.take() {
                     self.commits += u64::from(is_commit);
-                    self.decide(transaction, is_commit);
+                    self.record_outcome(transaction, is_commit);
                 }
             }
         }
     }
 
-    fn react(&mut self, who: usize, ask: Ask, error: ErrorCode) {
+    fn on_error(&mut self, index: usize, op: Operation, error: ErrorCode) {
         match error {
             ErrorCode::ConcurrentTransactions
             | ErrorCode::CoordinatorNotAvailable
-            | ErrorCode::CoordinatorLoadInProgress => self.clients[who].again = Some(ask),
+            | ErrorCode::CoordinatorLoadInProgress => self.clients[index].retry = Some(op),
             ErrorCode::ProducerFenced | ErrorCode::InvalidProducerIdMapping | ErrorCode::InvalidTxnState => {
-                self.crash(who);
-                self.clients[who].rests = true;
+                self.crash(index);
+                self.clients[index].is_paused = true;
             }
-            other => panic!("{other} is not expected"),
+            other => panic!("unexpected error {other}"),
         }
     }
 
-    /// A client writes a record, unless the partition has heard of a newer one.
-    fn write(&mut self, who: usize, partition: i32) {
-        let client = &mut self.clients[who];
-        let known = client.producer.expect("who adds partitions has begun");
-        let partition = self.partitions.entry((known.id, partition)).or_default();
-        if known.epoch.0 < partition.epoch {
-            return self.react(who, Ask::Add(0), ErrorCode::ProducerFenced);
+    /// Writes a record to a partition, unless the partition has seen a newer producer epoch.
+    fn write(&mut self, index: usize, partition: i32) {
+        let client = &mut self.clients[index];
+        let current = client.producer.expect("a client that adds partitions has a producer ID");
+        let partition = self.partitions.entry((current.id, partition)).or_default();
+        if current.epoch.0 < partition.epoch {
+            return self.on_error(index, Operation::Add(0), ErrorCode::ProducerFenced);
         }
         let transaction = *client.transaction.get_or_insert_with(|| {
             self.outcomes.push(None);
             self.outcomes.len() - 1
         });
         assert!(partition.open.is_none_or(|open| open == transaction), "two transactions are open in one partition");
-        (partition.epoch, partition.open) = (known.epoch.0, Some(transaction));
+        (partition.epoch, partition.open) = (current.epoch.0, Some(transaction));
     }
 
-    /// Each partition is asked by itself, and not all of them answer at once.
+    /// Writes the ready markers to a random subset of their partitions, and leaves the rest for later.
     fn write_markers(&mut self) {
         for mut ready in self.shard.ready_markers() {
-            let (now, later) = ready.partitions.into_iter().partition(|_| self.dice.below(3) > 0);
+            let (now, later) = ready.partitions.into_iter().partition(|_| self.rng.below(3) > 0);
             ready.partitions = later;
             for partition in now {
-                self.end_in_partition(&ready.marker, &partition);
+                self.apply_marker(&ready.marker, &partition);
                 let id = ready.transactional_id.clone();
-                self.shard.with(|it, env| it.markers_written(env, &id, &ready.marker, &[partition]));
+                self.shard.with(|it, env| it.on_markers_written(env, &id, &ready.marker, &[partition]));
             }
             if !ready.partitions.is_empty() {
-                self.shard.markers.push(MarkersToWrite { after: None, ..ready });
+                self.shard.markers.push(MarkerRequest { after: None, ..ready });
             }
         }
     }
 
-    fn end_in_partition(&mut self, marker: &TransactionMarker, (topic, index): &(Text, i32)) {
+    fn apply_marker(&mut self, marker: &TransactionMarker, (topic, index): &(Text, i32)) {
         assert_eq!(*topic, "orders");
         let partition = self.partitions.entry((marker.producer, *index)).or_default();
         let is_newer = marker.epoch.0 > partition.epoch;
         let is_allowed =
             is_newer || marker.epoch.0 == partition.epoch && (marker.version < 2 || partition.open.is_none());
         assert!(is_allowed, "the partition is in epoch {}: {marker:?}", partition.epoch);
-        assert!(marker.coordinator_epoch >= partition.coordinator_epoch, "a former coordinator writes");
+        assert!(marker.coordinator_epoch >= partition.coordinator_epoch, "a marker came from a stale coordinator");
         (partition.epoch, partition.coordinator_epoch) = (marker.epoch.0, marker.coordinator_epoch);
         if let Some(transaction) = partition.open.take() {
-            self.decide(transaction, marker.is_commit);
+            self.record_outcome(transaction, marker.is_commit);
         }
     }
 
-    fn decide(&mut self, transaction: usize, is_commit: bool) {
-        let before = self.outcomes[transaction].replace(is_commit);
-        assert!(before.is_none_or(|before| before == is_commit), "a transaction is torn");
+    fn record_outcome(&mut self, transaction: usize, is_commit: bool) {
+        let previous = self.outcomes[transaction].replace(is_commit);
+        assert!(previous.is_none_or(|previous| previous == is_commit), "a transaction has two outcomes");
     }
 
-    /// Without further accidents everything comes to an end.
-    fn calm_down(&mut self) {
-        (self.shard.log.fails, self.shard.ids, self.shard.committed) = (None, i64::MAX, None);
+    /// Stops injecting faults, and checks that every request and transaction finishes.
+    fn converge(&mut self) {
+        (self.shard.log.error, self.shard.ids_left, self.shard.committed) = (None, i64::MAX, None);
         for _ in 0..40 {
-            self.shard.pass(2_000);
+            self.shard.advance(2_000);
             while !self.shard.markers.is_empty() {
                 self.write_markers();
             }
-            self.read_answers();
+            self.read_responses();
         }
         self.check();
-        assert!(self.clients.iter().all(|client| client.waits.is_none()), "a request was never answered");
-        assert!(self.partitions.values().all(|partition| partition.open.is_none()), "a transaction has stayed open");
+        assert!(self.clients.iter().all(|client| client.in_flight.is_none()), "a request never got a response");
+        assert!(self.partitions.values().all(|partition| partition.open.is_none()), "a transaction stayed open");
     }
 
     fn check(&self) {
         let records = &self.shard.log.records;
-        for log in [records.clone(), compacted(records)] {
-            assert_eq!(known(&replayed(&log)), known(&self.shard.transactions));
+        for log in [records.clone(), compact(records)] {
+            assert_eq!(snapshot(&replay_log(&log)), snapshot(&self.shard.transactions));
         }
     }
 }
 
-fn known(transactions: &Transactions) -> Vec<(&Text, &Transaction)> {
+fn snapshot(transactions: &TxnCoordinatorShard) -> Vec<(&Text, &TxnMetadata)> {
     transactions.by_id.iter().map(|(id, entry)| (id, &entry.transaction)).collect()
 }

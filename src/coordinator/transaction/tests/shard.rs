@@ -1,4 +1,4 @@
-//! The transactions of a partition with a log, a clock and clients that exist only in a test.
+//! A test harness that runs the transaction coordinator with an in-memory log, a manual clock and simulated clients.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,11 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
-use crate::coordinator::tests::fixtures::{Log, Logged};
-use crate::coordinator::transaction::producer::Producer;
+use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
+use crate::coordinator::transaction::producer::ProducerIdAndEpoch;
 use crate::coordinator::transaction::*;
 use crate::metadata::partitions::Partition;
-use crate::metadata::{Fact, Image};
+use crate::metadata::{Image, MetadataRecord};
 use crate::wire::messages::{add_offsets_to_txn::*, add_partitions_to_txn::*, end_txn::*, init_producer_id::*};
 use crate::wire::{ErrorCode, Text};
 
@@ -18,35 +18,35 @@ pub const ID: &str = "copier";
 pub const TIMEOUT_MS: i32 = 60_000;
 pub const DAY: u64 = 24 * 60 * 60 * 1000;
 
-/// A wall clock that began long ago.
-const WALL: i64 = 1_700_000_000_000;
+/// The wall-clock time at which each test starts.
+const START_TIME_MS: i64 = 1_700_000_000_000;
 
-pub struct Shard {
-    pub transactions: Transactions,
-    pub log: Log,
-    /// What is committed; nothing if everything is at once.
+pub struct TestShard {
+    pub transactions: TxnCoordinatorShard,
+    pub log: TestLog,
+    /// The high watermark of the log, or `None` if appends are committed immediately.
     pub committed: Option<Offset>,
     pub now: u64,
     pub coordinator_epoch: i32,
-    /// How many producer ids are at hand.
-    pub ids: i64,
-    /// What the host has been asked to have written.
-    pub markers: Vec<MarkersToWrite>,
+    /// The number of producer IDs that can still be allocated.
+    pub ids_left: i64,
+    /// The markers that the coordinator has requested and the test has not yet written.
+    pub markers: Vec<MarkerRequest>,
     last_id: i64,
     image: Image,
     settings: TransactionSettings,
-    requests: u64,
-    answers: BTreeMap<RequestId, Answer>,
+    last_request: u64,
+    replies: BTreeMap<RequestId, DelayedReply>,
 }
 
-/// What a client knows after a request: who it is, if the answer says so.
-pub type Told = Result<Option<Producer>, ErrorCode>;
+/// The result of a request, with the producer ID and epoch if the response contains them.
+pub type TxnResult = Result<Option<ProducerIdAndEpoch>, ErrorCode>;
 
-pub fn producer(id: i64, epoch: i16) -> Producer {
-    Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) }
+pub fn producer(id: i64, epoch: i16) -> ProducerIdAndEpoch {
+    ProducerIdAndEpoch { id: ProducerId(id), epoch: ProducerEpoch(epoch) }
 }
 
-impl Shard {
+impl TestShard {
     pub fn new() -> Self {
         let settings = TransactionSettings {
             max_timeout_ms: 900_000,
@@ -54,36 +54,36 @@ impl Shard {
             id_expiration_check_ms: 3_600_000,
         };
         let mut shard = Self {
-            transactions: Transactions::default(),
-            log: Log::default(),
+            transactions: TxnCoordinatorShard::default(),
+            log: TestLog::default(),
             committed: None,
             now: 0,
             coordinator_epoch: 0,
-            ids: i64::MAX,
+            ids_left: i64::MAX,
             markers: Vec::new(),
             last_id: 999,
             image: image(),
             settings,
-            requests: 0,
-            answers: BTreeMap::new(),
+            last_request: 0,
+            replies: BTreeMap::new(),
         };
-        shard.with(|transactions, env| transactions.take_over(env));
+        shard.with(|transactions, env| transactions.activate(env));
         shard
     }
 
-    /// Another node takes over what is in the log.
+    /// Replaces the coordinator with a new one that has replayed the log.
     pub fn fail_over(&mut self) {
-        self.transactions = replayed(&self.log.records);
+        self.transactions = replay_log(&self.log.records);
         self.coordinator_epoch += 1;
-        self.answers.clear();
+        self.replies.clear();
         self.markers.clear();
-        self.with(|transactions, env| transactions.take_over(env));
+        self.with(|transactions, env| transactions.activate(env));
     }
 
-    pub fn with<T>(&mut self, step: impl FnOnce(&mut Transactions, &mut Env<'_>) -> T) -> T {
-        let (ids, last_id, mut answers) = (&mut self.ids, &mut self.last_id, Vec::new());
+    pub fn with<T>(&mut self, step: impl FnOnce(&mut TxnCoordinatorShard, &mut Env<'_>) -> T) -> T {
+        let (ids_left, last_id, mut replies) = (&mut self.ids_left, &mut self.last_id, Vec::new());
         let mut new_producer_id = || {
-            *ids = ids.checked_sub(1).filter(|left| *left >= 0)?;
+            *ids_left = ids_left.checked_sub(1).filter(|left| *left >= 0)?;
             *last_id += 1;
             Some(ProducerId(*last_id))
         };
@@ -91,157 +91,169 @@ impl Shard {
             &mut self.transactions,
             &mut Env {
                 now: Millis(self.now),
-                wall: WallMillis(WALL + self.now as i64),
+                wall: WallMillis(START_TIME_MS + self.now as i64),
                 image: &self.image,
                 settings: &self.settings,
                 log: &mut self.log,
                 coordinator_epoch: self.coordinator_epoch,
                 new_producer_id: &mut new_producer_id,
-                answers: &mut answers,
+                replies: &mut replies,
                 markers: &mut self.markers,
             },
         );
-        for answer in answers {
-            let before = self.answers.insert(answer.to, answer);
-            assert_eq!(before, None, "a request was answered twice");
+        for reply in replies {
+            let previous = self.replies.insert(reply.request_id, reply);
+            assert_eq!(previous, None, "a request got two responses");
         }
         result
     }
 
-    /// Lets time pass, with everything that is due on the way.
-    pub fn pass(&mut self, ms: u64) {
+    /// Advances the clock by `ms`, running every timer that expires on the way.
+    pub fn advance(&mut self, ms: u64) {
         let end = self.now + ms;
         while let Some(due) = self.transactions.next_deadline().filter(|due| due.0 <= end) {
             self.now = self.now.max(due.0);
             self.with(|transactions, env| transactions.tick(env));
-            assert!(self.transactions.next_deadline() > Some(Millis(self.now)), "a tick left something undone");
+            assert!(
+                self.transactions.next_deadline() > Some(Millis(self.now)),
+                "a tick left an expired deadline behind"
+            );
         }
         self.now = end;
     }
 
     pub fn wall(&self) -> WallMillis {
-        WallMillis(WALL + self.now as i64)
+        WallMillis(START_TIME_MS + self.now as i64)
     }
 
     fn is_committed(&self, after: Option<Offset>) -> bool {
         after.is_none_or(|after| self.committed.is_none_or(|committed| after < committed))
     }
 
-    /// Takes the markers that may be written by now.
-    pub fn ready_markers(&mut self) -> Vec<MarkersToWrite> {
-        let (ready, wait) = std::mem::take(&mut self.markers).into_iter().partition(|it| self.is_committed(it.after));
-        self.markers = wait;
+    /// Takes the markers whose Prepare record is committed.
+    pub fn ready_markers(&mut self) -> Vec<MarkerRequest> {
+        let (ready, pending) =
+            std::mem::take(&mut self.markers).into_iter().partition(|it| self.is_committed(it.after));
+        self.markers = pending;
         ready
     }
 
-    /// Writes the markers that may be written, and says so.
-    pub fn write_markers(&mut self) -> Vec<MarkersToWrite> {
+    /// Reports all ready markers to the coordinator as written, and returns them.
+    pub fn write_markers(&mut self) -> Vec<MarkerRequest> {
         let ready = self.ready_markers();
-        for MarkersToWrite { transactional_id, marker, partitions, .. } in &ready {
-            self.with(|transactions, env| transactions.markers_written(env, transactional_id, marker, partitions));
+        for MarkerRequest { transactional_id, marker, partitions, .. } in &ready {
+            self.with(|transactions, env| transactions.on_markers_written(env, transactional_id, marker, partitions));
         }
         ready
     }
 
-    fn ask(&mut self, act: impl FnOnce(&mut Transactions, &mut Env<'_>, RequestId)) -> RequestId {
-        self.requests += 1;
-        let to = RequestId(self.requests);
-        self.with(|transactions, env| act(transactions, env, to));
-        to
+    fn send(&mut self, act: impl FnOnce(&mut TxnCoordinatorShard, &mut Env<'_>, RequestId)) -> RequestId {
+        self.last_request += 1;
+        let request_id = RequestId(self.last_request);
+        self.with(|transactions, env| act(transactions, env, request_id));
+        request_id
     }
 
-    pub fn ask_init(&mut self, version: i16, id: &str, continued: Option<Producer>) -> RequestId {
+    pub fn send_init(&mut self, version: i16, id: &str, expected: Option<ProducerIdAndEpoch>) -> RequestId {
         let request = InitProducerIdRequest {
             transactional_id: Some(id.into()),
             transaction_timeout_ms: TIMEOUT_MS,
-            producer_id: continued.map_or(-1, |producer| producer.id.0),
-            producer_epoch: continued.map_or(-1, |producer| producer.epoch.0),
+            producer_id: expected.map_or(-1, |producer| producer.id.0),
+            producer_epoch: expected.map_or(-1, |producer| producer.epoch.0),
             ..Default::default()
         };
-        self.ask(|transactions, env, to| transactions.init_producer_id(env, version, &request, to))
+        self.send(|transactions, env, request_id| transactions.init_producer_id(env, version, &request, request_id))
     }
 
-    /// Adds partitions of `orders`, or looks them up in versions that can.
-    pub fn ask_partitions(&mut self, version: i16, id: &str, who: Producer, which: &[i32], verify: bool) -> RequestId {
-        let topic = AddPartitionsToTxnTopic { name: "orders".into(), partitions: which.to_vec(), ..Default::default() };
+    /// Sends AddPartitionsToTxn for partitions of `orders`. With `verify`, the partitions are only verified.
+    pub fn send_add(
+        &mut self,
+        version: i16,
+        id: &str,
+        sender: ProducerIdAndEpoch,
+        indexes: &[i32],
+        verify: bool,
+    ) -> RequestId {
+        let topic =
+            AddPartitionsToTxnTopic { name: "orders".into(), partitions: indexes.to_vec(), ..Default::default() };
         let request = AddPartitionsToTxnTransaction {
             transactional_id: id.into(),
-            producer_id: who.id.0,
-            producer_epoch: who.epoch.0,
+            producer_id: sender.id.0,
+            producer_epoch: sender.epoch.0,
             verify_only: verify,
             topics: vec![topic],
             ..Default::default()
         };
-        self.ask(|transactions, env, to| transactions.add_partitions(env, version, &request, to))
+        self.send(|transactions, env, request_id| transactions.add_partitions(env, version, &request, request_id))
     }
 
-    pub fn ask_offsets(&mut self, version: i16, id: &str, who: Producer, group: &str) -> RequestId {
+    pub fn send_add_offsets(&mut self, version: i16, id: &str, sender: ProducerIdAndEpoch, group: &str) -> RequestId {
         let request = AddOffsetsToTxnRequest {
             transactional_id: id.into(),
-            producer_id: who.id.0,
-            producer_epoch: who.epoch.0,
+            producer_id: sender.id.0,
+            producer_epoch: sender.epoch.0,
             group_id: group.into(),
             ..Default::default()
         };
-        self.ask(|transactions, env, to| transactions.add_offsets(env, version, &request, to))
+        self.send(|transactions, env, request_id| transactions.add_offsets(env, version, &request, request_id))
     }
 
-    pub fn ask_end(&mut self, version: i16, id: &str, who: Producer, is_commit: bool) -> RequestId {
+    pub fn send_end(&mut self, version: i16, id: &str, sender: ProducerIdAndEpoch, is_commit: bool) -> RequestId {
         let request = EndTxnRequest {
             transactional_id: id.into(),
-            producer_id: who.id.0,
-            producer_epoch: who.epoch.0,
+            producer_id: sender.id.0,
+            producer_epoch: sender.epoch.0,
             committed: is_commit,
             ..Default::default()
         };
-        self.ask(|transactions, env, to| transactions.end(env, version, &request, to))
+        self.send(|transactions, env, request_id| transactions.end_txn(env, version, &request, request_id))
     }
 
-    /// What the client was told, once that is committed. Of partitions the first answer that is an error.
-    pub fn told(&mut self, to: RequestId) -> Option<Told> {
-        let after = self.answers.get(&to)?.after;
+    /// Takes a request's result once its records are committed. For AddPartitionsToTxn, any partition error fails it.
+    pub fn result(&mut self, request_id: RequestId) -> Option<TxnResult> {
+        let after = self.replies.get(&request_id)?.after;
         if !self.is_committed(after) {
             return None;
         }
-        let of = |code: ErrorCode, id: i64, epoch: i16| {
+        let convert = |code: ErrorCode, id: i64, epoch: i16| {
             if code.is_error() { Err(code) } else { Ok(Some(producer(id, epoch)).filter(|it| it.id.0 >= 0)) }
         };
-        Some(match self.answers.remove(&to)?.response {
-            Response::InitProducerId(it) => of(it.error_code, it.producer_id, it.producer_epoch),
-            Response::EndTxn(it) => of(it.error_code, it.producer_id, it.producer_epoch),
-            Response::AddOffsets(it) => of(it.error_code, -1, -1),
+        Some(match self.replies.remove(&request_id)?.response {
+            Response::InitProducerId(it) => convert(it.error_code, it.producer_id, it.producer_epoch),
+            Response::EndTxn(it) => convert(it.error_code, it.producer_id, it.producer_epoch),
+            Response::AddOffsets(it) => convert(it.error_code, -1, -1),
             Response::AddPartitions(it) => {
                 let partitions = it.topic_results.iter().flat_map(|topic| &topic.results_by_partition);
                 let codes = partitions.map(|partition| partition.partition_error_code);
-                of(codes.max_by_key(|code| code.is_error()).expect("a partition was asked for"), -1, -1)
+                convert(codes.max_by_key(|code| code.is_error()).expect("the request has a partition"), -1, -1)
             }
         })
     }
 
-    fn told_now(&mut self, to: RequestId) -> Told {
-        self.told(to).expect("it is answered at once")
+    fn result_now(&mut self, request_id: RequestId) -> TxnResult {
+        self.result(request_id).expect("the request should complete immediately")
     }
 
-    pub fn init(&mut self, continued: Option<Producer>) -> Told {
-        let to = self.ask_init(5, ID, continued);
-        self.told_now(to)
+    pub fn init(&mut self, expected: Option<ProducerIdAndEpoch>) -> TxnResult {
+        let request_id = self.send_init(5, ID, expected);
+        self.result_now(request_id)
     }
 
-    /// A producer that has just begun.
-    pub fn begin(&mut self) -> Producer {
-        self.init(None).unwrap().expect("it says who it is")
+    /// Initializes a new producer and returns its ID and epoch.
+    pub fn new_producer(&mut self) -> ProducerIdAndEpoch {
+        self.init(None).unwrap().expect("the response should contain a producer ID")
     }
 
     /// Adds partitions for a client of transaction version 2.
-    pub fn add(&mut self, who: Producer, which: &[i32]) -> Told {
-        let to = self.ask_partitions(5, ID, who, which, false);
-        self.told_now(to)
+    pub fn add(&mut self, sender: ProducerIdAndEpoch, indexes: &[i32]) -> TxnResult {
+        let request_id = self.send_add(5, ID, sender, indexes, false);
+        self.result_now(request_id)
     }
 
     /// Ends the transaction for a client of transaction version 2.
-    pub fn end(&mut self, who: Producer, is_commit: bool) -> Told {
-        let to = self.ask_end(5, ID, who, is_commit);
-        self.told_now(to)
+    pub fn end(&mut self, sender: ProducerIdAndEpoch, is_commit: bool) -> TxnResult {
+        let request_id = self.send_end(5, ID, sender, is_commit);
+        self.result_now(request_id)
     }
 
     pub fn state(&self) -> String {
@@ -249,11 +261,11 @@ impl Shard {
     }
 }
 
-/// What a node knows that reads a log from its start.
-pub fn replayed(records: &[Logged]) -> Transactions {
-    let mut transactions = Transactions::default();
-    for Logged { at, record, .. } in records {
-        transactions.replay(*at, &record.key, record.value.as_deref()).expect("we wrote it");
+/// Builds a coordinator shard by replaying a log from the start.
+pub fn replay_log(records: &[LogEntry]) -> TxnCoordinatorShard {
+    let mut transactions = TxnCoordinatorShard::default();
+    for LogEntry { offset, record, .. } in records {
+        transactions.replay(*offset, &record.key, record.value.as_deref()).expect("valid record");
     }
     transactions
 }
@@ -263,11 +275,15 @@ fn image() -> Image {
     for (topic, name, partitions) in [(1, "orders", 3), (2, "__consumer_offsets", 50)] {
         let topic = TopicId(Uuid([topic; 16]));
         let partition = Partition { replicas: [NodeId(1)].into(), state: Default::default() };
-        for fact in [
-            Fact::TopicCreated { topic, name: name.to_owned() },
-            Fact::PartitionsCreated { topic, first: PartitionIndex(0), partitions: vec![partition; partitions] },
+        for record in [
+            MetadataRecord::TopicCreated { topic, name: name.to_owned() },
+            MetadataRecord::PartitionsCreated {
+                topic,
+                first: PartitionIndex(0),
+                partitions: vec![partition; partitions],
+            },
         ] {
-            image.apply(MetadataIndex(1), &fact);
+            image.apply(MetadataIndex(1), &record);
         }
     }
     image

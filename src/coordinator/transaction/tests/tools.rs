@@ -1,31 +1,31 @@
-//! What tools see of transactions.
+//! Tests of ListTransactions and DescribeTransactions.
 
 use super::shard::*;
 use crate::coordinator::transaction::TransactionFilter;
 use crate::wire::ErrorCode;
 use crate::wire::messages::list_transactions::ListTransactionsRequest;
 
-/// `idle` has not begun, `old` began a minute ago and `new` just now.
-fn three() -> Shard {
-    let mut shard = Shard::new();
+/// Creates three transactional IDs: `idle` has no transaction, `old` started one 41 s ago, and `new` 1 s ago.
+fn shard_with_three_ids() -> TestShard {
+    let mut shard = TestShard::new();
     for id in ["idle", "old", "new"] {
-        let asked = shard.ask_init(5, id, None);
-        let known = shard.told(asked).unwrap().unwrap().unwrap();
+        let request = shard.send_init(5, id, None);
+        let producer = shard.result(request).unwrap().unwrap().unwrap();
         if id != "idle" {
-            let asked = shard.ask_partitions(5, id, known, &[1, 0], false);
-            shard.told(asked).unwrap().unwrap();
+            let request = shard.send_add(5, id, producer, &[1, 0], false);
+            shard.result(request).unwrap().unwrap();
         }
-        shard.pass(if id == "old" { 40_000 } else { 0 });
+        shard.advance(if id == "old" { 40_000 } else { 0 });
     }
-    shard.pass(1_000);
+    shard.advance(1_000);
     shard
 }
 
 #[test]
 fn transactions_are_listed_by_filters() {
-    let shard = three();
-    let listed = |asked: ListTransactionsRequest| {
-        let filter = TransactionFilter::new(&asked).unwrap();
+    let shard = shard_with_three_ids();
+    let listed = |request: ListTransactionsRequest| {
+        let filter = TransactionFilter::new(&request).unwrap();
         let listed = shard.transactions.list(shard.wall(), &filter);
         let ids: Vec<String> = listed.iter().map(|it| it.transactional_id.to_string()).collect();
         (ids.join(" "), filter.unknown_states.len())
@@ -36,7 +36,7 @@ fn transactions_are_listed_by_filters() {
         ListTransactionsRequest { state_filters, ..any() }
     };
     let pattern = |pattern: &str| ListTransactionsRequest { transactional_id_pattern: Some(pattern.into()), ..any() };
-    for (asked, ids, unknown) in [
+    for (request, ids, unknown) in [
         (any(), "idle new old", 0),
         (states(&["Ongoing"]), "new old", 0),
         (states(&["Empty", "Dead"]), "idle", 0),
@@ -47,14 +47,14 @@ fn transactions_are_listed_by_filters() {
         (pattern("l"), "", 0),
         (pattern(""), "idle new old", 0),
     ] {
-        assert_eq!(listed(asked.clone()), (ids.to_owned(), unknown), "{asked:?}");
+        assert_eq!(listed(request.clone()), (ids.to_owned(), unknown), "{request:?}");
     }
     assert_eq!(TransactionFilter::new(&pattern("a)(b")).err(), Some(ErrorCode::InvalidRegularExpression));
 }
 
 #[test]
 fn transaction_is_described_with_its_partitions() {
-    let shard = three();
+    let shard = shard_with_three_ids();
     let described = shard.transactions.describe(&"old".into()).response;
     assert_eq!((described.producer_id, &*described.transaction_state), (1_001, "Ongoing"));
     assert_eq!((described.topics.len(), &described.topics[0].partitions[..]), (1, &[0, 1][..]));

@@ -1,9 +1,9 @@
-//! A pretend broker: one replica's state machine, its log in memory, its producers and its waiting requests.
+//! A mock broker with one replica: its state machine, in-memory log, producer state and waiting requests.
 
 use super::client::{Entry, Request};
 use crate::base::ids::*;
 use crate::base::time::Millis;
-use crate::replica::LogEnds;
+use crate::replica::LogOffsets;
 use crate::replica::StreamId;
 use crate::replica::epochs::{EpochEnd, EpochLookup};
 use crate::replica::follower::Follower;
@@ -11,17 +11,17 @@ use crate::replica::leader::Leader;
 use crate::replica::producers::{ProducerRow, Producers, Rollback};
 use crate::replica::waiters::ProduceWaiters;
 
-/// What a process leaves behind when it dies.
+/// The state that survives a process crash.
 #[derive(Clone, Default)]
 pub(super) struct Log {
     pub(super) entries: Vec<Entry>,
-    /// `(epoch, where it starts)`, those without entries too.
+    /// The `(epoch, start offset)` pairs, including epochs without entries.
     pub(super) epochs: Vec<(LeaderEpoch, Offset)>,
     pub(super) flushed: usize,
     pub(super) high_watermark_checkpoint: Offset,
     snapshot: Vec<ProducerRow>,
     snapshot_at: usize,
-    /// Where the snapshot was taken that producers were rebuilt from last.
+    /// The offset of the snapshot from which the producer state was last rebuilt.
     rebuilt_from: usize,
 }
 
@@ -30,12 +30,12 @@ impl Log {
         Offset(self.entries.len() as i64)
     }
 
-    pub(super) fn ends(&self) -> LogEnds {
-        LogEnds { log_start: Offset(0), end: self.end(), flushed_end: Offset(self.flushed as i64) }
+    pub(super) fn ends(&self) -> LogOffsets {
+        LogOffsets { log_start: Offset(0), end: self.end(), flushed_end: Offset(self.flushed as i64) }
     }
 
     pub(super) fn append(&mut self, entry: Entry) {
-        assert!(self.epochs.last().is_none_or(|(epoch, _)| *epoch <= entry.leader_epoch), "epochs do not go back");
+        assert!(self.epochs.last().is_none_or(|(epoch, _)| *epoch <= entry.leader_epoch), "leader epoch decreased");
         if self.epochs.last().is_none_or(|(epoch, _)| *epoch < entry.leader_epoch) {
             self.epochs.push((entry.leader_epoch, self.end()));
         }
@@ -61,11 +61,11 @@ impl Log {
         Offset(self.rebuilt_from as i64)
     }
 
-    /// The snapshot's rows, then the log after it.
+    /// Rebuilds the producer state from the snapshot and the log entries after it.
     pub(super) fn rebuild_producers(&mut self, high_watermark: Offset, now: Millis) -> Producers {
         self.rebuilt_from = self.snapshot_at;
         let mut producers = Producers::new(usize::MAX);
-        producers.import_from(Offset(self.snapshot_at as i64));
+        producers.begin_import(Offset(self.snapshot_at as i64));
         self.snapshot.iter().for_each(|row| producers.import(row, now));
         for (at, entry) in self.entries.iter().enumerate().skip(self.snapshot_at) {
             producers.record(&entry.batch(Offset(at as i64)), Offset(0), now);
@@ -77,9 +77,9 @@ impl Log {
 
 impl EpochLookup for Log {
     fn end_offset_for(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
-        let place = self.epochs.iter().rposition(|(known, _)| *known <= epoch)?;
-        let end = self.epochs.get(place + 1).map_or_else(|| self.end(), |(_, start)| *start);
-        Some(EpochEnd { epoch: self.epochs[place].0, end })
+        let index = self.epochs.iter().rposition(|(known, _)| *known <= epoch)?;
+        let end = self.epochs.get(index + 1).map_or_else(|| self.end(), |(_, start)| *start);
+        Some(EpochEnd { epoch: self.epochs[index].0, end })
     }
 
     fn last_epoch(&self) -> Option<LeaderEpoch> {
@@ -104,16 +104,16 @@ pub(super) struct Broker {
     pub(super) log: Log,
     pub(super) producers: Producers,
     pub(super) waiters: ProduceWaiters<Request>,
-    /// How much of the controller's history it knows.
+    /// The index of the last metadata version that this broker applied.
     pub(super) applied: usize,
     pub(super) leader: Option<NodeId>,
     pub(super) stream: Option<StreamId>,
     pub(super) open_at: Option<Millis>,
     pub(super) wake_at: Option<Millis>,
-    /// Its machine crashed and it has not registered since: what it had is not to be counted on.
-    pub(super) lost_its_tail: bool,
-    /// Leader epoch and high watermark last seen: the latter never falls within the former.
-    pub(super) seen: (LeaderEpoch, Offset),
+    /// Whether the machine crashed and the broker has not registered since, so its log may be incomplete.
+    pub(super) lost_tail: bool,
+    /// The last observed leader epoch and high watermark. The high watermark never decreases within an epoch.
+    pub(super) observed: (LeaderEpoch, Offset),
 }
 
 impl Broker {
@@ -130,19 +130,19 @@ impl Broker {
             stream: None,
             open_at: None,
             wake_at: None,
-            lost_its_tail: false,
-            seen: (LeaderEpoch(-1), Offset(0)),
+            lost_tail: false,
+            observed: (LeaderEpoch(-1), Offset(0)),
         }
     }
 
-    /// A process starts on what its predecessor left.
+    /// Starts a new broker process on the existing log.
     pub(super) fn start(&mut self, epoch: BrokerEpoch, applied: usize, now: Millis) {
         let high_watermark = self.log.high_watermark_checkpoint.min(self.log.end());
         self.role = Role::Follower(Follower::new(self.log.ends(), high_watermark));
         self.producers = self.log.rebuild_producers(high_watermark, now);
         self.epoch = epoch;
         self.applied = applied;
-        self.lost_its_tail = false;
+        self.lost_tail = false;
     }
 
     pub(super) fn crash(&mut self) {

@@ -1,16 +1,16 @@
-//! An idempotent producer with several requests in flight, which retries in order until it is answered.
+//! A mock idempotent producer with several requests in flight, which it retries in order until they succeed.
 
 use std::collections::VecDeque;
 
 use super::transactions::Decision;
 use crate::base::ids::*;
 use crate::record::{EndTxnMarker, TxnOutcome};
-use crate::replica::producers::{BatchInfo, Sequence, Stamp};
+use crate::replica::producers::{BatchInfo, ProducerStamp, Sequence};
 
 /// Kafka's `max.in.flight.requests.per.connection`.
-const IN_FLIGHT_MAX: usize = 5;
+const MAX_IN_FLIGHT: usize = 5;
 
-/// One record in the log; every batch holds one.
+/// One record in the log. Every batch holds exactly one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
     pub(super) leader_epoch: LeaderEpoch,
@@ -18,14 +18,14 @@ pub(super) struct Entry {
     pub(super) producer_epoch: ProducerEpoch,
     pub(super) sequence: Sequence,
     pub(super) is_transactional: bool,
-    /// How it ends its producer's transaction, if that is what it does.
+    /// The transaction outcome, if this entry is a marker.
     pub(super) marker: Option<TxnOutcome>,
 }
 
 impl Entry {
     pub(super) fn batch(&self, base_offset: Offset) -> BatchInfo {
         let first_sequence = self.marker.is_none().then_some(self.sequence);
-        let stamp = Stamp { id: self.producer, epoch: self.producer_epoch, first_sequence };
+        let stamp = ProducerStamp { id: self.producer, epoch: self.producer_epoch, first_sequence };
         BatchInfo {
             base_offset,
             last_offset_delta: 0,
@@ -38,13 +38,13 @@ impl Entry {
     }
 }
 
-/// Which request a broker answers: of an older connection the client hears nothing any more.
+/// The identity of a produce request. The client ignores responses from older connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Request {
     pub(super) client: usize,
     pub(super) connection: u32,
     pub(super) sequence: Sequence,
-    /// Where the record is, once it is in a log.
+    /// The record's offset, once it has been appended.
     pub(super) offset: Offset,
 }
 
@@ -52,20 +52,20 @@ pub(super) struct Client {
     id: ProducerId,
     epoch: ProducerEpoch,
     next_sequence: Sequence,
-    /// Not answered yet, in order; the first `sent` of them are under way on this connection.
+    /// The unacknowledged sequences, in order. The first `sent` are in flight on the current connection.
     pending: VecDeque<Sequence>,
     sent: usize,
     pub(super) connection: u32,
     pub(super) broker: NodeId,
-    /// A broker takes any first sequence of a producer that it does not know, so the first record is sent alone.
-    known: bool,
-    pub(super) stops: bool,
+    /// Whether any record was acknowledged. Brokers accept any first sequence, so the first record is sent alone.
+    has_acked: bool,
+    pub(super) stopping: bool,
     is_transactional: bool,
-    /// It has sent something since its last transaction ended.
+    /// Whether the client has sent a record since its last transaction ended.
     is_in_transaction: bool,
-    /// It is to end: nothing new is sent in it.
+    /// Whether the transaction is ending, so that no new records are added to it.
     is_ending: bool,
-    /// How that ends: it sends nothing more before that is committed.
+    /// The transaction's decided outcome. The client sends nothing until the marker is committed.
     decision: Option<Decision>,
 }
 
@@ -79,8 +79,8 @@ impl Client {
             sent: 0,
             connection: 0,
             broker: NodeId(0),
-            known: false,
-            stops: false,
+            has_acked: false,
+            stopping: false,
             is_transactional,
             is_in_transaction: false,
             is_ending: false,
@@ -88,13 +88,13 @@ impl Client {
         }
     }
 
-    /// The next record to send on this connection, if there is one.
+    /// Returns the next record to send on this connection, if any.
     pub(super) fn next(&mut self) -> Option<Entry> {
         if self.decision.is_some() {
             return None;
         }
-        let in_flight_max = if self.known { IN_FLIGHT_MAX } else { 1 };
-        if self.sent == self.pending.len() && !self.stops && !self.is_ending && self.pending.len() < in_flight_max {
+        let max_in_flight = if self.has_acked { MAX_IN_FLIGHT } else { 1 };
+        if self.sent == self.pending.len() && !self.stopping && !self.is_ending && self.pending.len() < max_in_flight {
             self.pending.push_back(self.next_sequence);
             self.next_sequence = self.next_sequence.plus(1);
         }
@@ -106,34 +106,34 @@ impl Client {
         Some(Entry { leader_epoch, producer, producer_epoch, sequence, is_transactional, marker: None })
     }
 
-    /// Starts over on another connection: everything unanswered is sent again, in order.
+    /// Switches to a new connection, on which all unacknowledged records are resent in order.
     pub(super) fn reconnect(&mut self, broker: NodeId) {
         self.connection += 1;
         self.sent = 0;
         self.broker = broker;
     }
 
-    /// The oldest unanswered record is acknowledged; what it is, to compare with what was committed.
-    pub(super) fn acknowledged(&mut self, sequence: Sequence) -> (ProducerId, ProducerEpoch, Sequence) {
-        assert_eq!(self.pending.pop_front(), Some(sequence), "answers come in order of requests");
+    /// Completes the oldest pending record, and returns its identity for comparison with the committed log.
+    pub(super) fn on_acknowledged(&mut self, sequence: Sequence) -> (ProducerId, ProducerEpoch, Sequence) {
+        assert_eq!(self.pending.pop_front(), Some(sequence), "responses must arrive in request order");
         self.sent -= 1;
-        self.known = true;
+        self.has_acked = true;
         (self.id, self.epoch, sequence)
     }
 
-    /// A new incarnation gives up what was not answered.
+    /// Restarts the producer with a new epoch and abandons its pending records.
     pub(super) fn restart(&mut self) {
         self.epoch = ProducerEpoch(self.epoch.0 + 1);
         self.next_sequence = Sequence(0);
         self.pending.clear();
         self.reconnect(self.broker);
         if self.is_in_transaction {
-            self.decide(TxnOutcome::Abort); // in the new epoch, or with the outcome that was decided already
+            self.decide(TxnOutcome::Abort); // uses the new epoch, and keeps an outcome that was already decided
         }
     }
 
-    /// How its transaction ends; decided now, if all of it was answered.
-    pub(super) fn end(&mut self, outcome: TxnOutcome) -> Option<Decision> {
+    /// Starts ending the transaction, and returns the decision once all of its records are acknowledged.
+    pub(super) fn try_end(&mut self, outcome: TxnOutcome) -> Option<Decision> {
         self.is_ending |= self.is_in_transaction;
         if self.is_ending && self.pending.is_empty() && self.decision.is_none() {
             self.decide(outcome);
@@ -146,8 +146,8 @@ impl Client {
         self.decision = Some(Decision { producer: self.id, epoch: self.epoch, outcome });
     }
 
-    /// A marker was committed. Says whether it was the one that this client has waited for.
-    pub(super) fn ended(&mut self, marker: &Entry) -> bool {
+    /// Handles a committed marker. Returns whether it ended this client's transaction.
+    pub(super) fn on_marker(&mut self, marker: &Entry) -> bool {
         let decided = |decision: Decision| (decision.producer, decision.epoch, Some(decision.outcome));
         let is_mine = self.decision.map(decided) == Some((marker.producer, marker.producer_epoch, marker.marker));
         if is_mine {

@@ -1,38 +1,38 @@
-//! A pretend controller: registrations, fencing, elections from ISR and ELR, compare-and-set of the ISR.
+//! A mock controller that handles registration, fencing, elections from the ISR and ELR, and ISR changes.
 
 use crate::base::ids::*;
 use crate::replica::Durability;
-use crate::replica::isr::{Outcome, Policy, Proposal, Replica, Standing};
-use crate::replica::leader::Assignment;
+use crate::replica::isr::{BrokerStatus, IsrPolicy, IsrProposal, ProposalOutcome, ReplicaInfo};
+use crate::replica::leader::LeaderAssignment;
 
-/// `min.insync.replicas` to begin with.
+/// The initial `min.insync.replicas`.
 const MIN_ISR: usize = 2;
 
-/// One state of the metadata; brokers learn of them one after another, late.
+/// One version of the metadata. Brokers apply versions in order, with a delay.
 #[derive(Clone, Debug)]
 pub(super) struct Metadata {
     pub(super) leader: Option<NodeId>,
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) partition_epoch: PartitionEpoch,
     pub(super) isr: Vec<NodeId>,
-    /// Left the ISR when it was at its minimum: has all that is committed (KIP-966).
+    /// The replicas that left the ISR as it fell below min ISR, and so have every committed record (KIP-966).
     pub(super) elr: Vec<NodeId>,
-    pub(super) standings: Vec<Standing>,
+    pub(super) statuses: Vec<BrokerStatus>,
     pub(super) min_isr: usize,
     pub(super) durability: Durability,
-    /// Who has everything that is committed on its disk, as its leader has said since that was promised.
+    /// The replicas that the leader reported as having flushed every committed record since `fsync` was enabled.
     pub(super) flushed: Vec<NodeId>,
 }
 
 impl Metadata {
-    pub(super) fn assignment(&self) -> Assignment {
-        let replicas = self.standings.iter().enumerate().map(|(id, standing)| Replica {
+    pub(super) fn assignment(&self) -> LeaderAssignment {
+        let replicas = self.statuses.iter().enumerate().map(|(id, status)| ReplicaInfo {
             id: NodeId(id as i32),
             in_isr: self.isr.contains(&NodeId(id as i32)),
             adding: false,
-            standing: *standing,
+            status: *status,
         });
-        Assignment {
+        LeaderAssignment {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
             replicas: replicas.collect(),
@@ -40,13 +40,13 @@ impl Metadata {
         }
     }
 
-    pub(super) fn policy(&self) -> Policy {
+    pub(super) fn policy(&self) -> IsrPolicy {
         let (min_insync_replicas, durability) = (self.min_isr, self.durability);
-        Policy { min_insync_replicas, durability, replica_lag_time_max_ms: 400 }
+        IsrPolicy { min_insync_replicas, durability, replica_lag_time_max_ms: 400 }
     }
 
-    fn standing(&self, id: NodeId) -> &Standing {
-        &self.standings[id.0 as usize]
+    fn status(&self, id: NodeId) -> &BrokerStatus {
+        &self.statuses[id.0 as usize]
     }
 }
 
@@ -58,13 +58,16 @@ pub(super) struct Controller {
 impl Controller {
     pub(super) fn new(brokers: usize, durability: Durability) -> Self {
         let ids: Vec<_> = (0..brokers).map(|id| NodeId(id as i32)).collect();
-        let standings =
-            ids.iter().map(|id| Standing { broker_epoch: BrokerEpoch(i64::from(id.0)), active: true, full: false });
+        let statuses = ids.iter().map(|id| BrokerStatus {
+            broker_epoch: BrokerEpoch(i64::from(id.0)),
+            active: true,
+            disk_full: false,
+        });
         let first = Metadata {
             leader: Some(NodeId(0)),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: PartitionEpoch(0),
-            standings: standings.collect(),
+            statuses: statuses.collect(),
             flushed: if durability == Durability::Fsync { ids.clone() } else { Vec::new() },
             isr: ids,
             elr: Vec::new(),
@@ -74,22 +77,21 @@ impl Controller {
         Self { history: vec![first], registrations: brokers as i64 }
     }
 
-    pub(super) fn now(&self) -> &Metadata {
+    pub(super) fn latest(&self) -> &Metadata {
         self.history.last().unwrap()
     }
 
-    /// AlterPartition. An unchanged ISR moves the partition epoch too: the leader may be in doubt about an attempt.
-    pub(super) fn alter(&mut self, from: NodeId, proposal: &Proposal) -> Outcome {
-        let mut next = self.now().clone();
+    /// Handles AlterPartition. Even an unchanged ISR bumps the partition epoch, to invalidate earlier attempts.
+    pub(super) fn alter_partition(&mut self, from: NodeId, proposal: &IsrProposal) -> ProposalOutcome {
+        let mut next = self.latest().clone();
         let epochs = (proposal.leader_epoch, proposal.partition_epoch);
         if next.leader != Some(from) || (next.leader_epoch, next.partition_epoch) != epochs {
-            return Outcome::Outdated;
+            return ProposalOutcome::Outdated;
         }
-        let stands = |(id, epoch): &(NodeId, BrokerEpoch)| {
-            next.standing(*id).active && next.standing(*id).broker_epoch == *epoch
-        };
-        if !proposal.isr.iter().all(stands) {
-            return Outcome::Refused;
+        let is_eligible =
+            |(id, epoch): &(NodeId, BrokerEpoch)| next.status(*id).active && next.status(*id).broker_epoch == *epoch;
+        if !proposal.isr.iter().all(is_eligible) {
+            return ProposalOutcome::Rejected;
         }
         let isr: Vec<_> = proposal.isr.iter().map(|(id, _)| *id).collect();
         let joining = |id: &NodeId| isr.contains(id) && !next.isr.contains(id);
@@ -97,47 +99,48 @@ impl Controller {
         if proposal.flushed {
             next.flushed.extend(&isr);
         }
-        resize(&mut next, isr.clone(), None);
+        set_isr(&mut next, isr.clone(), None);
         next.partition_epoch = next.partition_epoch.next();
         let partition_epoch = next.partition_epoch;
         self.history.push(next);
-        Outcome::Accepted { partition_epoch, isr }
+        ProposalOutcome::Accepted { partition_epoch, isr }
     }
 
     pub(super) fn fence(&mut self, id: NodeId) {
-        let mut next = self.now().clone();
-        next.standings[id.0 as usize].active = false;
-        leave(&mut next, id, None);
+        let mut next = self.latest().clone();
+        next.statuses[id.0 as usize].active = false;
+        remove_from_isr(&mut next, id, None);
         self.history.push(next);
     }
 
     pub(super) fn unfence(&mut self, id: NodeId) {
-        let mut next = self.now().clone();
-        next.standings[id.0 as usize].active = true;
+        let mut next = self.latest().clone();
+        next.statuses[id.0 as usize].active = true;
         elect_if_leaderless(&mut next);
         self.history.push(next);
     }
 
-    /// A process starts: its predecessor is fenced, and out for good if it may have lost what it had.
-    pub(super) fn register(&mut self, id: NodeId, lost_its_tail: bool) -> BrokerEpoch {
-        let mut next = self.now().clone();
+    /// Registers a new broker process and fences the previous one. A broker that may have lost data also leaves the
+    /// ELR.
+    pub(super) fn register(&mut self, id: NodeId, lost_tail: bool) -> BrokerEpoch {
+        let mut next = self.latest().clone();
         self.registrations += 1;
         let broker_epoch = BrokerEpoch(self.registrations);
-        next.standings[id.0 as usize] = Standing { broker_epoch, active: false, full: false };
-        leave(&mut next, id, lost_its_tail.then_some(id));
+        next.statuses[id.0 as usize] = BrokerStatus { broker_epoch, active: false, disk_full: false };
+        remove_from_isr(&mut next, id, lost_tail.then_some(id));
         self.history.push(next);
         self.unfence(id);
         broker_epoch
     }
 
-    /// An operator changes the topic's settings.
+    /// Changes the topic's settings, as an operator would.
     pub(super) fn configure(&mut self, min_isr: usize, durability: Durability) {
-        let mut next = self.now().clone();
+        let mut next = self.latest().clone();
         let (isr, before) = (next.isr.clone(), (next.elr.clone(), next.flushed.clone()));
-        let begins_to_flush = durability == Durability::Fsync && next.durability != durability;
+        let enables_fsync = durability == Durability::Fsync && next.durability != durability;
         (next.min_isr, next.durability) = (min_isr, durability);
-        resize(&mut next, isr, None);
-        if begins_to_flush || before != (next.elr.clone(), next.flushed.clone()) {
+        set_isr(&mut next, isr, None);
+        if enables_fsync || before != (next.elr.clone(), next.flushed.clone()) {
             next.partition_epoch = next.partition_epoch.next();
         }
         self.history.push(next);
@@ -145,35 +148,35 @@ impl Controller {
 
     /// Moves leadership to an in-sync replica, as a drain or a preferred election does.
     pub(super) fn move_leader(&mut self, to: NodeId) {
-        let mut next = self.now().clone();
-        if next.isr.contains(&to) && next.standing(to).active && next.leader != Some(to) {
-            name_leader(&mut next, Some(to));
+        let mut next = self.latest().clone();
+        if next.isr.contains(&to) && next.status(to).active && next.leader != Some(to) {
+            set_leader(&mut next, Some(to));
             self.history.push(next);
         }
     }
 }
 
-fn leave(next: &mut Metadata, id: NodeId, unclean: Option<NodeId>) {
+fn remove_from_isr(next: &mut Metadata, id: NodeId, unclean: Option<NodeId>) {
     let before = (next.isr.clone(), next.elr.clone());
     let isr = next.isr.iter().copied().filter(|member| *member != id).collect();
-    resize(next, isr, unclean);
+    set_isr(next, isr, unclean);
     if next.leader == Some(id) {
-        name_leader(next, None);
+        set_leader(next, None);
         elect_if_leaderless(next);
     } else if before != (next.isr.clone(), next.elr.clone()) {
         next.partition_epoch = next.partition_epoch.next();
     }
 }
 
-fn resize(next: &mut Metadata, isr: Vec<NodeId>, unclean: Option<NodeId>) {
-    let had_everything = next.elr.iter().chain(&next.isr).copied();
-    next.elr = had_everything.filter(|id| !isr.contains(id) && Some(*id) != unclean).collect();
+fn set_isr(next: &mut Metadata, isr: Vec<NodeId>, unclean: Option<NodeId>) {
+    let up_to_date = next.elr.iter().chain(&next.isr).copied();
+    next.elr = up_to_date.filter(|id| !isr.contains(id) && Some(*id) != unclean).collect();
     next.isr = isr;
-    count_on(next);
+    prune_elr_and_flushed(next);
 }
 
-/// With enough in-sync replicas, they alone are counted on. Without `fsync`, what they commit may be in memory only.
-fn count_on(next: &mut Metadata) {
+/// Clears the ELR if the ISR meets min ISR. Without `fsync`, also removes ISR members from the flushed set.
+fn prune_elr_and_flushed(next: &mut Metadata) {
     if next.isr.len() >= next.min_isr {
         next.elr.clear();
     }
@@ -185,18 +188,18 @@ fn elect_if_leaderless(next: &mut Metadata) {
     if next.leader.is_some() {
         return;
     }
-    let active = |id: &&NodeId| next.standing(**id).active;
+    let active = |id: &&NodeId| next.status(**id).active;
     if let Some(id) = next.isr.iter().find(active).copied() {
-        name_leader(next, Some(id));
+        set_leader(next, Some(id));
     } else if let Some(id) = next.elr.iter().find(active).copied().filter(|_| next.isr.is_empty()) {
         next.isr.push(id);
         next.elr.retain(|eligible| *eligible != id);
-        count_on(next);
-        name_leader(next, Some(id));
+        prune_elr_and_flushed(next);
+        set_leader(next, Some(id));
     }
 }
 
-fn name_leader(next: &mut Metadata, leader: Option<NodeId>) {
+fn set_leader(next: &mut Metadata, leader: Option<NodeId>) {
     next.leader = leader;
     next.leader_epoch = next.leader_epoch.next();
     next.partition_epoch = next.partition_epoch.next();

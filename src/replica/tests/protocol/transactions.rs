@@ -1,5 +1,5 @@
-//! Transactions of pretend clients. They begin with a record; they end with a marker, which a pretend coordinator has
-//! written again and again until it is committed. Only then may the client begin the next.
+//! Transactions of the mock clients. A mock coordinator retries each marker until it is committed, and only then may
+//! the client begin its next transaction.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::record::{TransactionMarker, TxnOutcome};
 use crate::replica::leader::Acks;
 use crate::replica::producers::Sequence;
 
-/// How a transaction ends, decided once and for all.
+/// The final outcome of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Decision {
     pub(super) producer: ProducerId,
@@ -28,11 +28,12 @@ impl Decision {
 }
 
 impl World {
-    /// The coordinator has a transaction ended, if there is one to end.
+    /// Writes the marker for a random client's transaction, if that transaction is ready to end.
     pub(super) fn end_transaction(&mut self) {
-        let at = self.below(CLIENTS);
-        let outcome = [TxnOutcome::Commit, TxnOutcome::Abort][self.below(2)];
-        let (Some(decision), Some(leader)) = (self.clients[at].end(outcome), self.controller.now().leader) else {
+        let at = self.random_below(CLIENTS);
+        let outcome = [TxnOutcome::Commit, TxnOutcome::Abort][self.random_below(2)];
+        let (Some(decision), Some(leader)) = (self.clients[at].try_end(outcome), self.controller.latest().leader)
+        else {
             return;
         };
         let id = leader.0 as usize;
@@ -43,28 +44,28 @@ impl World {
         }
         let (producer, epoch, is_commit) = (decision.producer, decision.epoch, outcome == TxnOutcome::Commit);
         let marker = TransactionMarker { producer, epoch, coordinator_epoch: 0, is_commit, version: 1 };
-        broker.producers.check_marker(&marker).expect("neither producer nor coordinator was replaced");
+        broker.producers.check_marker(&marker).expect("neither the producer nor the coordinator was fenced");
         let entry = decision.entry(leader.leader_epoch());
         let batch = entry.batch(broker.log.end());
         broker.log.append(entry);
         broker.producers.record(&batch, leader.high_watermark(), self.now);
         let mut effects = Vec::new();
         leader.on_appended(broker.log.end(), self.now, &mut effects);
-        self.do_leader(id, effects);
+        self.run_leader_effects(id, effects);
     }
 
-    /// A marker is committed: its client may go on.
+    /// Notifies the clients of a committed marker, so that its producer can continue.
     pub(super) fn on_marker(&mut self, entry: &Entry) {
         for client in &mut self.clients {
-            self.tally.transactions += u64::from(client.ended(entry));
+            self.stats.transactions += u64::from(client.on_marker(entry));
         }
     }
 }
 
 impl Broker {
-    /// Up to where everything is settled, by nothing but the log. Of a marker that a snapshot knows of, it is not known
-    /// any more after a restart whether it was committed.
-    pub(super) fn stable_end(&self) -> Offset {
+    /// Computes the expected last stable offset from the log alone. Markers covered by the snapshot count as committed,
+    /// because the snapshot does not record whether they were.
+    pub(super) fn expected_lso(&self) -> Offset {
         let high_watermark = self.high_watermark();
         let settled = high_watermark.max(self.log.rebuilt_from());
         let mut open = BTreeMap::new();

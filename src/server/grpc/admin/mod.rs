@@ -1,16 +1,16 @@
-//! The admin services: what people and tools ask a node. They are documented in `proto/admin.proto`.
+//! The gRPC admin services for operators and their tools. The API is documented in `proto/admin.proto`.
 //!
 //! ```text
-//!   image ──show──► messages ──► Cluster, Nodes, Topics, Partitions
-//!   image, image ──changes──► events ──► History ──► Events
+//!   image ──convert──► messages ──► Cluster, Nodes, Topics, Partitions
+//!   old image, new image ──changes──► events ──► EventHistory ──► Events
 //!   Topics ──Command──► broker ──► the active controller
 //! ```
 //!
-//! One [`AdminServices`] serves them all, from the moment the port opens: before the node has found its cluster it
-//! answers UNAVAILABLE. A node that is no broker shows everything and refuses commands with UNIMPLEMENTED and the
-//! addresses of nodes that take them. The state of the quorum is asked of the active controller, because only it knows.
+//! One [`AdminServices`] implements all services, and returns UNAVAILABLE until the node has joined its cluster. A node
+//! without the broker role serves all reads, but rejects commands with UNIMPLEMENTED and a list of brokers. The quorum
+//! state is fetched from the active controller, since no other node has it.
 //!
-//! Absent on purpose: authorization (the port is for operators; it is not to be opened to clients).
+//! There is no authorization. The port is meant for operators and must not be exposed to clients.
 
 mod change_counts;
 mod changes;
@@ -47,15 +47,15 @@ use crate::base::ids::{ClusterIdentity, NodeId};
 use crate::base::network::Network;
 use crate::broker::Broker;
 use crate::metadata::Image;
-use crate::net::{Inquiring, Inquiry};
+use crate::net::{LivenessResult, Prober};
 use crate::quorum::{Controller, Member, SetOnce};
 use crate::rpc::admin as proto;
 use crate::rpc::controller::QuorumState;
 use crate::rpc::{ADMIN_DESCRIPTORS, STALE_HEADER};
-use crate::server::kafka::PortFigures;
+use crate::server::kafka::PortMetrics;
 use crate::telemetry::{Condition, Health};
 pub use change_counts::ChangeCounts;
-use events::History;
+use events::EventHistory;
 use proto::cluster_server::ClusterServer;
 use proto::events_server::EventsServer;
 use proto::metadata_server::MetadataServer;
@@ -65,94 +65,99 @@ use proto::quorum_server::QuorumServer;
 use proto::strays_server::StraysServer;
 use proto::topics_server::TopicsServer;
 
-/// The services of the node that the admin services ask, available once it has found its cluster.
+/// The node components that the admin services use. Available once the node has joined its cluster.
 pub struct NodeServices {
     pub cluster: ClusterIdentity,
     pub node: NodeId,
-    /// The metadata that this node acts on; on a node that is a controller only, what the controller has applied.
+    /// The node's current metadata. On a controller-only node, this is the controller's applied image.
     pub images: watch::Receiver<Arc<Image>>,
-    /// Absent on a node that is a controller only.
+    /// Absent on a controller-only node.
     pub broker: Option<Broker>,
-    /// Absent on a node that is a broker only.
+    /// Unset on a broker-only node.
     pub controller: SetOnce<Controller>,
-    /// What the Kafka port counts, where there is one.
-    pub kafka: Option<PortFigures>,
-    pub quorum: AskQuorum,
+    /// The Kafka port's metrics, if the node has that port.
+    pub kafka: Option<PortMetrics>,
+    pub quorum: QuorumQuery,
 }
 
 impl NodeServices {
-    /// Returns the voters as this node last knew them.
+    /// Returns the last known voters.
     fn voters(&self) -> Vec<Member> {
         match self.controller.get() {
             Ok(controller) => controller.voters(),
-            Err(_) => self.broker.iter().flat_map(Broker::controllers).filter_map(|it| Member::read(&it)).collect(),
+            Err(_) => {
+                self.broker.iter().flat_map(Broker::controllers).filter_map(|it| Member::from_message(&it)).collect()
+            }
         }
     }
 }
 
-/// Asks the active controller for the state of the quorum; `None` if there is no active controller.
-pub type AskQuorum = Box<dyn Fn() -> BoxFuture<'static, Option<QuorumState>> + Send + Sync>;
+/// A function that fetches the quorum state from the active controller, or returns `None` if no controller is active.
+pub type QuorumQuery = Box<dyn Fn() -> BoxFuture<'static, Option<QuorumState>> + Send + Sync>;
 
-/// All admin services of a node; empty until it has found its cluster. Clones share their state.
+/// The implementation of all admin services. Empty until the node has joined its cluster. Clones share their state.
 #[derive(Clone, Default)]
-pub struct AdminServices(Arc<OnceLock<Behind>>);
+pub struct AdminServices(Arc<OnceLock<AdminState>>);
 
-/// What the admin services work with once the node has found its cluster.
-struct Behind {
+/// The state of the admin services once the node has joined its cluster.
+struct AdminState {
     services: NodeServices,
     network: Arc<dyn Network>,
     clock: Arc<dyn WallClock>,
     worker: Arc<dyn Worker>,
-    history: Arc<History>,
+    history: Arc<EventHistory>,
     changes: Arc<Mutex<ChangeCounts>>,
 }
 
 impl AdminServices {
-    /// Lets the services answer from `services`. The caller has to run the returned future, which records events.
+    /// Makes the admin services available. The caller must run the returned future, which records events.
     ///
     /// # Panics
-    /// When called a second time.
-    pub fn open_to(&self, world: &World, services: NodeServices) -> impl Future<Output = ()> + Send + use<> {
-        let (history, changes) = (Arc::new(History::new()), Arc::<Mutex<ChangeCounts>>::default());
-        let recorder = events::Recorder {
+    /// Panics if called twice.
+    pub fn attach(&self, world: &World, services: NodeServices) -> impl Future<Output = ()> + Send + use<> {
+        let (history, changes) = (Arc::new(EventHistory::new()), Arc::<Mutex<ChangeCounts>>::default());
+        let recorder = events::EventRecorder {
             history: Arc::clone(&history),
             changes: Arc::clone(&changes),
             node: services.node,
             broker: services.broker.clone(),
             clock: Arc::clone(&world.clock),
         };
-        let recording = recorder.record(services.images.clone());
+        let recording = recorder.run(services.images.clone());
         let (network, clock) = (Arc::clone(&world.network), Arc::clone(&world.clock));
         let worker = world.executor.worker("admin");
-        let is_first = self.0.set(Behind { services, network, clock, worker, history, changes }).is_ok();
-        assert!(is_first, "a node finds its cluster once");
+        let is_first = self.0.set(AdminState { services, network, clock, worker, history, changes }).is_ok();
+        assert!(is_first, "the admin services must be attached only once");
         recording
     }
 
-    /// What metrics are gathered from, once the node has found its cluster.
-    pub(in crate::server) fn figures(&self) -> Option<(&NodeServices, ChangeCounts)> {
-        let behind = self.0.get()?;
-        Some((&behind.services, *behind.changes.lock().unwrap_or_else(PoisonError::into_inner)))
+    /// Returns the sources of the node's metrics, or `None` until the node has joined its cluster.
+    pub(in crate::server) fn metric_sources(&self) -> Option<(&NodeServices, ChangeCounts)> {
+        let state = self.0.get()?;
+        Some((&state.services, *state.changes.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
-    fn behind(&self) -> Result<&Behind, Status> {
-        let starting = || Status::unavailable("this node is still starting; GET /readyz says what it waits for");
+    fn state(&self) -> Result<&AdminState, Status> {
+        let starting = || Status::unavailable("this node is still starting; see GET /readyz for details");
         self.0.get().ok_or_else(starting)
     }
 
     fn image(&self) -> Result<Arc<Image>, Status> {
-        Ok(Arc::clone(&self.behind()?.services.images.borrow()))
+        Ok(Arc::clone(&self.state()?.services.images.borrow()))
     }
 
     fn broker(&self) -> Result<&Broker, Status> {
-        let services = &self.behind()?.services;
+        let services = &self.state()?.services;
         services.broker.as_ref().ok_or_else(|| {
-            Status::unimplemented(format!("this node is no broker; ask one: {}", brokers(&services.images.borrow())))
+            Status::unimplemented(format!(
+                "this node is not a broker; send the request to a broker: {}",
+                broker_addresses(&services.images.borrow())
+            ))
         })
     }
 
-    async fn quorum(&self) -> Result<proto::QuorumStatus, Status> {
-        let Behind { services, network, .. } = self.behind()?;
+    async fn quorum_status(&self) -> Result<proto::QuorumStatus, Status> {
+        let AdminState { services, network, .. } = self.state()?;
         if let Some(state) = (services.quorum)().await {
             return Ok(show::quorum(&*self.image()?, &state));
         }
@@ -160,25 +165,25 @@ impl AdminServices {
         let image = self.image()?;
         let brokers = image.nodes().iter().map(|node| (node.id, node.registration.peer_address.clone()));
         let nodes: BTreeMap<_, _> = brokers.chain(voters.iter().map(|it| (it.node, it.address.clone()))).collect();
-        let mut probes = Inquiring::new(Arc::clone(network));
-        nodes.iter().for_each(|(node, address)| probes.begin(*node, address.clone()));
+        let mut probes = Prober::new(Arc::clone(network));
+        nodes.iter().for_each(|(node, address)| probes.start(*node, address.clone()));
         let mut unreachable = Vec::new();
         for _ in 0..nodes.len() {
             let (node, outcome) = probes.next().await;
-            unreachable.extend((outcome != Inquiry::Answered).then_some(node.0));
+            unreachable.extend((outcome != LivenessResult::Alive).then_some(node.0));
         }
-        Ok(show::lost_quorum(&image, voters, unreachable))
+        Ok(show::leaderless_quorum(&image, voters, unreachable))
     }
 }
 
-/// The addresses of the brokers, for the message to a client that asked a node which is none.
-fn brokers(image: &Image) -> String {
+/// Lists the brokers' admin addresses, for the error that a node without the broker role returns.
+fn broker_addresses(image: &Image) -> String {
     let nodes = image.nodes().iter().filter(|node| node.is_broker());
     let addresses: Vec<&str> = nodes.map(|node| node.registration.admin_address.as_str()).collect();
     if addresses.is_empty() { "none is registered".to_owned() } else { addresses.join(", ") }
 }
 
-/// The services as routes, with health and reflection.
+/// Returns the routes of the admin services, the gRPC health service and reflection.
 pub fn routes(admin: &AdminServices, health: Health) -> Router {
     let services = Routes::new(ClusterServer::new(admin.clone()))
         .add_service(NodesServer::new(admin.clone()))
@@ -194,17 +199,17 @@ pub fn routes(admin: &AdminServices, health: Health) -> Router {
             .register_encoded_file_descriptor_set(ADMIN_DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let readable = "descriptors that this program was built with can be read";
-    // Older tools know reflection only as `v1alpha`.
-    let services = services.add_service(reflection().build_v1().expect(readable));
-    let services = services.add_service(reflection().build_v1alpha().expect(readable));
+    let message = "the built-in protobuf descriptors should be valid";
+    // Older tools support only the `v1alpha` reflection API.
+    let services = services.add_service(reflection().build_v1().expect(message));
+    let services = services.add_service(reflection().build_v1alpha().expect(message));
     let mark_stale = move |mut response: Response| {
         if !health.is_met(Condition::QuorumLeader) {
             response.headers_mut().insert(STALE_HEADER, HeaderValue::from_static("true"));
         }
         std::future::ready(response)
     };
-    // An unknown path is answered with HTTP's 404, which gRPC clients understand too.
+    // Unknown paths get an HTTP 404, which gRPC clients also understand.
     services.into_axum_router().layer(map_response(mark_stale)).reset_fallback()
 }
 

@@ -1,4 +1,4 @@
-//! Nodes: all of them, or one; and one is drained, or removed.
+//! The `Nodes` service, which lists, drains and removes nodes, and checks whether a node can be stopped safely.
 
 use tonic::{Request, Response, Status};
 
@@ -7,11 +7,11 @@ use super::{AdminServices, show};
 use crate::base::ids::NodeId;
 use crate::controller::Command;
 use crate::metadata::Image;
-use crate::metadata::nodes::Node as KnownNode;
+use crate::metadata::nodes::Node as MetadataNode;
 use crate::rpc::admin::nodes_server::Nodes;
 use crate::rpc::admin::{
-    DescribeNodeRequest, DrainNodeRequest, ForeseeStopRequest, ListNodesReply, ListNodesRequest, Node,
-    RemoveNodeRequest, RemovedNode, StopForecast,
+    CanStopReply, CanStopRequest, DescribeNodeRequest, DrainNodeRequest, ListNodesReply, ListNodesRequest, Node,
+    RemoveNodeRequest, RemovedNode,
 };
 
 #[tonic::async_trait]
@@ -23,7 +23,7 @@ impl Nodes for AdminServices {
 
     async fn describe(&self, request: Request<DescribeNodeRequest>) -> Result<Response<Node>, Status> {
         let image = self.image()?;
-        let node = registered(&image, request.into_inner().node_id)?;
+        let node = find_node(&image, request.into_inner().node_id)?;
         Ok(Response::new(show::node(&image, node)))
     }
 
@@ -31,33 +31,33 @@ impl Nodes for AdminServices {
         let origin = origin(&request, "Nodes/Remove");
         let RemoveNodeRequest { node_id, validate_only } = request.into_inner();
         let image = self.image()?;
-        let node = registered(&image, node_id)?;
+        let node = find_node(&image, node_id)?;
         if !node.is_fenced() {
-            return Err(Status::failed_precondition(format!("node {node_id} is alive: stop it first")));
+            return Err(Status::failed_precondition(format!("node {node_id} is still running; stop it first")));
         }
         if !validate_only {
             self.submit(&Command::Remove { node: node.id }, &origin).await?;
         }
-        Ok(Response::new(show::removed(&image, node.id)))
+        Ok(Response::new(show::removal_impact(&image, node.id)))
     }
 
     async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<Node>, Status> {
         let origin = origin(&request, "Nodes/Drain");
         let DrainNodeRequest { node_id, draining } = request.into_inner();
-        registered(&*self.image()?, node_id)?;
+        find_node(&*self.image()?, node_id)?;
         self.submit(&Command::Drain { node: NodeId(node_id), draining }, &origin).await?;
         let image = self.image()?;
-        Ok(Response::new(show::node(&image, registered(&image, node_id)?)))
+        Ok(Response::new(show::node(&image, find_node(&image, node_id)?)))
     }
 
-    async fn foresee_stop(&self, request: Request<ForeseeStopRequest>) -> Result<Response<StopForecast>, Status> {
-        let quorum = self.quorum().await?;
+    async fn can_stop(&self, request: Request<CanStopRequest>) -> Result<Response<CanStopReply>, Status> {
+        let quorum = self.quorum_status().await?;
         let image = self.image()?;
-        let node = registered(&image, request.into_inner().node_id)?;
-        Ok(Response::new(show::stopped(&image, node.id, &quorum)))
+        let node = find_node(&image, request.into_inner().node_id)?;
+        Ok(Response::new(show::stop_impact(&image, node.id, &quorum)))
     }
 }
 
-fn registered(image: &Image, id: i32) -> Result<&KnownNode, Status> {
-    image.nodes().get(NodeId(id)).ok_or_else(|| Status::not_found(format!("no node {id} is registered")))
+fn find_node(image: &Image, id: i32) -> Result<&MetadataNode, Status> {
+    image.nodes().get(NodeId(id)).ok_or_else(|| Status::not_found(format!("node {id} is not registered")))
 }

@@ -1,19 +1,19 @@
-//! Partitions: all of them, one topic's, or those that are in trouble; and where they should move.
+//! The `Partitions` service, which lists partitions, and plans and starts reassignments.
 
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use super::topics::{nonsense, origin};
+use super::topics::{origin, unexpected_reply};
 use super::{AdminServices, show, topics};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
-use crate::base::limits::REBALANCE_SIZES_MAX;
+use crate::base::limits::MAX_REBALANCE_SIZES;
 use crate::controller::{self, AlterReassignments, Command, PartitionOutcome, Reply};
 use crate::metadata::Image;
 use crate::rpc::admin::partitions_server::Partitions;
 use crate::rpc::admin::{
-    ListPartitionsRequest, Partition, PlanRequest, ReassignReply, ReassignRequest, Reassignment, RefusedReassignment,
+    ListPartitionsRequest, Partition, PlanRequest, ReassignReply, ReassignRequest, Reassignment, RejectedReassignment,
 };
 
 #[tonic::async_trait]
@@ -24,14 +24,14 @@ impl Partitions for AdminServices {
         let request = request.into_inner();
         let condition = request.condition();
         let image = self.image()?;
-        let meant: Vec<TopicId> = match &request.topic {
-            Some(name) => vec![topics::named(&image, name)?.id],
+        let topic_ids: Vec<TopicId> = match &request.topic {
+            Some(name) => vec![topics::find_topic(&image, name)?.id],
             None => image.topics().iter_by_name().map(|topic| topic.id).collect(),
         };
         // Topics are converted to messages one at a time, as the client reads them.
-        let partitions = meant.into_iter().flat_map(move |id| {
+        let partitions = topic_ids.into_iter().flat_map(move |id| {
             let image = Arc::clone(&image);
-            image.topics().get(id).map_or_else(Vec::new, |topic| show::partitions_in(&image, topic, condition))
+            image.topics().get(id).map_or_else(Vec::new, |topic| show::matching_partitions(&image, topic, condition))
         });
         Ok(Response::new(stream::iter(partitions.map(Ok)).boxed()))
     }
@@ -40,17 +40,17 @@ impl Partitions for AdminServices {
 
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<Self::PlanStream>, Status> {
         let image = self.image()?;
-        let PlanRequest { emptied, sizes } = request.into_inner();
-        let sizes = sizes.iter().take(REBALANCE_SIZES_MAX).filter_map(|size| {
+        let PlanRequest { brokers_to_empty, sizes } = request.into_inner();
+        let sizes = sizes.iter().take(MAX_REBALANCE_SIZES).filter_map(|size| {
             Some(((image.topics().named(&size.topic)?.id, PartitionIndex(size.partition)), size.bytes))
         });
-        let (emptied, sizes) = (emptied.into_iter().map(NodeId).collect(), sizes.collect());
+        let (brokers_to_empty, sizes) = (brokers_to_empty.into_iter().map(NodeId).collect(), sizes.collect());
         // Planning for a large cluster must not delay Raft, which shares this thread.
         let plan = move || {
-            let moves = controller::plan_with_sizes(&image, &emptied, &sizes);
-            Vec::from_iter(moves.into_iter().map(|it| planned(&image, it)))
+            let moves = controller::plan_with_sizes(&image, &brokers_to_empty, &sizes);
+            Vec::from_iter(moves.into_iter().map(|it| to_reassignment(&image, it)))
         };
-        let planned = self.behind()?.worker.call(plan).await;
+        let planned = self.state()?.worker.call(plan).await;
         Ok(Response::new(stream::iter(planned.into_iter().map(Ok)).boxed()))
     }
 
@@ -63,22 +63,22 @@ impl Partitions for AdminServices {
             partition: PartitionIndex(it.partition),
             replicas: Some(it.replicas.into_iter().map(NodeId).collect()),
         });
-        let wanted = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor: false };
-        let outcomes = match self.submit(&Command::AlterReassignments(wanted), &origin).await? {
+        let alter = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor: false };
+        let outcomes = match self.submit(&Command::AlterReassignments(alter), &origin).await? {
             Reply::PartitionOutcomes(outcomes) => outcomes,
-            other => return Err(nonsense(&other)),
+            other => return Err(unexpected_reply(&other)),
         };
-        let outdated = outdated.into_iter().map(|it| RefusedReassignment {
+        let outdated = outdated.into_iter().map(|it| RejectedReassignment {
             topic: it.topic,
             partition: it.partition,
-            why: "its replicas have changed since the plan was made".to_owned(),
+            reason: "the partition's replicas have changed since the plan was made".to_owned(),
         });
-        let refused = outdated.chain(outcomes.into_iter().filter_map(refused)).collect();
-        Ok(Response::new(ReassignReply { refused }))
+        let rejected = outdated.chain(outcomes.into_iter().filter_map(to_rejection)).collect();
+        Ok(Response::new(ReassignReply { rejected }))
     }
 }
 
-/// Returns whether a reassignment was planned for other replicas than the partition has now.
+/// Returns whether the partition's replicas have changed since the reassignment was planned.
 fn is_outdated(image: &Image, planned: &Reassignment) -> bool {
     let topic = image.topics().named(&planned.topic);
     let partition = topic.and_then(|topic| topic.partition(PartitionIndex(planned.partition)));
@@ -86,7 +86,7 @@ fn is_outdated(image: &Image, planned: &Reassignment) -> bool {
     !planned.before.is_empty() && partition.is_some_and(|it| !it.replicas.iter().copied().eq(before))
 }
 
-fn planned(image: &Image, it: controller::Reassignment) -> Reassignment {
+fn to_reassignment(image: &Image, it: controller::Reassignment) -> Reassignment {
     let partition = image.topics().named(&it.topic).and_then(|topic| topic.partition(it.partition));
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     Reassignment {
@@ -97,23 +97,24 @@ fn planned(image: &Image, it: controller::Reassignment) -> Reassignment {
     }
 }
 
-fn refused(it: PartitionOutcome) -> Option<RefusedReassignment> {
-    let why = it.outcome.err()?.to_string();
-    Some(RefusedReassignment { topic: it.topic, partition: it.partition.0, why })
+fn to_rejection(it: PartitionOutcome) -> Option<RejectedReassignment> {
+    let reason = it.outcome.err()?.to_string();
+    Some(RejectedReassignment { topic: it.topic, partition: it.partition.0, reason })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::ids::{MetadataIndex, Uuid};
-    use crate::metadata::{Fact, partitions};
+    use crate::metadata::{MetadataRecord, partitions};
 
     #[test]
-    fn a_reassignment_is_outdated_if_it_names_other_current_replicas() {
+    fn reassignment_is_outdated_if_the_replicas_have_changed() {
         let (mut image, topic) = (Image::default(), TopicId(Uuid([7; 16])));
         let partition = partitions::Partition { replicas: [1, 2].map(NodeId).into(), state: Default::default() };
-        image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: "orders".into() });
-        let created = Fact::PartitionsCreated { topic, first: PartitionIndex(0), partitions: vec![partition] };
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "orders".into() });
+        let created =
+            MetadataRecord::PartitionsCreated { topic, first: PartitionIndex(0), partitions: vec![partition] };
         image.apply(MetadataIndex(1), &created);
         let planned = |before| Reassignment { topic: "orders".into(), partition: 0, before, replicas: vec![3] };
         assert!(is_outdated(&image, &planned(vec![1])));

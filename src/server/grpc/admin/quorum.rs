@@ -1,4 +1,4 @@
-//! Quorum: its status, and who is to vote in it.
+//! The `Quorum` service, which reports the status of the controller quorum, and adds and removes voters.
 
 use tonic::{Request, Response, Status};
 
@@ -14,61 +14,59 @@ use crate::rpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
 #[tonic::async_trait]
 impl Quorum for AdminServices {
     async fn status(&self, _: Request<QuorumStatusRequest>) -> Result<Response<QuorumStatus>, Status> {
-        self.quorum().await.map(Response::new)
+        self.quorum_status().await.map(Response::new)
     }
 
     async fn change(&self, request: Request<ChangeQuorumRequest>) -> Result<Response<QuorumStatus>, Status> {
         let origin = origin(&request, "Quorum/Change");
         let change = request.into_inner();
-        check(&change, &*self.image()?, &self.quorum().await?)?;
+        validate_change(&change, &*self.image()?, &self.quorum_status().await?)?;
         let set = |nodes: &[i32], vote: &str| -> Vec<_> { nodes.iter().map(|node| set_vote(*node, vote)).collect() };
         let resources = [set(&change.add, "always"), set(&change.remove, "never")].concat();
         let command = Command::AlterConfigs(AlterConfigs { resources, validate_only: false });
         let Reply::AlteredConfigs(altered) = self.submit(&command, &origin).await? else {
-            return Err(Status::internal("the controller gave another answer than it was asked for"));
+            return Err(Status::internal("the controller sent an unexpected reply"));
         };
         for altered in altered {
-            altered.outcome.map_err(|refused| Status::failed_precondition(refused.message))?;
+            altered.outcome.map_err(|rejection| Status::failed_precondition(rejection.message))?;
         }
-        self.quorum().await.map(Response::new)
+        self.quorum_status().await.map(Response::new)
     }
 }
 
 fn set_vote(node: i32, vote: &str) -> ConfigAlteration {
     let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(vote.to_owned()))];
-    ConfigAlteration { target: ConfigTarget::Node(NodeId(node)), operations, replaces: false }
+    ConfigAlteration { target: ConfigTarget::Node(NodeId(node)), operations, replace_all: false }
 }
 
-/// Refuses what could never become true.
-fn check(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumStatus) -> Result<(), Status> {
+/// Rejects a quorum change that could never be applied.
+fn validate_change(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumStatus) -> Result<(), Status> {
     if quorum.leader.is_none() {
-        return Err(Status::unavailable("no controller is active, so nothing can be changed"));
+        return Err(Status::unavailable("cannot change the quorum because no controller is active"));
     }
-    for node in change.add.iter().filter(|node| !image.nodes().has_only_id(NodeId(**node))) {
-        let known = image.nodes().get(NodeId(*node));
-        let known = known.ok_or_else(|| Status::not_found(format!("no node {node} is registered")))?;
-        if !known.registration.roles.controller {
-            let message =
-                format!("node {node} has not the role of a controller: start it with --roles controller,broker");
+    for node in change.add.iter().filter(|node| !image.nodes().is_allocated_only(NodeId(**node))) {
+        let registered = image.nodes().get(NodeId(*node));
+        let registered = registered.ok_or_else(|| Status::not_found(format!("node {node} is not registered")))?;
+        if !registered.registration.roles.controller {
+            let message = format!("node {node} lacks the controller role; start it with --roles controller,broker");
             return Err(Status::failed_precondition(message));
         }
     }
-    let votes = |node: &i32| quorum.voters.iter().any(|voter| voter.node_id == *node);
-    if let Some(node) = change.remove.iter().find(|node| !votes(node)) {
-        return Err(Status::failed_precondition(format!("node {node} does not vote")));
+    let is_voter = |node: &i32| quorum.voters.iter().any(|voter| voter.node_id == *node);
+    if let Some(node) = change.remove.iter().find(|node| !is_voter(node)) {
+        return Err(Status::failed_precondition(format!("node {node} is not a voter")));
     }
-    if let Some(node) = change.add.iter().find(|node| votes(node)) {
-        return Err(Status::failed_precondition(format!("node {node} votes already")));
+    if let Some(node) = change.add.iter().find(|node| is_voter(node)) {
+        return Err(Status::failed_precondition(format!("node {node} is already a voter")));
     }
-    let stays = |node: &i32| !change.remove.contains(node);
+    let remains = |node: &i32| !change.remove.contains(node);
     let voters = quorum.voters.iter().map(|voter| (voter.node_id, voter.problem.is_none()));
     let joining = change.add.iter().map(|node| (*node, true));
-    let after: Vec<(i32, bool)> = voters.chain(joining).filter(|(node, _)| stays(node)).collect();
-    let present = after.iter().filter(|(_, is_present)| *is_present).count();
-    if present <= after.len() / 2 {
+    let after: Vec<(i32, bool)> = voters.chain(joining).filter(|(node, _)| remains(node)).collect();
+    let available = after.iter().filter(|(_, is_available)| *is_available).count();
+    if available <= after.len() / 2 {
         let message = format!(
-            "{present} of the {} controllers that would be left are there, which is no majority: nothing could be \
-             decided any more",
+            "the quorum would lose its majority: only {available} of the {} remaining voters would be available",
             after.len()
         );
         return Err(Status::failed_precondition(message));

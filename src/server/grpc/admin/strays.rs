@@ -1,4 +1,4 @@
-//! The `Strays` service, which adopts and purges replicas that the metadata does not know.
+//! The `Strays` service, which adopts and purges replicas whose topic is missing from the metadata.
 
 use tonic::{Request, Response, Status};
 

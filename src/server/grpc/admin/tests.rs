@@ -1,4 +1,4 @@
-//! What the admin services show of a small cluster: three nodes, one of them fenced, and a topic with replicas on it.
+//! Tests the admin API's messages and events against the metadata of a three-node cluster with one topic.
 
 use super::{changes, show, topics};
 use crate::base::clock::WallMillis;
@@ -7,16 +7,16 @@ use crate::base::ids::{
     PartitionIndex, TopicId, Uuid,
 };
 use crate::controller::{
-    Command, CreateTopics, CreatedTopic, DeletedTopic, NewTopic, Refusal, Refused, Reply, TopicShape,
+    Command, CreateTopics, CreatedTopic, DeletedTopic, NewTopic, Rejection, RejectionCode, Reply, TopicSummary,
 };
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Registration;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::{Activation, FeatureLevel, PartitionChange};
-use crate::metadata::{Delta, Fact, Image};
+use crate::metadata::{Delta, Image, MetadataRecord};
 use crate::rpc::admin as proto;
 use crate::rpc::controller::{Member, MemberState, QuorumState};
-use proto::event::What;
+use proto::event::Kind;
 use tonic::Code;
 
 const CLUSTER: ClusterId = ClusterId(Uuid([9; 16]));
@@ -31,12 +31,12 @@ fn directory(number: i32) -> DirectoryId {
     DirectoryId(Uuid([number as u8; 16]))
 }
 
-fn joined(number: i32) -> [Fact; 3] {
+fn join_records(number: i32) -> [MetadataRecord; 3] {
     let (node, epoch) = (NodeId(number), BrokerEpoch(i64::from(number) * 10));
     [
-        Fact::NodeIdAllocated { node, directory: directory(number) },
-        Fact::NodeRegistered { node, epoch, at: WallMillis(0), registration: registration(number) },
-        Fact::NodeUnfenced { node, epoch },
+        MetadataRecord::NodeIdAllocated { node, directory: directory(number) },
+        MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration: registration(number) },
+        MetadataRecord::NodeUnfenced { node, epoch },
     ]
 }
 
@@ -46,26 +46,30 @@ fn led_by(leader: i32) -> Partition {
     Partition { replicas: replicas.into(), state }
 }
 
-/// The cluster while all nodes are up.
-fn before() -> Image {
-    let mut facts = vec![
-        Fact::ClusterFounded { cluster: CLUSTER },
-        Fact::FeatureLevelSet { level: FeatureLevel(1) },
-        Fact::ControllerActivated { node: NodeId(1), epoch: ControllerEpoch(2), activation: Activation(1) },
-        Fact::ConfigSet { scope: ConfigScope::Cluster, key: "min.insync.replicas".into(), value: "2".into() },
+/// Returns the metadata of the cluster with all nodes up.
+fn healthy_image() -> Image {
+    let mut records = vec![
+        MetadataRecord::ClusterCreated { cluster: CLUSTER },
+        MetadataRecord::FeatureLevelSet { level: FeatureLevel(1) },
+        MetadataRecord::ControllerActivated { node: NodeId(1), epoch: ControllerEpoch(2), activation: Activation(1) },
+        MetadataRecord::ConfigSet { scope: ConfigScope::Cluster, key: "min.insync.replicas".into(), value: "2".into() },
     ];
-    facts.extend([1, 2, 3].into_iter().flat_map(joined));
+    records.extend([1, 2, 3].into_iter().flat_map(join_records));
     let partitions = vec![led_by(1), led_by(2), led_by(3)];
-    facts.extend([
-        Fact::TopicCreated { topic: ORDERS, name: "orders".into() },
-        Fact::PartitionsCreated { topic: ORDERS, first: PartitionIndex(0), partitions },
-        Fact::ConfigSet { scope: ConfigScope::Topic(ORDERS), key: "retention.ms".into(), value: "1000".into() },
+    records.extend([
+        MetadataRecord::TopicCreated { topic: ORDERS, name: "orders".into() },
+        MetadataRecord::PartitionsCreated { topic: ORDERS, first: PartitionIndex(0), partitions },
+        MetadataRecord::ConfigSet {
+            scope: ConfigScope::Topic(ORDERS),
+            key: "retention.ms".into(),
+            value: "1000".into(),
+        },
     ]);
-    with(Image::default(), facts)
+    apply_records(Image::default(), records)
 }
 
-/// Node 3 is away; partition 1 has lost another in-sync replica, partition 2 its leader.
-fn after() -> Image {
+/// Returns the metadata after node 3 is fenced, partition 1 loses a second ISR member and partition 2 loses its leader.
+fn degraded_image() -> Image {
     let state = |isr, elr, leader: Option<i32>, leader_epoch| PartitionState {
         isr: ReplicaSet(isr),
         elr: ReplicaSet(elr),
@@ -77,11 +81,11 @@ fn after() -> Image {
     };
     let changes = [state(0b11, 0, Some(1), 0), state(0b10, 0b01, Some(2), 0), state(0, 0b111, None, 1)];
     let changes = (0..).map(PartitionIndex).zip(changes);
-    with(
-        before(),
+    apply_records(
+        healthy_image(),
         vec![
-            Fact::NodeFenced { node: NodeId(3), epoch: BrokerEpoch(30) },
-            Fact::PartitionsChanged {
+            MetadataRecord::NodeFenced { node: NodeId(3), epoch: BrokerEpoch(30) },
+            MetadataRecord::PartitionsChanged {
                 topic: ORDERS,
                 changes: changes.map(|(partition, state)| PartitionChange { partition, state }).collect(),
             },
@@ -89,45 +93,48 @@ fn after() -> Image {
     )
 }
 
-fn with(mut image: Image, facts: Vec<Fact>) -> Image {
-    facts.iter().for_each(|fact| image.apply(MetadataIndex(50), fact));
+fn apply_records(mut image: Image, records: Vec<MetadataRecord>) -> Image {
+    records.iter().for_each(|record| image.apply(MetadataIndex(50), record));
     image
 }
 
-fn events(old: &Image, new: &Image) -> Vec<What> {
+fn events(old: &Image, new: &Image) -> Vec<Kind> {
     changes::between(old, new, &Delta::between(old, new)).collect()
 }
 
 #[test]
-fn the_status_of_a_cluster_counts_partitions_by_what_is_wrong_with_them() {
+fn cluster_status_counts_partitions_by_health() {
     let quorum = proto::QuorumStatus { leader: Some(1), ..Default::default() };
-    let status = show::cluster(&after(), quorum.clone(), Some(NodeId(2)), Vec::new());
+    let status = show::cluster(&degraded_image(), quorum.clone(), Some(NodeId(2)), Vec::new());
     assert_eq!(status.quorum, Some(quorum));
     assert_eq!(status.cluster_id, CLUSTER.to_string());
-    assert_eq!((status.answered_by, status.feature_level, status.topics), (Some(2), 1, 1));
+    assert_eq!((status.responder_id, status.feature_level, status.topics), (Some(2), 1, 1));
     assert_eq!(status.controller, Some(proto::Controller { node_id: 1, epoch: 2 }));
     let counts = proto::PartitionCounts { total: 3, under_replicated: 3, under_min_isr: 2, offline: 1 };
     assert_eq!(status.partitions, Some(counts));
     let nodes: Vec<_> =
-        status.nodes.iter().map(|node| (node.node_id, node.state(), node.replicas, node.leads)).collect();
+        status.nodes.iter().map(|node| (node.node_id, node.state(), node.replicas, node.leaders)).collect();
     let (active, fenced) = (proto::NodeState::Active, proto::NodeState::Fenced);
     assert_eq!(nodes, [(1, active, 3, 1), (2, active, 3, 1), (3, fenced, 3, 0)]);
 
-    let headless = show::cluster(&after(), proto::QuorumStatus::default(), Some(NodeId(2)), Vec::new());
-    assert_eq!(headless.controller, None, "who was active last is not active now");
+    let leaderless = show::cluster(&degraded_image(), proto::QuorumStatus::default(), Some(NodeId(2)), Vec::new());
+    assert_eq!(leaderless.controller, None, "the last controller should not be reported as active");
 }
 
 #[test]
-fn a_node_that_is_removed_is_missed_where_it_has_replicas() {
+fn removal_impact_counts_the_partitions_on_the_node() {
     let removed = proto::RemovedNode { node_id: 3, replicas: 3, under_min_isr: 2, offline: 1 };
-    assert_eq!(show::removed(&after(), NodeId(3)), removed);
-    assert_eq!(show::removed(&after(), NodeId(4)), proto::RemovedNode { node_id: 4, ..Default::default() });
+    assert_eq!(show::removal_impact(&degraded_image(), NodeId(3)), removed);
+    assert_eq!(
+        show::removal_impact(&degraded_image(), NodeId(4)),
+        proto::RemovedNode { node_id: 4, ..Default::default() }
+    );
 }
 
 #[test]
-fn a_node_is_shown_with_what_it_registered() {
-    let image = before();
-    let node = show::node(&image, image.nodes().get(NodeId(2)).expect("node 2 is there"));
+fn node_includes_its_registration() {
+    let image = healthy_image();
+    let node = show::node(&image, image.nodes().get(NodeId(2)).expect("node 2 should be registered"));
     let expected = proto::Node {
         node_id: 2,
         broker_epoch: 20,
@@ -141,7 +148,7 @@ fn a_node_is_shown_with_what_it_registered() {
         rack: Some("cellar".into()),
         version: "0.1.0".into(),
         replicas: 3,
-        leads: 1,
+        leaders: 1,
         full_log_dirs: vec![],
         ..Default::default()
     };
@@ -149,11 +156,11 @@ fn a_node_is_shown_with_what_it_registered() {
 }
 
 #[test]
-fn a_topic_is_shown_with_its_partitions_and_what_was_set_for_it() {
-    let image = after();
-    let topic = show::topic(&image, topics::named(&image, "orders").expect("it is there"));
+fn topic_includes_its_partitions_and_config_overrides() {
+    let image = degraded_image();
+    let topic = show::topic(&image, topics::find_topic(&image, "orders").expect("the topic should exist"));
     assert_eq!(topic.configs.into_iter().collect::<Vec<_>>(), [("retention.ms".to_owned(), "1000".to_owned())]);
-    let summary = topic.summary.expect("a topic has a summary");
+    let summary = topic.summary.expect("the topic should have a summary");
     assert_eq!((summary.replication_factor, summary.is_internal), (3, false));
     let expected = proto::Partition {
         topic: "orders".into(),
@@ -170,42 +177,42 @@ fn a_topic_is_shown_with_its_partitions_and_what_was_set_for_it() {
     };
     assert_eq!(topic.partitions[1], expected);
     assert_eq!(topic.partitions[2].leader, None);
-    assert_eq!(topics::named(&image, "orderz").expect_err("it is not there").code(), Code::NotFound);
+    assert_eq!(topics::find_topic(&image, "orderz").expect_err("the topic should not exist").code(), Code::NotFound);
 }
 
 #[test]
-fn partitions_are_listed_by_what_is_wrong_with_them() {
-    let image = after();
-    let topic = topics::named(&image, "orders").expect("it is there");
-    let numbers = |condition| -> Vec<i32> {
-        show::partitions_in(&image, topic, condition).iter().map(|partition| partition.partition).collect()
+fn partitions_are_filtered_by_condition() {
+    let image = degraded_image();
+    let topic = topics::find_topic(&image, "orders").expect("the topic should exist");
+    let indexes = |condition| -> Vec<i32> {
+        show::matching_partitions(&image, topic, condition).iter().map(|partition| partition.partition).collect()
     };
-    assert_eq!(numbers(proto::Condition::Any), [0, 1, 2]);
-    assert_eq!(numbers(proto::Condition::UnderReplicated), [0, 1, 2]);
-    assert_eq!(numbers(proto::Condition::UnderMinIsr), [1, 2]);
-    assert_eq!(numbers(proto::Condition::Offline), [2]);
+    assert_eq!(indexes(proto::Condition::Any), [0, 1, 2]);
+    assert_eq!(indexes(proto::Condition::UnderReplicated), [0, 1, 2]);
+    assert_eq!(indexes(proto::Condition::UnderMinIsr), [1, 2]);
+    assert_eq!(indexes(proto::Condition::Offline), [2]);
 }
 
-/// A quorum whose voters were heard so long ago, each from the disk of this number and at this address.
-fn described(voters: &[(i32, Option<u64>, i32, &str)]) -> QuorumState {
-    let voter = |(node, heard_ms_ago, disk, address): &(i32, Option<u64>, i32, &str)| MemberState {
-        feature_level_max: None,
+/// Builds a quorum state from each voter's node id, milliseconds since the last contact, disk number and address.
+fn quorum_state(voters: &[(i32, Option<u64>, i32, &str)]) -> QuorumState {
+    let voter = |(node, last_contact_ms_ago, disk, address): &(i32, Option<u64>, i32, &str)| MemberState {
+        max_feature_level: None,
         member: Some(Member {
             node_id: *node,
             directory_id: directory(*disk).0.0.to_vec().into(),
             address: (*address).to_owned(),
         }),
-        last: Some(50),
-        heard_ms_ago: *heard_ms_ago,
+        last_index: Some(50),
+        last_contact_ms_ago: *last_contact_ms_ago,
     };
     let voters = voters.iter().map(voter).collect();
     QuorumState { leader: 1, term: 7, committed: 50, voters, ..Default::default() }
 }
 
 #[test]
-fn the_quorum_is_shown_by_node_ids_with_how_many_may_fail() {
+fn quorum_status_has_sorted_voters_and_failure_tolerance() {
     let all = [(3, Some(20), 3, "node-3:9093"), (1, Some(0), 1, "node-1:9093"), (2, Some(1_000), 2, "node-2:9093")];
-    let status = show::quorum(&before(), &described(&all));
+    let status = show::quorum(&healthy_image(), &quorum_state(&all));
     let voter = |node| proto::Voter {
         node_id: node,
         directory_id: directory(node).to_string(),
@@ -213,75 +220,88 @@ fn the_quorum_is_shown_by_node_ids_with_how_many_may_fail() {
         problem: None,
     };
     let voters = [1, 2, 3].map(voter).to_vec();
-    assert_eq!(status, proto::QuorumStatus { leader: Some(1), term: 7, voters, can_lose: 1, ..Default::default() });
-    let changing = show::quorum(&before(), &QuorumState { is_changing: true, ..described(&all) });
-    assert_eq!((changing.can_lose, show::stopped(&before(), NodeId(4), &changing).keeps_quorum), (0, false));
+    assert_eq!(
+        status,
+        proto::QuorumStatus { leader: Some(1), term: 7, voters, failure_tolerance: 1, ..Default::default() }
+    );
+    let changing = show::quorum(&healthy_image(), &QuorumState { is_reconfiguring: true, ..quorum_state(&all) });
+    assert_eq!(
+        (changing.failure_tolerance, show::stop_impact(&healthy_image(), NodeId(4), &changing).keeps_quorum),
+        (0, false)
+    );
 }
 
 #[test]
-fn the_former_disk_of_a_voter_is_not_shown_as_a_learner() {
-    let mut state = described(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(0), 3, ""), (3, None, 9, "")]);
+fn old_disk_of_a_voter_is_not_listed_as_a_learner() {
+    let mut state = quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(0), 3, ""), (3, None, 9, "")]);
     state.learners.extend(state.voters.pop());
-    assert_eq!(show::quorum(&before(), &state).learners, []);
+    assert_eq!(show::quorum(&healthy_image(), &state).learners, []);
     state.voters.pop();
-    assert_eq!(show::quorum(&before(), &state).learners.len(), 1);
+    assert_eq!(show::quorum(&healthy_image(), &state).learners.len(), 1);
 }
 
 #[test]
-fn a_voter_that_is_not_heard_is_shown_with_what_is_known_of_it() {
+fn unavailable_voter_is_reported_with_a_reason() {
     let problem = |image: &Image, voter| {
-        let status = show::quorum(image, &described(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), voter]));
-        assert_eq!(status.can_lose, 0);
-        status.voters[2].problem.clone().expect("it was not heard")
+        let status = show::quorum(image, &quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), voter]));
+        assert_eq!(status.failure_tolerance, 0);
+        status.voters[2].problem.clone().expect("the voter should have a problem")
     };
-    let at_home = "node-3:9093";
-    let replaced = problem(&before(), (3, None, 9, at_home));
-    assert!(replaced.starts_with("its disk was replaced, and its vote was on the old one: "), "{replaced}");
-    assert_eq!(problem(&before(), (3, Some(300), 9, at_home)), replaced, "however lately it was heard");
-    assert_eq!(problem(&after(), (3, Some(60_000), 3, at_home)), "it is down");
-    assert_eq!(problem(&before(), (3, Some(60_000), 3, at_home)), "the active controller does not hear it");
+    let address = "node-3:9093";
+    let replaced = problem(&healthy_image(), (3, None, 9, address));
+    assert!(replaced.starts_with("the voter's disk was replaced; a node"), "{replaced}");
+    assert_eq!(
+        problem(&healthy_image(), (3, Some(300), 9, address)),
+        replaced,
+        "recent contact should not hide a replaced disk"
+    );
+    assert_eq!(problem(&degraded_image(), (3, Some(60_000), 3, address)), "the node is down");
+    assert_eq!(
+        problem(&healthy_image(), (3, Some(60_000), 3, address)),
+        "the active controller has no contact with the node"
+    );
 }
 
 #[test]
-fn a_node_that_dies_is_told_with_what_it_took_along() {
-    let isr = |partition, before: &[i32], now: &[i32], elr: &[i32]| {
-        What::IsrChanged(proto::IsrChanged {
+fn node_failure_emits_node_isr_and_leader_events() {
+    let isr = |partition, before: &[i32], after: &[i32], elr: &[i32]| {
+        Kind::IsrChanged(proto::IsrChanged {
             topic: "orders".into(),
             partition,
             before: before.into(),
-            now: now.into(),
+            after: after.into(),
             elr: elr.into(),
             partition_epoch: 1,
         })
     };
     let expected = [
-        What::NodeChanged(proto::NodeChanged {
+        Kind::NodeChanged(proto::NodeChanged {
             node_id: 3,
             before: proto::NodeState::Active.into(),
-            now: proto::NodeState::Fenced.into(),
+            after: proto::NodeState::Fenced.into(),
             broker_epoch: 30,
             draining: false,
             full_log_dirs: vec![],
         }),
         isr(0, &[1, 2, 3], &[1, 2], &[]),
         isr(1, &[1, 2, 3], &[2], &[1]),
-        What::LeaderChanged(proto::LeaderChanged {
+        Kind::LeaderChanged(proto::LeaderChanged {
             topic: "orders".into(),
             partition: 2,
             before: Some(3),
-            now: None,
+            after: None,
             leader_epoch: 1,
         }),
         isr(2, &[1, 2, 3], &[], &[1, 2, 3]),
     ];
-    assert_eq!(events(&before(), &after()), expected);
-    assert_eq!(events(&after(), &after()), []);
+    assert_eq!(events(&healthy_image(), &degraded_image()), expected);
+    assert_eq!(events(&degraded_image(), &degraded_image()), []);
 }
 
 #[test]
-fn a_topic_that_comes_grows_or_goes_is_one_event() {
-    let told = |change: proto::Change, partitions| {
-        vec![What::TopicChanged(proto::TopicChanged {
+fn creating_expanding_or_deleting_a_topic_emits_one_event() {
+    let event = |change: proto::Change, partitions| {
+        vec![Kind::TopicChanged(proto::TopicChanged {
             topic: "orders".into(),
             topic_id: ORDERS.to_string(),
             change: change.into(),
@@ -289,70 +309,77 @@ fn a_topic_that_comes_grows_or_goes_is_one_event() {
         })]
     };
     let more = vec![led_by(1), led_by(2)];
-    let grown =
-        with(before(), vec![Fact::PartitionsCreated { topic: ORDERS, first: PartitionIndex(3), partitions: more }]);
-    let gone = with(before(), vec![Fact::TopicDeleted { topic: ORDERS }]);
-    assert_eq!(events(&before(), &grown), told(proto::Change::Grown, 5));
-    assert_eq!(events(&before(), &gone), told(proto::Change::Deleted, 3));
-    assert_eq!(events(&gone, &before()), told(proto::Change::Created, 3));
+    let grown = apply_records(
+        healthy_image(),
+        vec![MetadataRecord::PartitionsCreated { topic: ORDERS, first: PartitionIndex(3), partitions: more }],
+    );
+    let deleted = apply_records(healthy_image(), vec![MetadataRecord::TopicDeleted { topic: ORDERS }]);
+    assert_eq!(events(&healthy_image(), &grown), event(proto::Change::Grown, 5));
+    assert_eq!(events(&healthy_image(), &deleted), event(proto::Change::Deleted, 3));
+    assert_eq!(events(&deleted, &healthy_image()), event(proto::Change::Created, 3));
 }
 
 #[test]
-fn another_controller_and_a_node_that_is_new_are_told() {
+fn new_controller_and_new_node_emit_events() {
     let activated =
-        Fact::ControllerActivated { node: NodeId(2), epoch: ControllerEpoch(60), activation: Activation(2) };
-    let [allocated, registered, _] = joined(4);
-    let new = with(before(), vec![activated, allocated, registered]);
+        MetadataRecord::ControllerActivated { node: NodeId(2), epoch: ControllerEpoch(60), activation: Activation(2) };
+    let [allocated, registered, _] = join_records(4);
+    let new = apply_records(healthy_image(), vec![activated, allocated, registered]);
     let expected = [
-        What::ControllerChanged(proto::ControllerChanged { before: Some(1), now: 2, epoch: 60 }),
-        What::NodeChanged(proto::NodeChanged {
+        Kind::ControllerChanged(proto::ControllerChanged { before: Some(1), after: 2, epoch: 60 }),
+        Kind::NodeChanged(proto::NodeChanged {
             node_id: 4,
             before: proto::NodeState::Unspecified.into(),
-            now: proto::NodeState::Fenced.into(),
+            after: proto::NodeState::Fenced.into(),
             broker_epoch: 40,
             draining: false,
             full_log_dirs: vec![],
         }),
     ];
-    assert_eq!(events(&before(), &new), expected);
+    assert_eq!(events(&healthy_image(), &new), expected);
 }
 
 #[test]
-fn what_is_not_said_of_a_new_topic_is_left_to_the_cluster() {
+fn omitted_topic_settings_use_the_cluster_defaults() {
     let request = proto::CreateTopicRequest { name: "orders".into(), ..Default::default() };
     let topic = NewTopic { name: "orders".into(), partitions: -1, replication_factor: -1, ..Default::default() };
     let expected = Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false });
-    assert_eq!(topics::to_create(request).expect("nothing is wrong with it"), expected);
-    let wide = proto::CreateTopicRequest { replication_factor: Some(1 << 20), ..Default::default() };
-    assert_eq!(topics::to_create(wide).expect_err("16 bits is all Kafka has").code(), Code::InvalidArgument);
+    assert_eq!(topics::create_command(request).expect("the request should be valid"), expected);
+    let too_large = proto::CreateTopicRequest { replication_factor: Some(1 << 20), ..Default::default() };
+    assert_eq!(
+        topics::create_command(too_large).expect_err("the value should not fit in an i16").code(),
+        Code::InvalidArgument
+    );
 }
 
 #[test]
-fn refusals_keep_kafkas_name_and_get_grpcs_kind() {
-    let refused = |refusal| Refused { refusal, message: "because".into() };
+fn rejections_keep_the_kafka_error_name_and_map_to_grpc_codes() {
+    let rejection = |code| Rejection { code, message: "because".into() };
     let created =
-        |outcome| topics::created(Reply::CreatedTopics(vec![CreatedTopic { name: "orders".into(), outcome }]));
-    let shape = TopicShape { id: ORDERS, partitions: 6, replication_factor: 3 };
+        |outcome| topics::to_created_topic(Reply::CreatedTopics(vec![CreatedTopic { name: "orders".into(), outcome }]));
+    let shape = TopicSummary { id: ORDERS, partitions: 6, replication_factor: 3 };
     let expected = proto::CreatedTopic {
         name: "orders".into(),
         topic_id: ORDERS.to_string(),
         partitions: 6,
         replication_factor: 3,
     };
-    assert_eq!(created(Ok(shape)).expect("it was created"), expected);
-    for (refusal, code) in [
-        (Refusal::TopicAlreadyExists, Code::AlreadyExists),
-        (Refusal::InvalidTopic, Code::InvalidArgument),
-        (Refusal::PolicyViolation, Code::FailedPrecondition),
+    assert_eq!(created(Ok(shape)).expect("the topic should be created"), expected);
+    for (error, code) in [
+        (RejectionCode::TopicAlreadyExists, Code::AlreadyExists),
+        (RejectionCode::InvalidTopic, Code::InvalidArgument),
+        (RejectionCode::PolicyViolation, Code::FailedPrecondition),
     ] {
-        let status = created(Err(refused(refusal))).expect_err("it was refused");
-        assert_eq!((status.code(), status.message()), (code, format!("{refusal}: because").as_str()));
+        let status = created(Err(rejection(error))).expect_err("the creation should be rejected");
+        assert_eq!((status.code(), status.message()), (code, format!("{error}: because").as_str()));
     }
-    let deleted = |outcome| topics::deleted(Reply::DeletedTopics(vec![DeletedTopic { name: None, id: None, outcome }]));
-    for (refusal, code) in
-        [(Refusal::UnknownTopicOrPartition, Code::NotFound), (Refusal::InvalidTopic, Code::FailedPrecondition)]
-    {
-        assert_eq!(deleted(Err(refused(refusal))).expect_err("it was refused").code(), code);
+    let deleted =
+        |outcome| topics::to_deleted_topic(Reply::DeletedTopics(vec![DeletedTopic { name: None, id: None, outcome }]));
+    for (error, code) in [
+        (RejectionCode::UnknownTopicOrPartition, Code::NotFound),
+        (RejectionCode::InvalidTopic, Code::FailedPrecondition),
+    ] {
+        assert_eq!(deleted(Err(rejection(error))).expect_err("the deletion should be rejected").code(), code);
     }
-    assert_eq!(topics::created(Reply::Done).expect_err("that is no answer").code(), Code::Internal);
+    assert_eq!(topics::to_created_topic(Reply::Done).expect_err("the reply should not match").code(), Code::Internal);
 }

@@ -1,6 +1,6 @@
-//! Topics: list, create and delete them.
+//! The `Topics` service, which lists, describes, creates and deletes topics.
 //!
-//! A refusal carries Kafka's error name and the controller's sentence, under the gRPC status that fits its kind.
+//! A controller rejection becomes the closest gRPC status, with Kafka's error name and the controller's message.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use tonic::{Request, Response, Status};
 
 use super::{AdminServices, show};
 use crate::base::ids::TopicId;
-use crate::base::limits::COMMAND_PATIENCE_MS;
+use crate::base::limits::COMMAND_TIMEOUT_MS;
 use crate::broker::SubmitError;
-use crate::controller::{Command, CreateTopics, DeleteTopics, NewTopic, Refusal, Refused, Reply, TopicName};
+use crate::controller::{Command, CreateTopics, DeleteTopics, NewTopic, Rejection, RejectionCode, Reply, TopicRef};
 use crate::metadata::Image;
-use crate::metadata::record::Origin;
-use crate::metadata::topics::Topic as KnownTopic;
+use crate::metadata::record::RecordOrigin;
+use crate::metadata::topics::Topic as MetadataTopic;
 use crate::rpc::admin::topics_server::Topics;
 use crate::rpc::admin::{
     CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DescribeTopicRequest, ListTopicsRequest, Topic,
@@ -28,113 +28,113 @@ impl Topics for AdminServices {
     async fn list(&self, request: Request<ListTopicsRequest>) -> Result<Response<Self::ListStream>, Status> {
         let with_internal = request.into_inner().include_internal;
         let image = self.image()?;
-        let meant = image.topics().iter_by_name().filter(|topic| with_internal || !topic.is_internal());
-        let meant: Vec<TopicId> = meant.map(|topic| topic.id).collect();
-        let summaries = meant.into_iter().filter_map(move |id| Some(show::summary(&image, image.topics().get(id)?)));
+        let selected = image.topics().iter_by_name().filter(|topic| with_internal || !topic.is_internal());
+        let selected: Vec<TopicId> = selected.map(|topic| topic.id).collect();
+        let summaries = selected.into_iter().filter_map(move |id| Some(show::summary(&image, image.topics().get(id)?)));
         Ok(Response::new(stream::iter(summaries.map(Ok)).boxed()))
     }
 
     async fn describe(&self, request: Request<DescribeTopicRequest>) -> Result<Response<Topic>, Status> {
         let image = self.image()?;
-        let topic = named(&image, &request.into_inner().name)?;
+        let topic = find_topic(&image, &request.into_inner().name)?;
         Ok(Response::new(show::topic(&image, topic)))
     }
 
     async fn create(&self, request: Request<CreateTopicRequest>) -> Result<Response<CreatedTopic>, Status> {
         let origin = origin(&request, "Topics/Create");
-        let reply = self.submit(&to_create(request.into_inner())?, &origin).await?;
-        created(reply).map(Response::new)
+        let reply = self.submit(&create_command(request.into_inner())?, &origin).await?;
+        to_created_topic(reply).map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteTopicRequest>) -> Result<Response<DeletedTopic>, Status> {
         let origin = origin(&request, "Topics/Delete");
-        let delete = DeleteTopics { topics: vec![TopicName::Name(request.into_inner().name)], validate_only: false };
+        let delete = DeleteTopics { topics: vec![TopicRef::Name(request.into_inner().name)], validate_only: false };
         let reply = self.submit(&Command::DeleteTopics(delete), &origin).await?;
-        deleted(reply).map(Response::new)
+        to_deleted_topic(reply).map(Response::new)
     }
 }
 
 impl AdminServices {
-    pub(super) async fn submit(&self, command: &Command, origin: &Origin) -> Result<Reply, Status> {
-        let patience = Duration::from_millis(COMMAND_PATIENCE_MS);
-        self.broker()?.submit(command, origin, patience).await.map_err(|error| match error {
-            SubmitError::Refused(refused) => refusal(&refused),
+    pub(super) async fn submit(&self, command: &Command, origin: &RecordOrigin) -> Result<Reply, Status> {
+        let timeout = Duration::from_millis(COMMAND_TIMEOUT_MS);
+        self.broker()?.submit(command, origin, timeout).await.map_err(|error| match error {
+            SubmitError::Rejected(rejection) => to_status(&rejection),
             SubmitError::Unknown(_) => Status::unknown(error.to_string()),
             SubmitError::NotReady(_) => Status::unavailable(error.to_string()),
         })
     }
 }
 
-/// The topic of this name, or the answer that there is none.
-pub(super) fn named<'a>(image: &'a Image, name: &str) -> Result<&'a KnownTopic, Status> {
-    image.topics().named(name).ok_or_else(|| Status::not_found(format!("there is no topic {name}")))
+/// Returns the topic with this name, or NOT_FOUND.
+pub(super) fn find_topic<'a>(image: &'a Image, name: &str) -> Result<&'a MetadataTopic, Status> {
+    image.topics().named(name).ok_or_else(|| Status::not_found(format!("topic {name} does not exist")))
 }
 
-/// Who asked, as the controller records it with the change.
-pub(super) fn origin<T>(request: &Request<T>, api: &str) -> Origin {
+/// Returns the caller's identity, which the controller records with the change.
+pub(super) fn origin<T>(request: &Request<T>, api: &str) -> RecordOrigin {
     let agent = request.metadata().get("user-agent").and_then(|agent| agent.to_str().ok());
-    Origin {
+    RecordOrigin {
         principal: "User:ANONYMOUS".to_owned(),
         api: format!("admin.{api}"),
         client_id: agent.unwrap_or_default().to_owned(),
-        facts: 0, // the controller counts them
+        record_count: 0, // filled in by the controller
     }
 }
 
-pub(super) fn to_create(request: CreateTopicRequest) -> Result<Command, Status> {
-    let too_many = |_| Status::invalid_argument("a replication factor this large has no meaning");
+pub(super) fn create_command(request: CreateTopicRequest) -> Result<Command, Status> {
+    let out_of_range = |_| Status::invalid_argument("the replication factor is out of range");
     let topic = NewTopic {
         name: request.name,
         partitions: request.partitions.unwrap_or(-1),
-        replication_factor: request.replication_factor.unwrap_or(-1).try_into().map_err(too_many)?,
+        replication_factor: request.replication_factor.unwrap_or(-1).try_into().map_err(out_of_range)?,
         assignments: Vec::new(),
         configs: request.configs.into_iter().collect(),
     };
     Ok(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: request.validate_only }))
 }
 
-pub(super) fn created(reply: Reply) -> Result<CreatedTopic, Status> {
-    let Reply::CreatedTopics(topics) = reply else { return Err(nonsense(&reply)) };
-    let [topic] = <[_; 1]>::try_from(topics).map_err(|topics| nonsense(&Reply::CreatedTopics(topics)))?;
-    let shape = topic.outcome.map_err(|refused| refusal(&refused))?;
+pub(super) fn to_created_topic(reply: Reply) -> Result<CreatedTopic, Status> {
+    let Reply::CreatedTopics(topics) = reply else { return Err(unexpected_reply(&reply)) };
+    let [topic] = <[_; 1]>::try_from(topics).map_err(|topics| unexpected_reply(&Reply::CreatedTopics(topics)))?;
+    let info = topic.outcome.map_err(|rejection| to_status(&rejection))?;
     Ok(CreatedTopic {
         name: topic.name,
-        topic_id: shape.id.to_string(),
-        partitions: shape.partitions as u32,
-        replication_factor: shape.replication_factor as u32,
+        topic_id: info.id.to_string(),
+        partitions: info.partitions as u32,
+        replication_factor: info.replication_factor as u32,
     })
 }
 
-pub(super) fn deleted(reply: Reply) -> Result<DeletedTopic, Status> {
-    let Reply::DeletedTopics(topics) = reply else { return Err(nonsense(&reply)) };
-    let [topic] = <[_; 1]>::try_from(topics).map_err(|topics| nonsense(&Reply::DeletedTopics(topics)))?;
-    topic.outcome.map_err(|refused| match refused.refusal {
-        // Here the name is valid: the topic is one of those that cannot be deleted.
-        Refusal::InvalidTopic => Status::failed_precondition(refused.to_string()),
-        _ => refusal(&refused),
+pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {
+    let Reply::DeletedTopics(topics) = reply else { return Err(unexpected_reply(&reply)) };
+    let [topic] = <[_; 1]>::try_from(topics).map_err(|topics| unexpected_reply(&Reply::DeletedTopics(topics)))?;
+    topic.outcome.map_err(|rejection| match rejection.code {
+        // On deletion, this code means that the topic cannot be deleted, not that its name is invalid.
+        RejectionCode::InvalidTopic => Status::failed_precondition(rejection.to_string()),
+        _ => to_status(&rejection),
     })?;
     Ok(DeletedTopic { name: topic.name.unwrap_or_default(), topic_id: topic.id.unwrap_or_default().to_string() })
 }
 
-/// A refusal as a gRPC status.
-fn refusal(refused: &Refused) -> Status {
-    let message = refused.to_string();
-    match refused.refusal {
-        Refusal::UnknownTopicOrPartition | Refusal::UnknownTopicId | Refusal::BrokerIdNotRegistered => {
-            Status::not_found(message)
-        }
-        Refusal::TopicAlreadyExists => Status::already_exists(message),
-        Refusal::InvalidTopic
-        | Refusal::InvalidPartitions
-        | Refusal::InvalidReplicationFactor
-        | Refusal::InvalidReplicaAssignment
-        | Refusal::InvalidConfig
-        | Refusal::InvalidRequest => Status::invalid_argument(message),
+/// Converts a controller rejection into a gRPC status.
+fn to_status(rejection: &Rejection) -> Status {
+    let message = rejection.to_string();
+    match rejection.code {
+        RejectionCode::UnknownTopicOrPartition
+        | RejectionCode::UnknownTopicId
+        | RejectionCode::BrokerIdNotRegistered => Status::not_found(message),
+        RejectionCode::TopicAlreadyExists => Status::already_exists(message),
+        RejectionCode::InvalidTopic
+        | RejectionCode::InvalidPartitions
+        | RejectionCode::InvalidReplicationFactor
+        | RejectionCode::InvalidReplicaAssignment
+        | RejectionCode::InvalidConfig
+        | RejectionCode::InvalidRequest => Status::invalid_argument(message),
         _ => Status::failed_precondition(message),
     }
 }
 
-/// The controller sent a reply that does not belong to the command.
-pub(super) fn nonsense(reply: &Reply) -> Status {
-    Status::internal(format!("the controller answered something else: {reply:?}"))
+/// Returns the error for a controller reply that does not match the command.
+pub(super) fn unexpected_reply(reply: &Reply) -> Status {
+    Status::internal(format!("the controller sent an unexpected reply: {reply:?}"))
 }

@@ -1,7 +1,7 @@
-//! Partitions, replicas and controllers, as metadata has them.
+//! Metrics for partitions, replicas and controllers, mostly derived from the metadata image.
 
 use crate::base::ids::{NodeId, PartitionIndex};
-use crate::controller::liveness::Why;
+use crate::controller::liveness::FenceReason;
 use crate::metadata::Image;
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
@@ -10,44 +10,43 @@ use crate::quorum::Controller;
 use crate::server::grpc::admin::{ChangeCounts, NodeServices};
 use crate::telemetry::Exposition;
 
-pub fn tell(services: &NodeServices, image: &Image, changes: &ChangeCounts, to: &mut Exposition) {
+pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out: &mut Exposition) {
     if let Some(broker) = &services.broker {
-        replicas(image, broker.node(), to);
-        state(image, broker.node(), to);
+        write_replicas(image, broker.node(), out);
+        write_state(image, broker.node(), out);
         let strays = image.nodes().get(broker.node()).into_iter().flat_map(|node| node.strays.values());
-        to.gauge("dohle_stray_replicas", "Replicas that this broker has set aside.")
+        out.gauge("dohle_stray_replicas", "Stray replicas that this broker has set aside.")
             .value(strays.map(|topic| topic.partitions.len()).sum::<usize>());
-        let offline = broker.offline().len();
-        to.gauge("kafka_server_replicamanager_offlinereplicacount", "Replicas here that cannot be used.")
-            .value(offline);
-        to.gauge("kafka_log_logmanager_offlinelogdirectorycount", "Log directories here that failed.")
+        let offline = broker.offline_replicas().len();
+        out.gauge("kafka_server_replicamanager_offlinereplicacount", "Offline replicas on this broker.").value(offline);
+        out.gauge("kafka_log_logmanager_offlinelogdirectorycount", "Failed log directories on this broker.")
             .value(broker.failed_log_dirs());
-        to.counter("kafka_server_replicamanager_isrshrinks_total", "Replicas that fell out of an ISR led here.")
+        out.counter("kafka_server_replicamanager_isrshrinks_total", "Replicas removed from this leader's ISRs.")
             .value(changes.isr_shrinks);
-        to.counter("kafka_server_replicamanager_isrexpands_total", "Replicas that joined an ISR led here.")
+        out.counter("kafka_server_replicamanager_isrexpands_total", "Replicas added to this leader's ISRs.")
             .value(changes.isr_expands);
     }
-    if let Ok(of_quorum) = services.controller.get() {
-        controller(image, of_quorum, to);
-        raft(of_quorum, to);
-        failovers(of_quorum, to);
-        to.counter(
+    if let Ok(controller) = services.controller.get() {
+        write_controller(image, controller, out);
+        write_raft(controller, out);
+        write_failovers(controller, out);
+        out.counter(
             "kafka_controller_controllerstats_uncleanleaderelections_total",
-            "Leaders that this controller had elected although they may lack records.",
+            "Unclean leader elections performed by this controller.",
         )
         .value(changes.unclean_elections);
     }
 }
 
-/// A partition that this broker leads, and how many replicas should be in sync for it.
-struct Led<'a> {
+/// A partition that this broker leads, with its effective minimum ISR size.
+struct LedPartition<'a> {
     topic: &'a Topic,
     index: PartitionIndex,
     partition: &'a Partition,
     min_isr: usize,
 }
 
-impl Led<'_> {
+impl LedPartition<'_> {
     fn isr_len(&self) -> usize {
         self.partition.state.isr.len()
     }
@@ -65,122 +64,124 @@ impl Led<'_> {
     }
 }
 
-fn replicas(image: &Image, me: NodeId, to: &mut Exposition) {
+fn write_replicas(image: &Image, node_id: NodeId, out: &mut Exposition) {
     let configs = image.configs();
     let led = |(topic, index, partition): (_, _, _)| {
         let (topic, partition): (&Topic, &Partition) = (topic, partition);
         let min_isr = partition.effective_min_isr(configs.min_insync_replicas(topic.id));
-        (partition.state.leader == Some(me)).then_some(Led { topic, index, partition, min_isr })
+        (partition.state.leader == Some(node_id)).then_some(LedPartition { topic, index, partition, min_isr })
     };
-    let led: Vec<Led<'_>> = image.topics().hosted_by(me).filter_map(led).collect();
-    to.gauge("kafka_server_replicamanager_partitioncount", "Replicas on this broker.")
-        .value(image.topics().hosted_by(me).count());
-    to.gauge("kafka_server_replicamanager_leadercount", "Partitions that this broker leads.").value(led.len());
-    let mut tell = |name, help, is_meant: fn(&Led<'_>) -> bool| {
-        to.gauge(name, help).value(led.iter().filter(|it| is_meant(it)).count());
+    let led: Vec<LedPartition<'_>> = image.topics().hosted_by(node_id).filter_map(led).collect();
+    out.gauge("kafka_server_replicamanager_partitioncount", "Replicas on this broker.")
+        .value(image.topics().hosted_by(node_id).count());
+    out.gauge("kafka_server_replicamanager_leadercount", "Partitions that this broker leads.").value(led.len());
+    let mut gauge = |name, help, filter: fn(&LedPartition<'_>) -> bool| {
+        out.gauge(name, help).value(led.iter().filter(|it| filter(it)).count());
     };
-    tell(
+    gauge(
         "kafka_server_replicamanager_underreplicatedpartitions",
-        "Partitions led here of which a replica is not in sync.",
+        "Partitions led by this broker that have an out-of-sync replica.",
         |it| it.is_under_replicated(),
     );
-    tell(
+    gauge(
         "kafka_server_replicamanager_underminisrpartitioncount",
-        "Partitions led here with fewer replicas in sync than records need.",
+        "Partitions led by this broker whose ISR is smaller than min.insync.replicas.",
         |it| it.is_under_min_isr(),
     );
-    tell(
+    gauge(
         "kafka_server_replicamanager_atminisrpartitioncount",
-        "Partitions led here with just as many replicas in sync as records need.",
+        "Partitions led by this broker whose ISR size equals min.insync.replicas.",
         |it| it.is_at_min_isr(),
     );
-    tell("kafka_server_replicamanager_reassigningpartitions", "Partitions led here that move.", |it| {
-        it.partition.is_reassigned()
+    gauge("kafka_server_replicamanager_reassigningpartitions", "Led partitions being reassigned.", |it| {
+        it.partition.is_reassigning()
     });
-    by_partition(&led, to);
+    write_partitions(&led, out);
 }
 
-fn by_partition(led: &[Led<'_>], to: &mut Exposition) {
-    let mut tell = |name, help, value: fn(&Led<'_>) -> usize| {
-        let mut metric = to.gauge(name, help);
+fn write_partitions(led: &[LedPartition<'_>], out: &mut Exposition) {
+    let mut gauge = |name, help, value: fn(&LedPartition<'_>) -> usize| {
+        let mut metric = out.gauge(name, help);
         led.iter().for_each(|it| metric.sample(&[("topic", &it.topic.name), ("partition", &it.index)], value(it)));
     };
-    tell("kafka_cluster_partition_underreplicated", "1 if a replica is not in sync.", |it| {
+    gauge("kafka_cluster_partition_underreplicated", "1 if the partition has an out-of-sync replica.", |it| {
         it.is_under_replicated().into()
     });
-    tell("kafka_cluster_partition_underminisr", "1 if fewer replicas are in sync than records need.", |it| {
+    gauge("kafka_cluster_partition_underminisr", "1 if the ISR is smaller than min.insync.replicas.", |it| {
         it.is_under_min_isr().into()
     });
-    tell("kafka_cluster_partition_atminisr", "1 if just as many replicas are in sync as records need.", |it| {
+    gauge("kafka_cluster_partition_atminisr", "1 if the ISR size equals min.insync.replicas.", |it| {
         it.is_at_min_isr().into()
     });
-    tell("kafka_cluster_partition_replicascount", "Replicas.", |it| it.partition.replicas.len());
-    tell("kafka_cluster_partition_insyncreplicascount", "Replicas that are in sync.", |it| it.isr_len());
+    gauge("kafka_cluster_partition_replicascount", "Replicas of the partition.", |it| it.partition.replicas.len());
+    gauge("kafka_cluster_partition_insyncreplicascount", "Size of the partition's ISR.", |it| it.isr_len());
 }
 
-/// The broker's state, in Kafka's numbers.
-fn state(image: &Image, me: NodeId, to: &mut Exposition) {
-    let state = match image.nodes().get(me).map(|node| node.state) {
+/// Writes the broker state, using the numeric values of Kafka's `BrokerState`.
+fn write_state(image: &Image, node_id: NodeId, out: &mut Exposition) {
+    let state = match image.nodes().get(node_id).map(|node| node.state) {
         None | Some(NodeState::Fenced) => 1,
         Some(NodeState::Active) => 3,
         Some(NodeState::ShuttingDown) => 6,
     };
-    to.gauge("kafka_server_kafkaserver_brokerstate", "1: starting, 3: running, 6: stopping.").value(state);
+    out.gauge("kafka_server_kafkaserver_brokerstate", "Broker state: 1 starting, 3 running, 6 stopping.").value(state);
 }
 
-/// The controller's metrics. Every controller reports the same metadata, but only the active one that it is active.
-fn controller(image: &Image, of_quorum: &Controller, to: &mut Exposition) {
+/// Writes the controller metrics. Standby controllers report the same metadata counts as the active controller.
+fn write_controller(image: &Image, controller: &Controller, out: &mut Exposition) {
     let partitions = || image.topics().iter().flat_map(Topic::partitions).map(|(_, partition)| partition);
     let leaderless = partitions().filter(|partition| partition.state.leader.is_none()).count();
-    let elsewhere =
+    let is_imbalanced =
         |partition: &&Partition| partition.state.leader.is_some_and(|leader| leader != partition.preferred_leader());
-    let brokers =
-        |is_meant: fn(&Node) -> bool| image.nodes().iter().filter(|it| it.is_broker() && is_meant(it)).count();
-    let mut tell = |name, help, value: usize| to.gauge(name, help).value(value);
-    tell(
+    let brokers = |filter: fn(&Node) -> bool| image.nodes().iter().filter(|it| it.is_broker() && filter(it)).count();
+    let mut gauge = |name, help, value: usize| out.gauge(name, help).value(value);
+    gauge(
         "kafka_controller_kafkacontroller_activecontrollercount",
-        "1 on the active controller.",
-        of_quorum.rules().into(),
+        "1 if this node is the active controller, otherwise 0.",
+        controller.is_active().into(),
     );
-    tell("kafka_controller_kafkacontroller_offlinepartitionscount", "Partitions that nobody leads.", leaderless);
-    tell(
+    gauge("kafka_controller_kafkacontroller_offlinepartitionscount", "Partitions without a leader.", leaderless);
+    gauge(
         "kafka_controller_kafkacontroller_preferredreplicaimbalancecount",
-        "Partitions that are not led by the first of their replicas.",
-        partitions().filter(elsewhere).count(),
+        "Partitions that are not led by their preferred replica.",
+        partitions().filter(is_imbalanced).count(),
     );
-    tell(
+    gauge(
         "dohle_partitions_awaiting_recovery",
         "Partitions that have had no leader since the metadata was recovered.",
         partitions().filter(|partition| partition.awaits_recovery()).count(),
     );
-    tell("kafka_controller_kafkacontroller_globaltopiccount", "Topics.", image.topics().count());
-    tell("kafka_controller_kafkacontroller_globalpartitioncount", "Partitions.", partitions().count());
-    tell("kafka_controller_kafkacontroller_activebrokercount", "Brokers that serve.", brokers(Node::is_active));
-    tell("kafka_controller_kafkacontroller_fencedbrokercount", "Brokers that do not.", brokers(Node::is_fenced));
+    gauge("kafka_controller_kafkacontroller_globaltopiccount", "Topics in the cluster.", image.topics().count());
+    gauge("kafka_controller_kafkacontroller_globalpartitioncount", "Total partitions.", partitions().count());
+    gauge("kafka_controller_kafkacontroller_activebrokercount", "Active brokers.", brokers(Node::is_active));
+    gauge("kafka_controller_kafkacontroller_fencedbrokercount", "Fenced brokers.", brokers(Node::is_fenced));
 }
 
-/// Deaths that this controller answered, by the evidence: the quotient of the two is the mean time of a failover.
-fn failovers(of_quorum: &Controller, to: &mut Exposition) {
-    // All are there from the start: Prometheus sees no increase in a series that appears with its first count.
-    let seen = of_quorum.failovers().times();
-    let by_reason = Why::ALL.map(|why| (why, seen.get(&why).copied().unwrap_or_default()));
-    let mut count = to.counter("dohle_failovers_total", "Nodes that were found dead or gone and replaced as leaders.");
-    by_reason.iter().for_each(|(why, times)| count.sample(&[("reason", &why.name())], times.count));
-    let mut seconds = to.counter(
+/// Writes the count and total duration of this controller's failovers, by reason. Their ratio is the mean failover
+/// time.
+fn write_failovers(controller: &Controller, out: &mut Exposition) {
+    // Report every reason from the start, because Prometheus misses the first increase of a series that appears late.
+    let totals = controller.failovers().times();
+    let by_reason = FenceReason::ALL.map(|reason| (reason, totals.get(&reason).copied().unwrap_or_default()));
+    let mut count = out.counter("dohle_failovers_total", "Leader failovers after a node failed or disappeared.");
+    by_reason.iter().for_each(|(reason, times)| count.sample(&[("reason", &reason.name())], times.count));
+    let mut seconds = out.counter(
         "dohle_failover_seconds_total",
-        "How long that took from a node's last sign of life until others led, all together.",
+        "Total failover time, from the last contact with a node until its partitions had new leaders.",
     );
-    by_reason.iter().for_each(|(why, times)| seconds.sample(&[("reason", &why.name())], times.total.as_secs_f64()));
+    by_reason
+        .iter()
+        .for_each(|(reason, times)| seconds.sample(&[("reason", &reason.name())], times.total.as_secs_f64()));
 }
 
-fn raft(of_quorum: &Controller, to: &mut Exposition) {
-    let leader_term = of_quorum.leader_term();
-    let state = if leader_term.is_ours { "leader" } else { "follower" };
-    to.gauge("kafka_server_raftmetrics_current_state", "What this controller is in its quorum.")
+fn write_raft(controller: &Controller, out: &mut Exposition) {
+    let leader_term = controller.leader_term();
+    let state = if leader_term.is_leader { "leader" } else { "follower" };
+    out.gauge("kafka_server_raftmetrics_current_state", "This controller's Raft role.")
         .sample(&[("current_state", &state)], 1);
     let leader = leader_term.leader.map_or(-1, |leader| leader.node().0);
-    to.gauge("kafka_server_raftmetrics_current_leader", "Who leads the quorum; -1 is nobody.").value(leader);
-    to.gauge("kafka_server_raftmetrics_current_epoch", "The quorum's term.").value(leader_term.term);
-    to.gauge("kafka_server_raftmetrics_high_watermark", "Up to where metadata was applied here.")
-        .value(of_quorum.image().applied().0);
+    out.gauge("kafka_server_raftmetrics_current_leader", "Raft leader's node id, or -1 if none.").value(leader);
+    out.gauge("kafka_server_raftmetrics_current_epoch", "Current Raft term.").value(leader_term.term);
+    out.gauge("kafka_server_raftmetrics_high_watermark", "Last metadata log index applied on this node.")
+        .value(controller.image().applied().0);
 }

@@ -1,20 +1,20 @@
-//! AddOffsetsToTxn (25), versions 0-4. The offsets of a group join a producer's transaction: it will commit some.
+//! AddOffsetsToTxn (25), versions 0-4. Adds a group to a transaction so that the producer can commit its offsets.
 //!
-//! Answers: what the coordinator says (`coordinator/transaction/add.rs`); NOT_COORDINATOR,
-//! COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+//! Errors: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, and the coordinator's errors in
+//! `coordinator/transaction/add.rs`.
 
 use std::rc::Rc;
 
 use crate::broker::CONSUMER_OFFSETS;
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::access::{Needs, Operation, Resource};
+use crate::server::kafka::access::{Operation, Permission, Resource};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
-pub const NEEDS: Needs = Needs::group(Operation::Read);
+pub const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub async fn answer(context: Rc<RequestContext>, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
+pub async fn handle(context: Rc<RequestContext>, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
     let added = add(&context, request).await;
     added.unwrap_or_else(|error_code| AddOffsetsToTxnResponse { error_code, ..Default::default() })
 }
@@ -23,15 +23,15 @@ async fn add(
     context: &Rc<RequestContext>,
     request: AddOffsetsToTxnRequest,
 ) -> Result<AddOffsetsToTxnResponse, ErrorCode> {
-    let authorized = context.authorize_one(Resource::Group(&request.group_id)).map_err(|declined| declined.code)?;
-    // This may come before anybody has looked for the group's coordinator. If it fails, the client comes again.
-    drop(context.broker(&authorized).with_internal_topic(&CONSUMER_OFFSETS).await);
+    let authorized = context.authorize_one(Resource::Group(&request.group_id)).map_err(|error| error.code)?;
+    // Create the offsets topic in case no FindCoordinator request has yet. If this fails, the client retries.
+    drop(context.broker(&authorized).ensure_internal_topic(&CONSUMER_OFFSETS).await);
     let (id, version) = (request.transactional_id.clone(), context.version());
-    let asked = context.ask_transactions(&id, move |transactions, env, to| {
-        transactions.add_offsets(env, version, &request, to);
+    let pending = context.call_txn_coordinator(&id, move |transactions, env, reply_to| {
+        transactions.add_offsets(env, version, &request, reply_to);
     });
-    match asked.await? {
+    match pending.await? {
         Response::AddOffsets(response) => Ok(response),
-        other => unreachable!("AddOffsetsToTxn is not answered by {other:?}"),
+        other => unreachable!("unexpected response to AddOffsetsToTxn: {other:?}"),
     }
 }

@@ -1,53 +1,53 @@
-//! AddPartitionsToTxn (24), versions 0-5. Partitions join a producer's transaction, or are looked up in it.
+//! AddPartitionsToTxn (24), versions 0-5. Adds partitions to a transaction, or verifies that they belong to it.
 //!
-//! Up to 3, producers send it for one transaction, before they write to a partition for the first time. From 4 on it is
-//! for brokers, which ask about many; between ours it comes on the peer port, and is answered in the same way
-//! (`broker/transactions/membership.rs`).
+//! Producers send v0-3 for one transaction, before their first write to a partition. Brokers send v4+ for several
+//! transactions. Dohle brokers do so on the peer port, with the same handling (`broker/transactions/membership.rs`).
 //!
-//! Answers per partition: what the coordinator says (`coordinator/transaction/add.rs`); NOT_COORDINATOR,
-//! COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE; TOPIC_AUTHORIZATION_FAILED, and then
-//! OPERATION_NOT_ATTEMPTED for the others. To all of it: CLUSTER_AUTHORIZATION_FAILED.
+//! Errors (per partition, except the last):
+//! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE; see `coordinator/transaction/add.rs`.
+//! - TOPIC_AUTHORIZATION_FAILED, in which case the other partitions get OPERATION_NOT_ATTEMPTED.
+//! - CLUSTER_AUTHORIZATION_FAILED for the entire request.
 
 use std::future::Future;
 use std::rc::Rc;
 
 use futures_util::future::{Either, join_all, ready};
 
-use crate::coordinator::transaction::results;
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::repeated::once;
+use crate::coordinator::transaction::build_result;
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::repeated::dedup;
 use crate::server::kafka::request_context::RequestContext;
-use crate::server::kafka::transactions::TO_PRODUCE;
+use crate::server::kafka::transactions::TXN_WRITE;
 use crate::wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTransaction,
 };
 use crate::wire::{ErrorCode, Text};
 
-/// The first version that names several transactions.
-const MANY_FIRST: i16 = 4;
+/// The first version that can carry several transactions.
+const MIN_BATCHED_VERSION: i16 = 4;
 
-pub const NEEDS: Needs = Needs::topic(Operation::Write);
-/// What it takes to ask about several transactions.
-const BETWEEN_BROKERS: Needs = Needs::cluster(Operation::ClusterAction);
+pub const NEEDS: Permission = Permission::topic(Operation::Write);
+/// The permission required for v4+ requests, which only brokers send.
+const BROKER_PERMISSION: Permission = Permission::cluster(Operation::ClusterAction);
 
-pub fn answer(
+pub fn handle(
     context: Rc<RequestContext>,
     request: AddPartitionsToTxnRequest,
 ) -> impl Future<Output = AddPartitionsToTxnResponse> {
-    let is_of_broker = context.version() >= MANY_FIRST;
-    let declined = is_of_broker.then(|| context.authorize_one_by(BETWEEN_BROKERS, Resource::Cluster).err()).flatten();
-    let transactions = match &declined {
+    let from_broker = context.version() >= MIN_BATCHED_VERSION;
+    let denied = from_broker.then(|| context.authorize_one_with(BROKER_PERMISSION, Resource::Cluster).err()).flatten();
+    let transactions = match &denied {
         Some(_) => Vec::new(),
-        None if is_of_broker => request.transactions,
-        None => vec![only(request)],
+        None if from_broker => request.transactions,
+        None => vec![from_legacy(request)],
     };
-    // Each entry can rewrite the whole record of its transaction.
-    let transactions = once(transactions, |transaction| transaction.transactional_id.clone());
-    let added = join_all(transactions.map(|asked| add(&context, asked)).collect::<Vec<_>>());
+    // Duplicates are dropped because each entry can rewrite the transaction's entire state record.
+    let transactions = dedup(transactions, |transaction| transaction.transactional_id.clone());
+    let added = join_all(transactions.map(|txn| add(&context, txn)).collect::<Vec<_>>());
     async move {
         let results_by_transaction = added.await;
-        if is_of_broker {
-            let error_code = declined.map_or(ErrorCode::None, |declined| declined.code);
+        if from_broker {
+            let error_code = denied.map_or(ErrorCode::None, |error| error.code);
             return AddPartitionsToTxnResponse { error_code, results_by_transaction, ..Default::default() };
         }
         let results_by_topic_v3_and_below =
@@ -56,8 +56,8 @@ pub fn answer(
     }
 }
 
-/// The one transaction of an old request, in the form of a new one.
-fn only(request: AddPartitionsToTxnRequest) -> AddPartitionsToTxnTransaction {
+/// Converts a v0-3 request to the transaction entry of a v4+ request.
+fn from_legacy(request: AddPartitionsToTxnRequest) -> AddPartitionsToTxnTransaction {
     AddPartitionsToTxnTransaction {
         transactional_id: request.v3_and_below_transactional_id,
         producer_id: request.v3_and_below_producer_id,
@@ -70,25 +70,25 @@ fn only(request: AddPartitionsToTxnRequest) -> AddPartitionsToTxnTransaction {
 
 fn add(
     context: &Rc<RequestContext>,
-    asked: AddPartitionsToTxnTransaction,
+    txn: AddPartitionsToTxnTransaction,
 ) -> impl Future<Output = AddPartitionsToTxnResult> + use<> {
-    if let Some(result) = declined(context, &asked) {
+    if let Some(result) = check_access(context, &txn) {
         return Either::Left(ready(result));
     }
-    let (unanswered, version) = (asked.clone(), context.version());
-    let coordinator = context.coordinator_of(&asked.transactional_id, TO_PRODUCE);
-    let added = coordinator.map(|shard| shard.add_partitions(version, asked));
+    let (original, version) = (txn.clone(), context.version());
+    let coordinator = context.txn_coordinator(&txn.transactional_id, TXN_WRITE);
+    let added = coordinator.map(|shard| shard.add_partitions(version, txn));
     let added = async { added?.await };
-    Either::Right(async move { added.await.unwrap_or_else(|code| results(&unanswered, |_, _| code)) })
+    Either::Right(async move { added.await.unwrap_or_else(|code| build_result(&original, |_, _| code)) })
 }
 
-/// The answer to a client that may not do all of it: then nothing is done.
-fn declined(context: &RequestContext, asked: &AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
-    let id = Resource::TransactionalId(&asked.transactional_id);
-    if let Err(declined) = context.authorize_one_by(TO_PRODUCE, id) {
-        return Some(results(asked, |_, _| declined.code));
+/// Returns an error result if the client lacks any required permission, in which case no partition is added.
+fn check_access(context: &RequestContext, txn: &AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
+    let id = Resource::TransactionalId(&txn.transactional_id);
+    if let Err(error) = context.authorize_one_with(TXN_WRITE, id) {
+        return Some(build_result(txn, |_, _| error.code));
     }
-    let of_topic = |name: &Text| context.authorize_one(Resource::Topic(name)).err().map(|declined| declined.code);
-    let is_declined = asked.topics.iter().any(|topic| of_topic(&topic.name).is_some());
-    is_declined.then(|| results(asked, |topic, _| of_topic(topic).unwrap_or(ErrorCode::OperationNotAttempted)))
+    let topic_error = |name: &Text| context.authorize_one(Resource::Topic(name)).err().map(|error| error.code);
+    let is_denied = txn.topics.iter().any(|topic| topic_error(&topic.name).is_some());
+    is_denied.then(|| build_result(txn, |topic, _| topic_error(topic).unwrap_or(ErrorCode::OperationNotAttempted)))
 }

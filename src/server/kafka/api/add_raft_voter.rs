@@ -1,41 +1,43 @@
-//! AddRaftVoter (80), versions 0-1. Has a node vote in the quorum of controllers.
+//! AddRaftVoter (80), versions 0-1. Adds a voter to the controller quorum.
 //!
-//! Any broker takes it; the active controller decides, and the node joins as soon as it has the metadata log. Kafka's
-//! tool names the directory id that it finds on the machine of the new controller.
+//! Any broker forwards the request to the active controller. The node becomes a voter once it has replicated the
+//! metadata log. Kafka's tool sends the directory id that it finds on the new controller's machine.
 //!
-//! Answers: DUPLICATE_VOTER if it votes already; INVALID_REQUEST for a node that is not there or has not the role;
-//! REQUEST_TIMED_OUT if it does not vote within `timeout_ms`, though it still may later.
+//! Errors:
+//! - DUPLICATE_VOTER if the node is already a voter; INVALID_REQUEST if it is unknown or lacks the controller role.
+//! - REQUEST_TIMED_OUT if the node is not a voter within `timeout_ms`. It may still become one later.
 
 use std::rc::Rc;
 
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::declined::{Declined, told};
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::declined::{ApiError, error_fields};
 use crate::server::kafka::raft_voters::RaftVoter;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 
-pub const NEEDS: Needs = Needs::cluster(Operation::Alter);
+pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn answer(context: Rc<RequestContext>, request: AddRaftVoterRequest) -> AddRaftVoterResponse {
-    let (error_code, error_message) = told(add(&context, &request).await);
+pub async fn handle(context: Rc<RequestContext>, request: AddRaftVoterRequest) -> AddRaftVoterResponse {
+    let (error_code, error_message) = error_fields(add(&context, &request).await);
     AddRaftVoterResponse { error_code, error_message, ..Default::default() }
 }
 
-async fn add(context: &RequestContext, request: &AddRaftVoterRequest) -> Result<(), Declined> {
+async fn add(context: &RequestContext, request: &AddRaftVoterRequest) -> Result<(), ApiError> {
     let authorized = context.authorize_one(Resource::Cluster)?;
     let voter = RaftVoter { node: NodeId(request.voter_id), directory: DirectoryId(request.voter_directory_id) };
-    if voter.votes(context).await? {
-        return Err(Declined::new(ErrorCode::DuplicateVoter, ErrorCode::DuplicateVoter.message()));
+    if voter.is_voter(context).await? {
+        return Err(ApiError::new(ErrorCode::DuplicateVoter, ErrorCode::DuplicateVoter.message()));
     }
     let view = context.view();
-    // Who is not registered is no broker.
-    let has_role = view.nodes().get(voter.node).is_none_or(|known| known.registration.roles.controller);
+    // A node without a registration is not a broker, so it is assumed to have the controller role.
+    let has_role = view.nodes().get(voter.node).is_none_or(|node| node.registration.roles.controller);
     if !has_role || !voter.is_registered(context) {
-        let why = format!("no node {} with directory {} and the controller role is there", voter.node, voter.directory);
-        return Err(Declined::explained(ErrorCode::InvalidRequest, why));
+        let reason =
+            format!("no node {} with directory {} and the controller role exists", voter.node, voter.directory);
+        return Err(ApiError::with_reason(ErrorCode::InvalidRequest, reason));
     }
-    voter.set_vote(context, "always", authorized).await?;
-    if request.ack_when_committed { voter.until(context, true, request.timeout_ms).await } else { Ok(()) }
+    voter.set_membership(context, "always", authorized).await?;
+    if request.ack_when_committed { voter.wait_for_status(context, true, request.timeout_ms).await } else { Ok(()) }
 }

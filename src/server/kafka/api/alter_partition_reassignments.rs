@@ -1,35 +1,36 @@
-//! AlterPartitionReassignments (45), versions 0-1. Partitions get other replicas, or keep those they had. Any broker
-//! takes it; the active controller decides, and the partitions' leaders complete it.
+//! AlterPartitionReassignments (45), versions 0-1. Starts or cancels partition reassignments.
 //!
-//! Answers per partition: what the controller says (`controller/reassignments.rs`), with a sentence; for the whole
-//! request INVALID_TOPIC_EXCEPTION to a name that is too long, and REQUEST_TIMED_OUT when no controller is active
-//! within `timeout_ms`.
+//! Any broker forwards the request to the active controller. The partition leaders complete the reassignments.
+//!
+//! Errors (see `controller/reassignments.rs` for those per partition, which include a message):
+//! - INVALID_TOPIC_EXCEPTION if a topic name is too long.
+//! - REQUEST_TIMED_OUT if no controller is active within `timeout_ms`.
 
 use std::rc::Rc;
 
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::controller::{AlterReassignments, Command, PartitionOutcome, Reassignment, Reply};
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::declined::{Declined, by_topic, check_topic_lengths, told};
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::declined::{ApiError, check_topic_lengths, error_fields, group_by_topic};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartitionResponse,
     ReassignableTopicResponse,
 };
 
-pub const NEEDS: Needs = Needs::cluster(Operation::Alter);
+pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn answer(
+pub async fn handle(
     context: Rc<RequestContext>,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let allow_replication_factor_change = request.allow_replication_factor_change;
-    let answer = AlterPartitionReassignmentsResponse { allow_replication_factor_change, ..Default::default() };
+    let response = AlterPartitionReassignmentsResponse { allow_replication_factor_change, ..Default::default() };
     match alter(&context, &request).await {
-        Ok(altered) => AlterPartitionReassignmentsResponse { responses: responses(altered), ..answer },
-        Err(declined) => {
-            let (error_code, error_message) = told(Err(declined));
-            AlterPartitionReassignmentsResponse { error_code, error_message, ..answer }
+        Ok(altered) => AlterPartitionReassignmentsResponse { responses: to_responses(altered), ..response },
+        Err(error) => {
+            let (error_code, error_message) = error_fields(Err(error));
+            AlterPartitionReassignmentsResponse { error_code, error_message, ..response }
         }
     }
 }
@@ -37,7 +38,7 @@ pub async fn answer(
 async fn alter(
     context: &RequestContext,
     request: &AlterPartitionReassignmentsRequest,
-) -> Result<Vec<PartitionOutcome>, Declined> {
+) -> Result<Vec<PartitionOutcome>, ApiError> {
     check_topic_lengths(request.topics.iter().map(|topic| &topic.name))?;
     let partitions = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| Reassignment {
@@ -47,21 +48,21 @@ async fn alter(
         })
     });
     let keeps_replication_factor = !request.allow_replication_factor_change;
-    let wanted = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor };
+    let changes = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor };
     let authorized = context.authorize_one(Resource::Cluster)?;
-    match context.submit(&Command::AlterReassignments(wanted), authorized, request.timeout_ms).await? {
+    match context.submit(&Command::AlterReassignments(changes), authorized, request.timeout_ms).await? {
         Reply::PartitionOutcomes(altered) => Ok(altered),
-        other => unreachable!("AlterReassignments is not answered by {other:?}"),
+        other => unreachable!("unexpected response to AlterReassignments: {other:?}"),
     }
 }
 
-fn responses(altered: Vec<PartitionOutcome>) -> Vec<ReassignableTopicResponse> {
+fn to_responses(altered: Vec<PartitionOutcome>) -> Vec<ReassignableTopicResponse> {
     let partition = |partition_index, error_code, error_message| ReassignablePartitionResponse {
         partition_index,
         error_code,
         error_message,
         ..Default::default()
     };
-    let topics = by_topic(altered, partition);
+    let topics = group_by_topic(altered, partition);
     topics.map(|(name, partitions)| ReassignableTopicResponse { name, partitions, ..Default::default() }).collect()
 }

@@ -1,35 +1,37 @@
-//! ConsumerGroupDescribe (69), versions 0-1. Consumer groups (KIP-848) with their members, what those have and what
-//! they shall have.
+//! ConsumerGroupDescribe (69), versions 0-1. Describes KIP-848 groups with their current and target assignments.
 //!
-//! Answers per group: GROUP_ID_NOT_FOUND, also to a classic group; NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS,
-//! COORDINATOR_NOT_AVAILABLE.
+//! Errors (per group):
+//! - GROUP_ID_NOT_FOUND if the group does not exist or is a classic group.
+//! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
 
 use std::future::Future;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
 
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::repeated::once;
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::repeated::dedup;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::Text;
 use crate::wire::messages::consumer_group_describe::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup,
 };
 
-pub const NEEDS: Needs = Needs::group(Operation::Describe);
+pub const NEEDS: Permission = Permission::group(Operation::Describe);
 
-pub fn answer(
+pub fn handle(
     context: Rc<RequestContext>,
     request: ConsumerGroupDescribeRequest,
 ) -> impl Future<Output = ConsumerGroupDescribeResponse> {
-    let described: Vec<_> = once(request.group_ids, Text::clone).map(|group| describe(&context, group)).collect();
+    let described: Vec<_> = dedup(request.group_ids, Text::clone).map(|group| describe(&context, group)).collect();
     async move {
         let mut groups = join_all(described).await;
         if request.include_authorized_operations {
             let view = context.view();
             let found = groups.iter_mut().filter(|group| !group.error_code.is_error());
-            found.for_each(|group| group.authorized_operations = view.operations(Resource::Group(&group.group_id)));
+            found.for_each(|group| {
+                group.authorized_operations = view.authorized_operations(Resource::Group(&group.group_id))
+            });
         }
         ConsumerGroupDescribeResponse { groups, ..Default::default() }
     }
@@ -37,13 +39,13 @@ pub fn answer(
 
 fn describe(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = DescribedGroup> + use<> {
     let group = group_id.clone();
-    let described = context.ask_group(&group_id, move |groups, env| groups.describe_consumer_group(env, &group));
-    let refused = |error_code| DescribedGroup { error_code, group_id, ..Default::default() };
+    let described = context.call_group(&group_id, move |groups, env| groups.describe_consumer_group(env, &group));
+    let on_error = |error_code| DescribedGroup { error_code, group_id, ..Default::default() };
     let context = Rc::clone(context);
-    let shown = move |group: DescribedGroup| {
+    let authorize = move |group: DescribedGroup| {
         let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
         let topics = assignments.flat_map(|it| &it.topic_partitions).map(|it| Resource::Topic(&it.topic_name));
         context.authorize_topics(Operation::Describe, topics).map(|()| group)
     };
-    async move { described.await.and_then(shown).unwrap_or_else(refused) }
+    async move { described.await.and_then(authorize).unwrap_or_else(on_error) }
 }

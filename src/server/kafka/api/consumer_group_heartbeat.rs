@@ -1,9 +1,10 @@
-//! ConsumerGroupHeartbeat (68), versions 0-1. All that a member of a consumer group (KIP-848) says: it joins, is alive,
-//! reports what it reads, and leaves. It hears what to read.
+//! ConsumerGroupHeartbeat (68), versions 0-1. A consumer group member (KIP-848) sends this request to join, stay alive,
+//! report its partitions or leave. The response carries the member's assignment.
 //!
-//! Answers, with a sentence: what the coordinator says (`coordinator/group/consumer`), among it UNKNOWN_MEMBER_ID,
-//! FENCED_MEMBER_EPOCH, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR; NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS,
-//! COORDINATOR_NOT_AVAILABLE; UNSUPPORTED_VERSION where an operator has such groups not served.
+//! Errors (see `coordinator/group/consumer` for all of the coordinator's errors, which include a message):
+//! - UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR.
+//! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+//! - UNSUPPORTED_VERSION if the operator has disabled the consumer group protocol.
 
 use std::future::Future;
 use std::rc::Rc;
@@ -13,16 +14,16 @@ use futures_util::future::Either;
 
 use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
-use crate::coordinator::group::{Client, Env, Groups};
+use crate::coordinator::group::{ClientInfo, Env, GroupCoordinatorShard};
 use crate::metadata::features::Feature;
-use crate::server::kafka::access::{Needs, Operation, Resource};
+use crate::server::kafka::access::{Operation, Permission, Resource};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Needs = Needs::group(Operation::Read);
+pub const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub fn answer(
+pub fn handle(
     context: Rc<RequestContext>,
     request: ConsumerGroupHeartbeatRequest,
 ) -> impl Future<Output = ConsumerGroupHeartbeatResponse> {
@@ -30,56 +31,61 @@ pub fn answer(
     let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
     let has_pattern = request.subscribed_topic_regex.as_ref().is_some_and(|pattern| !pattern.is_empty());
     let compiles_pattern = has_pattern && request.member_epoch >= 0;
-    let heard = check(&context, &request).map(|()| {
-        let act = move |groups: &mut Groups, env: &mut Env<'_>| {
-            groups.consumer_heartbeat(env, Client { id: &id, host: &host }, version, &request)
+    let pending = validate(&context, &request).map(|()| {
+        let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
+            groups.consumer_heartbeat(env, ClientInfo { id: &id, host: &host }, version, &request)
         };
         if compiles_pattern {
-            Either::Left(ask_on_worker(Rc::clone(&context), group, act))
+            Either::Left(run_on_worker(Rc::clone(&context), group, act))
         } else {
-            Either::Right(context.ask_group(&group, act))
+            Either::Right(context.call_group(&group, act))
         }
     });
-    let refused = |error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() };
-    async { heard?.await }.map_ok_or_else(refused, move |response| without_hidden_topics(&context, response))
+    let on_error = |error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() };
+    async { pending?.await }.map_ok_or_else(on_error, move |response| hide_denied_topics(&context, response))
 }
 
 /// Runs the heartbeat on the regex worker, so that compiling its pattern does not block the reactor.
-async fn ask_on_worker(
+async fn run_on_worker<F>(
     context: Rc<RequestContext>,
     group: Text,
-    act: impl FnOnce(&mut Groups, &mut Env<'_>) -> Reply<ConsumerGroupHeartbeatResponse> + Send + 'static,
-) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode> {
-    let shard = context.coordinator(&group)?;
-    let response = context.listener_context().regex_worker.call(move || shard.ask(act)).await;
+    act: F,
+) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode>
+where
+    F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<ConsumerGroupHeartbeatResponse> + Send + 'static,
+{
+    let shard = context.group_coordinator(&group)?;
+    let response = context.listener_context().regex_worker.call(move || shard.submit(act)).await;
     response.await
 }
 
-/// A pattern matches the same topics for all members; each hears only of those that it may see.
-fn without_hidden_topics(
+/// Removes the assigned topics that the client may not describe. A pattern matches the same topics for all members.
+fn hide_denied_topics(
     context: &RequestContext,
     mut response: ConsumerGroupHeartbeatResponse,
 ) -> ConsumerGroupHeartbeatResponse {
-    let may_see = |id| context.authorize_one_by(Needs::topic(Operation::Describe), Resource::TopicId(id)).is_ok();
+    let is_visible =
+        |id| context.authorize_one_with(Permission::topic(Operation::Describe), Resource::TopicId(id)).is_ok();
     if let Some(assignment) = &mut response.assignment {
-        assignment.topic_partitions.retain(|topic| may_see(TopicId(topic.topic_id)));
+        assignment.topic_partitions.retain(|topic| is_visible(TopicId(topic.topic_id)));
     }
     response
 }
 
-/// Who joins or leaves waits for the coordinator to load. A member does not: its next heartbeat comes soon enough.
-fn check(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Result<(), ErrorCode> {
-    if !is_served(context) {
+/// Validates the heartbeat. While the coordinator loads, joins and leaves wait, but regular heartbeats fail at once
+/// because the member soon sends another.
+fn validate(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -> Result<(), ErrorCode> {
+    if !is_enabled(context) {
         return Err(ErrorCode::UnsupportedVersion);
     }
     let topics = request.subscribed_topic_names.iter().flatten().map(|name| Resource::Topic(name));
     context.authorize_topics(Operation::Describe, topics)?;
-    if request.member_epoch > 0 { context.coordinator(&request.group_id)?.check_active() } else { Ok(()) }
+    if request.member_epoch > 0 { context.group_coordinator(&request.group_id)?.check_active() } else { Ok(()) }
 }
 
-fn is_served(context: &RequestContext) -> bool {
-    let kinds = context.listener_context().settings().list("group.coordinator.rebalance.protocols");
+fn is_enabled(context: &RequestContext) -> bool {
+    let protocols = context.listener_context().settings().list("group.coordinator.rebalance.protocols");
     let view = context.view();
-    kinds.iter().any(|kind| kind == "consumer")
+    protocols.iter().any(|protocol| protocol == "consumer")
         && Feature::named("group.version").is_some_and(|it| view.cluster().features.level(it) > 0)
 }

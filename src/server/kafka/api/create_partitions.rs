@@ -1,35 +1,34 @@
-//! CreatePartitions (37), versions 0-3. Topics get more partitions, never fewer. Any broker takes it; the active
-//! controller decides.
+//! CreatePartitions (37), versions 0-3. Adds partitions to topics. Any broker forwards it to the active controller.
 //!
-//! Answers per topic: what the controller says (`controller/partitions.rs`), with a sentence; INVALID_REQUEST to a
-//! topic that is named twice, of which nothing is done; REQUEST_TIMED_OUT when no controller is active within
-//! `timeout_ms`.
+//! Errors (per topic; see `controller/partitions.rs` for the controller's errors, which include a message):
+//! - INVALID_REQUEST if a topic is listed twice. That topic is not changed.
+//! - REQUEST_TIMED_OUT if no controller is active within `timeout_ms`.
 
 use std::rc::Rc;
 
 use crate::base::ids::NodeId;
-use crate::controller::{Command, CreatePartitions, MorePartitions, Reply};
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::declined::{Declined, outcomes, told};
-use crate::server::kafka::repeated::repeated;
+use crate::controller::{Command, CreatePartitions, NewPartitions, Reply};
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::declined::{ApiError, error_fields, merge_results};
+use crate::server::kafka::repeated::find_duplicates;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
 };
 
-pub const NEEDS: Needs = Needs::topic(Operation::Alter);
+pub const NEEDS: Permission = Permission::topic(Operation::Alter);
 
-pub async fn answer(context: Rc<RequestContext>, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
-    let again = repeated(request.topics.iter().map(|topic| &topic.name));
-    let once: Vec<&CreatePartitionsTopic> =
-        request.topics.iter().filter(|topic| !again.contains(&topic.name)).collect();
-    let outcomes = create(&context, &once, request.validate_only, request.timeout_ms).await;
-    let named_again = || Declined::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
-    let refused = again.into_iter().map(|name| (name, Err(named_again())));
-    let decided = once.iter().map(|topic| &topic.name).zip(outcomes);
-    let results = refused.chain(decided).map(|(name, outcome)| {
-        let (error_code, error_message) = told(outcome);
+pub async fn handle(context: Rc<RequestContext>, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+    let duplicates = find_duplicates(request.topics.iter().map(|topic| &topic.name));
+    let unique: Vec<&CreatePartitionsTopic> =
+        request.topics.iter().filter(|topic| !duplicates.contains(&topic.name)).collect();
+    let outcomes = create(&context, &unique, request.validate_only, request.timeout_ms).await;
+    let duplicate_error = || ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
+    let rejected = duplicates.into_iter().map(|name| (name, Err(duplicate_error())));
+    let decided = unique.iter().map(|topic| &topic.name).zip(outcomes);
+    let results = rejected.chain(decided).map(|(name, outcome)| {
+        let (error_code, error_message) = error_fields(outcome);
         CreatePartitionsTopicResult { name: name.clone(), error_code, error_message, ..Default::default() }
     });
     CreatePartitionsResponse { results: results.collect(), ..Default::default() }
@@ -40,27 +39,27 @@ async fn create(
     topics: &[&CreatePartitionsTopic],
     validate_only: bool,
     timeout_ms: i32,
-) -> Vec<Result<(), Declined>> {
+) -> Vec<Result<(), ApiError>> {
     if topics.is_empty() {
         return Vec::new();
     }
-    let wanted = topics.iter().map(|topic| Ok(wanted(topic))).collect();
-    let (wanted, authorized) = context.authorize(wanted, |topic: &MorePartitions| Resource::Topic(&topic.name));
-    let topics = wanted.iter().flatten().cloned().collect();
+    let items = topics.iter().map(|topic| Ok(to_increase(topic))).collect();
+    let (items, authorized) = context.authorize(items, |topic: &NewPartitions| Resource::Topic(&topic.name));
+    let topics = items.iter().flatten().cloned().collect();
     let command = Command::CreatePartitions(CreatePartitions { topics, validate_only });
     let decided = match context.submit(&command, authorized, timeout_ms).await {
-        Ok(Reply::GrownTopics(grown)) => Ok(grown),
-        Ok(other) => unreachable!("CreatePartitions is not answered by {other:?}"),
-        Err(declined) => Err(declined),
+        Ok(Reply::ExpandedTopics(grown)) => Ok(grown),
+        Ok(other) => unreachable!("unexpected response to CreatePartitions: {other:?}"),
+        Err(error) => Err(error),
     };
-    let grown = outcomes(wanted, decided);
-    grown.map(|grown| grown.and_then(|it| it.outcome.map_err(|refused| Declined::from(&refused)))).collect()
+    let grown = merge_results(items, decided);
+    grown.map(|grown| grown.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
 }
 
-fn wanted(topic: &CreatePartitionsTopic) -> MorePartitions {
+fn to_increase(topic: &CreatePartitionsTopic) -> NewPartitions {
     let assignments = topic
         .assignments
         .as_ref()
         .map(|assignments| assignments.iter().map(|it| it.broker_ids.iter().copied().map(NodeId).collect()).collect());
-    MorePartitions { name: topic.name.to_string(), count: topic.count, assignments }
+    NewPartitions { name: topic.name.to_string(), count: topic.count, assignments }
 }

@@ -1,12 +1,11 @@
-//! CreateTopics (19), versions 2-7. Any broker takes it; the active controller decides.
+//! CreateTopics (19), versions 2-7. Creates topics. Any broker forwards the request to the active controller.
 //!
-//! Answers only when this broker has applied the new topics, so that the client finds them with its next request. From
-//! 5 on with the partition count, replication factor and configuration that a topic got (or, with `validate_only`,
-//! would get), from 7 on with its id.
+//! The broker responds only after applying the new metadata, so the client's next request finds the topics. v5+ returns
+//! each topic's partition count, replication factor and configuration (also with `validate_only`), and v7+ its id.
 //!
-//! Answers per topic: what the controller says (`controller/topics.rs`), with a sentence; INVALID_CONFIG to a
-//! configuration without a value; INVALID_REQUEST to the name of Kafka's own metadata log; REQUEST_TIMED_OUT when no
-//! controller is active within `timeout_ms`.
+//! Errors (per topic; see `controller/topics.rs` for the controller's errors, which include a message):
+//! - INVALID_CONFIG for a key without a value; INVALID_REQUEST for the name of Kafka's metadata log.
+//! - REQUEST_TIMED_OUT if no controller is active within `timeout_ms`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -14,55 +13,55 @@ use std::rc::Rc;
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::config::key::Key;
 use crate::config::table;
-use crate::controller::{Command, CreateTopics, NewTopic, Reply, TopicShape};
-use crate::server::kafka::access::{Needs, Operation, Resource, View};
-use crate::server::kafka::declined::{Declined, outcomes};
+use crate::controller::{Command, CreateTopics, NewTopic, Reply, TopicSummary};
+use crate::server::kafka::access::{MetadataView, Operation, Permission, Resource};
+use crate::server::kafka::declined::{ApiError, merge_results};
 use crate::server::kafka::request_context::RequestContext;
-use crate::server::kafka::values::Source;
+use crate::server::kafka::values::ConfigSource;
 use crate::wire::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
 use crate::wire::{ErrorCode, Text};
 
-/// The name of Kafka's log of metadata, which looks like a topic to some of its tools.
-const KAFKAS_METADATA: &str = "__cluster_metadata";
+/// The name of Kafka's metadata log, which some Kafka tools treat as a topic.
+const METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// Keys of topics that Kafka does not have.
-const NOT_KAFKAS: [&str; 2] = ["compression.validation.enable", "durability"];
+/// The topic configuration keys that exist in Dohle but not in Kafka.
+const DOHLE_ONLY_KEYS: [&str; 2] = ["compression.validation.enable", "durability"];
 
-pub const NEEDS: Needs = Needs::topic(Operation::Create);
+pub const NEEDS: Permission = Permission::topic(Operation::Create);
 
-pub async fn answer(context: Rc<RequestContext>, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let wanted = request.topics.iter().map(new_topic).collect();
-    let (wanted, authorized) = context.authorize(wanted, |topic: &NewTopic| Resource::Topic(&topic.name));
-    let topics = wanted.iter().flatten().cloned().collect();
+pub async fn handle(context: Rc<RequestContext>, request: CreateTopicsRequest) -> CreateTopicsResponse {
+    let items = request.topics.iter().map(new_topic).collect();
+    let (items, authorized) = context.authorize(items, |topic: &NewTopic| Resource::Topic(&topic.name));
+    let topics = items.iter().flatten().cloned().collect();
     let command = Command::CreateTopics(CreateTopics { topics, validate_only: request.validate_only });
     let decided = match context.submit(&command, authorized, request.timeout_ms).await {
         Ok(Reply::CreatedTopics(decided)) => Ok(decided),
-        Ok(other) => unreachable!("CreateTopics is not answered by {other:?}"),
-        Err(declined) => Err(declined),
+        Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
+        Err(error) => Err(error),
     };
     let view = context.view();
-    let topics = request.topics.iter().zip(outcomes(wanted, decided)).map(|(topic, created)| {
-        let outcome = created.and_then(|created| created.outcome.map_err(|refused| Declined::from(&refused)));
-        result(&context, &view, topic, outcome)
+    let topics = request.topics.iter().zip(merge_results(items, decided)).map(|(topic, created)| {
+        let outcome = created.and_then(|created| created.outcome.map_err(|rejection| ApiError::from(&rejection)));
+        to_result(&context, &view, topic, outcome)
     });
     let mut topics: Vec<_> = topics.collect();
-    let mut told = BTreeSet::new();
-    topics.retain(|topic| told.insert(topic.name.clone())); // a topic that is named twice gets one refusal
+    let mut names = BTreeSet::new();
+    topics.retain(|topic| names.insert(topic.name.clone())); // a duplicate topic gets only one error entry
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
-/// Converts a topic of the request to the controller's command.
-fn new_topic(topic: &CreatableTopic) -> Result<NewTopic, Declined> {
-    if *topic.name == *KAFKAS_METADATA {
-        let why = format!("{KAFKAS_METADATA} is what Kafka calls its own metadata: no client can create it");
-        return Err(Declined::new(ErrorCode::InvalidRequest, why));
+/// Converts a topic in the request to its entry in the controller command.
+fn new_topic(topic: &CreatableTopic) -> Result<NewTopic, ApiError> {
+    if *topic.name == *METADATA_TOPIC {
+        let reason = format!("topic name {METADATA_TOPIC} is reserved for Kafka's metadata log");
+        return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     }
     let config = |(name, value): (&str, Option<&str>)| match value {
         Some(value) => Ok((name.to_owned(), value.to_owned())),
         None => {
-            Err(Declined::new(ErrorCode::InvalidConfig, format!("Null value not supported for topic configs: {name}")))
+            Err(ApiError::new(ErrorCode::InvalidConfig, format!("Null value not supported for topic configs: {name}")))
         }
     };
     let pairs = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
@@ -79,11 +78,11 @@ fn new_topic(topic: &CreatableTopic) -> Result<NewTopic, Declined> {
     })
 }
 
-fn result(
+fn to_result(
     context: &RequestContext,
-    view: &View,
+    view: &MetadataView,
     topic: &CreatableTopic,
-    outcome: Result<TopicShape, Declined>,
+    outcome: Result<TopicSummary, ApiError>,
 ) -> CreatableTopicResult {
     let name = topic.name.clone();
     match outcome {
@@ -92,10 +91,10 @@ fn result(
             topic_id: shape.id.0,
             num_partitions: i32::try_from(shape.partitions).unwrap_or(i32::MAX),
             replication_factor: i16::try_from(shape.replication_factor).unwrap_or(i16::MAX),
-            configs: Some(configs(context, view, topic)),
+            configs: Some(list_configs(context, view, topic)),
             ..Default::default()
         },
-        Err(Declined { code, message }) => CreatableTopicResult {
+        Err(ApiError { code, message }) => CreatableTopicResult {
             name,
             error_code: code,
             error_message: Some(message),
@@ -105,15 +104,15 @@ fn result(
     }
 }
 
-/// Every key of the topic configuration, with the value from the request or else the default for new topics.
-fn configs(context: &RequestContext, view: &View, topic: &CreatableTopic) -> Vec<CreatableTopicConfigs> {
-    let values = context.values(view);
+/// Returns every topic configuration key, with the value from the request or else the default for new topics.
+fn list_configs(context: &RequestContext, view: &MetadataView, topic: &CreatableTopic) -> Vec<CreatableTopicConfigs> {
+    let values = context.config_lookup(view);
     let mut keys: Vec<_> = table::topic().iter().collect();
     keys.sort_by_key(|key| key.name);
     let config = |key: &'static Key| {
-        let own = topic.configs.iter().find(|config| config.name == key.name);
-        let own = own.and_then(|config| key.parse(config.value.as_deref()?).ok());
-        let (value, source) = own.map_or_else(|| values.of_new_topic(key), |value| (value, Source::Topic));
+        let explicit = topic.configs.iter().find(|config| config.name == key.name);
+        let explicit = explicit.and_then(|config| key.parse(config.value.as_deref()?).ok());
+        let (value, source) = explicit.map_or_else(|| values.topic_default(key), |value| (value, ConfigSource::Topic));
         CreatableTopicConfigs {
             name: Text::from_static(key.name),
             value: Some(value.to_string().into()),
@@ -121,8 +120,9 @@ fn configs(context: &RequestContext, view: &View, topic: &CreatableTopic) -> Vec
             ..Default::default()
         }
     };
-    // Some of Kafka's programs look each of them up in its own table.
-    let is_told =
-        |it: &CreatableTopicConfigs| it.config_source != Source::Default as i8 || !NOT_KAFKAS.contains(&&*it.name);
-    keys.into_iter().map(config).filter(is_told).collect()
+    // Omit Dohle-only keys that have their default, because some Kafka tools look up every key in their own table.
+    let is_listed = |it: &CreatableTopicConfigs| {
+        it.config_source != ConfigSource::Default as i8 || !DOHLE_ONLY_KEYS.contains(&&*it.name)
+    };
+    keys.into_iter().map(config).filter(is_listed).collect()
 }

@@ -1,17 +1,17 @@
-//! DescribeLogDirs (35), versions 1-5. The asked broker's log dirs, and the sizes of the partitions in them.
+//! DescribeLogDirs (35), versions 1-5. Lists this broker's log directories and the sizes of their partitions.
 //!
-//! A request without topics means all partitions. A broker reports its own replicas, whether it leads them or not.
+//! Both leader and follower replicas are listed, and a null topic list means all partitions. Future replicas (replicas
+//! never move between directories) and cordoned directories are not reported.
 //!
-//! Answers per directory: KAFKA_STORAGE_ERROR to one that failed or does not answer.
-//! Absent on purpose: replicas on the way to another directory (nothing moves them), cordoned directories.
+//! Errors (per directory): KAFKA_STORAGE_ERROR if the directory has failed or its disk is unresponsive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::broker::DirReport;
+use crate::broker::LogDirReport;
 use crate::partition::Partition;
-use crate::server::kafka::access::{Needs, Operation, Resource};
+use crate::server::kafka::access::{Operation, Permission, Resource};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
@@ -19,26 +19,26 @@ use crate::wire::messages::describe_log_dirs::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Needs = Needs::cluster(Operation::Describe);
+pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub async fn answer(context: Rc<RequestContext>, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+pub async fn handle(context: Rc<RequestContext>, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let broker = match context.authorize_one(Resource::Cluster) {
         Ok(authorized) => context.broker(&authorized).clone(),
-        // From version 3 on it says why nothing comes.
-        Err(declined) => return DescribeLogDirsResponse { error_code: declined.code, ..Default::default() },
+        // Only v3+ responses include the error code. Older clients just get an empty result.
+        Err(error) => return DescribeLogDirsResponse { error_code: error.code, ..Default::default() },
     };
     let dirs = context.listener_context().cold_reads.call(move || broker.log_dirs()).await;
-    let wanted = request.topics.as_deref().map(partition_set);
-    let results = dirs.iter().map(|dir| describe(dir, wanted.as_ref())).collect();
+    let filter = request.topics.as_deref().map(partition_set);
+    let results = dirs.iter().map(|dir| describe(dir, filter.as_ref())).collect();
     DescribeLogDirsResponse { results, ..Default::default() }
 }
 
-fn describe(dir: &DirReport, wanted: Option<&BTreeSet<(&str, i32)>>) -> DescribeLogDirsResult {
-    let is_wanted =
-        |partition: &Partition| wanted.is_none_or(|wanted| wanted.contains(&(&partition.name, partition.index.0)));
+fn describe(dir: &LogDirReport, filter: Option<&BTreeSet<(&str, i32)>>) -> DescribeLogDirsResult {
+    let is_requested =
+        |partition: &Partition| filter.is_none_or(|filter| filter.contains(&(&partition.name, partition.index.0)));
     let mut topics: BTreeMap<&str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-    for partition in dir.partitions.iter().filter(|partition| is_wanted(partition)) {
-        topics.entry(&*partition.name).or_default().push(size(partition));
+    for partition in dir.partitions.iter().filter(|partition| is_requested(partition)) {
+        topics.entry(&*partition.name).or_default().push(describe_partition(partition));
     }
     let topics = topics.into_iter().map(|(name, partitions)| DescribeLogDirsTopic {
         name: Text::from(name),
@@ -60,7 +60,7 @@ fn partition_set(topics: &[DescribableLogDirTopic]) -> BTreeSet<(&str, i32)> {
     topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index))).collect()
 }
 
-fn size(partition: &Arc<Partition>) -> DescribeLogDirsPartition {
+fn describe_partition(partition: &Arc<Partition>) -> DescribeLogDirsPartition {
     let [high_watermark, ..] = partition.checkpoint();
     DescribeLogDirsPartition {
         partition_index: partition.index.0,

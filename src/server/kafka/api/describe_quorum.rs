@@ -1,23 +1,23 @@
-//! DescribeQuorum (55), versions 0-2. The controllers that vote, how far their logs reach and which of them is active.
+//! DescribeQuorum (55), versions 0-2. Returns the controller quorum's leader, members and their log end offsets.
 //!
-//! Any broker takes it; the active controller knows the answer. Kafka shows its metadata log as the partition
-//! `__cluster_metadata-0` and gives positions in it as the offset after the last entry; Raft's indexes are converted to
-//! that here, and its term is the leader epoch. A voter has caught up when it has all that the leader has; for one that
-//! has not, the time when it last had is unknown.
+//! Any broker forwards the request to the active controller. Kafka presents its metadata log as the partition
+//! `__cluster_metadata-0`, so Raft indexes are converted to end offsets (index + 1) and the term is the leader epoch. A
+//! voter is caught up if it has all of the leader's entries; otherwise its last caught-up time is reported as unknown.
+//! Observers are the non-voting controllers. Brokers are omitted because only their sessions track their progress.
 //!
-//! Answers: UNKNOWN_TOPIC_OR_PARTITION about any other partition; REQUEST_TIMED_OUT when no controller is active.
-//! Observers are the controllers that do not vote.
-//! Absent on purpose: brokers among them: what these have applied is known only to their sessions with the controller.
+//! Errors:
+//! - UNKNOWN_TOPIC_OR_PARTITION for any other partition.
+//! - REQUEST_TIMED_OUT if no controller is active.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
-use crate::base::limits::KAFKA_QUORUM_PATIENCE_MS;
+use crate::base::limits::KAFKA_QUORUM_TIMEOUT_MS;
 use crate::rpc::controller::{MemberState, QuorumState};
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::declined::Declined;
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::declined::ApiError;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionResult, ReplicaState, TopicResult,
@@ -26,14 +26,14 @@ use crate::wire::{ErrorCode, Text};
 
 const TOPIC: &str = "__cluster_metadata";
 
-/// The name of the controllers' listener in the response; Kafka's usual one.
+/// The controller listener name in the response. This is the name that Kafka clusters usually use.
 const LISTENER: &str = "CONTROLLER";
 
-pub const NEEDS: Needs = Needs::cluster(Operation::Describe);
+pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub async fn answer(context: Rc<RequestContext>, request: DescribeQuorumRequest) -> DescribeQuorumResponse {
-    let described = describe(&context, &request).await;
-    described.unwrap_or_else(|Declined { code, message }| DescribeQuorumResponse {
+pub async fn handle(context: Rc<RequestContext>, request: DescribeQuorumRequest) -> DescribeQuorumResponse {
+    let result = describe(&context, &request).await;
+    result.unwrap_or_else(|ApiError { code, message }| DescribeQuorumResponse {
         error_code: code,
         error_message: Some(message),
         ..Default::default()
@@ -43,24 +43,24 @@ pub async fn answer(context: Rc<RequestContext>, request: DescribeQuorumRequest)
 async fn describe(
     context: &RequestContext,
     request: &DescribeQuorumRequest,
-) -> Result<DescribeQuorumResponse, Declined> {
+) -> Result<DescribeQuorumResponse, ApiError> {
     let authorized = context.authorize_one(Resource::Cluster)?;
-    if !is_about_metadata(request) {
-        return Ok(of_others(request));
+    if !is_metadata_partition(request) {
+        return Ok(reject_partitions(request));
     }
     let broker = context.broker(&authorized);
-    let state = broker.describe_quorum(Duration::from_millis(KAFKA_QUORUM_PATIENCE_MS)).await?;
-    Ok(described(&state, broker.world().clock.now()))
+    let state = broker.describe_quorum(Duration::from_millis(KAFKA_QUORUM_TIMEOUT_MS)).await?;
+    Ok(build_response(&state, broker.world().clock.now()))
 }
 
-fn is_about_metadata(request: &DescribeQuorumRequest) -> bool {
+fn is_metadata_partition(request: &DescribeQuorumRequest) -> bool {
     let [topic] = &request.topics[..] else { return false };
     let [partition] = &topic.partitions[..] else { return false };
     *topic.topic_name == *TOPIC && partition.partition_index == 0
 }
 
-/// The answer if another partition is named: as in Kafka, errors only, even for the metadata partition.
-fn of_others(request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
+/// Builds the response to a request that lists another partition. As in Kafka, even the metadata partition fails.
+fn reject_partitions(request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     let unknown = |partition_index| PartitionResult {
         partition_index,
         error_code: ErrorCode::UnknownTopicOrPartition,
@@ -75,9 +75,9 @@ fn of_others(request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     DescribeQuorumResponse { topics: topics.collect(), ..Default::default() }
 }
 
-fn described(state: &QuorumState, now: WallMillis) -> DescribeQuorumResponse {
+fn build_response(state: &QuorumState, now: WallMillis) -> DescribeQuorumResponse {
     let leader = state.voters.iter().find(|voter| node_id(voter) == state.leader);
-    let end = leader.and_then(|leader| leader.last);
+    let end = leader.and_then(|leader| leader.last_index);
     let partition = PartitionResult {
         leader_id: state.leader,
         leader_epoch: i32::try_from(state.term).unwrap_or(i32::MAX),
@@ -87,19 +87,19 @@ fn described(state: &QuorumState, now: WallMillis) -> DescribeQuorumResponse {
         ..Default::default()
     };
     let topic = TopicResult { topic_name: Text::from_static(TOPIC), partitions: vec![partition], ..Default::default() };
-    let nodes = state.voters.iter().chain(&state.learners).map(node).collect();
+    let nodes = state.voters.iter().chain(&state.learners).map(to_node).collect();
     DescribeQuorumResponse { topics: vec![topic], nodes, ..Default::default() }
 }
 
 fn replica_state(voter: &MemberState, end: Option<u64>, now: WallMillis) -> ReplicaState {
     let directory = voter.member.as_ref().and_then(|member| <[u8; 16]>::try_from(&member.directory_id[..]).ok());
-    let heard = voter.heard_ms_ago.map_or(-1, |ago| now.0.saturating_sub_unsigned(ago));
+    let last_contact = voter.last_contact_ms_ago.map_or(-1, |ago| now.0.saturating_sub_unsigned(ago));
     ReplicaState {
         replica_id: node_id(voter),
         replica_directory_id: directory.map_or(Uuid::ZERO, Uuid),
-        log_end_offset: offset_after(voter.last),
-        last_fetch_timestamp: heard,
-        last_caught_up_timestamp: if voter.last >= end { heard } else { -1 },
+        log_end_offset: offset_after(voter.last_index),
+        last_fetch_timestamp: last_contact,
+        last_caught_up_timestamp: if voter.last_index >= end { last_contact } else { -1 },
         ..Default::default()
     }
 }
@@ -108,7 +108,7 @@ fn offset_after(index: Option<u64>) -> i64 {
     index.map_or(0, |index| i64::try_from(index).unwrap_or(i64::MAX).saturating_add(1))
 }
 
-fn node(voter: &MemberState) -> Node {
+fn to_node(voter: &MemberState) -> Node {
     let address = voter.member.as_ref().and_then(|member| member.address.rsplit_once(':'));
     let listener = address.map(|(host, port)| Listener {
         name: Text::from_static(LISTENER),
@@ -129,35 +129,35 @@ mod tests {
     use crate::rpc::controller::Member;
 
     #[test]
-    fn a_voter_that_lags_has_not_caught_up() {
-        let voter = |node_id: i32, last, heard_ms_ago| MemberState {
-            feature_level_max: None,
+    fn lagging_voter_has_no_caught_up_timestamp() {
+        let voter = |node_id: i32, last, age_ms| MemberState {
+            max_feature_level: None,
             member: Some(Member {
                 node_id,
                 directory_id: vec![node_id as u8; 16].into(),
                 address: format!("[::1]:{node_id}"),
             }),
-            last,
-            heard_ms_ago,
+            last_index: last,
+            last_contact_ms_ago: age_ms,
         };
         let voters = vec![voter(1, Some(9), Some(0)), voter(2, Some(9), Some(5)), voter(3, Some(7), Some(5))];
         let state = QuorumState {
-            is_changing: false,
+            is_reconfiguring: false,
             leader: 1,
             term: 4,
             committed: 9,
             voters: [voters, vec![voter(4, None, None)]].concat(),
             learners: vec![voter(5, Some(9), Some(0))],
         };
-        let response = described(&state, WallMillis(1_000));
+        let response = build_response(&state, WallMillis(1_000));
         let partition = &response.topics[0].partitions[0];
         assert_eq!((partition.leader_id, partition.leader_epoch, partition.high_watermark), (1, 4, 10));
-        let told = |voter: &ReplicaState| {
+        let summary = |voter: &ReplicaState| {
             (voter.replica_id, voter.log_end_offset, voter.last_fetch_timestamp, voter.last_caught_up_timestamp)
         };
-        let voters: Vec<_> = partition.current_voters.iter().map(told).collect();
+        let voters: Vec<_> = partition.current_voters.iter().map(summary).collect();
         assert_eq!(voters, [(1, 10, 1_000, 1_000), (2, 10, 995, 995), (3, 8, 995, -1), (4, 0, -1, -1)]);
-        assert_eq!(partition.observers.iter().map(told).collect::<Vec<_>>(), [(5, 10, 1_000, 1_000)]);
+        assert_eq!(partition.observers.iter().map(summary).collect::<Vec<_>>(), [(5, 10, 1_000, 1_000)]);
         let listener = &response.nodes[2].listeners[0];
         assert_eq!((&*listener.host, listener.port), ("::1", 3));
     }

@@ -1,9 +1,9 @@
-//! DescribeTopicPartitions (75), version 0. Topics by name, with all that is known of their partitions, page by page.
+//! DescribeTopicPartitions (75), version 0. Describes topics and their partitions, with pagination.
 //!
-//! Topics come in the order of their names, all of them if none is named. A page holds as many partitions as the
-//! request allows, at most `max.request.partition.size.limit`; the cursor names the first one that is left.
+//! Topics are sorted by name, and an empty list means all topics. A page holds up to the requested number of
+//! partitions, capped by `max.request.partition.size.limit`. The cursor points to the first partition of the next page.
 //!
-//! Answers per topic: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION; per partition: LEADER_NOT_AVAILABLE.
+//! Errors: UNKNOWN_TOPIC_OR_PARTITION or INVALID_TOPIC_EXCEPTION per topic; LEADER_NOT_AVAILABLE per partition.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::base::ids::PartitionIndex;
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::partition::PartitionError;
-use crate::server::kafka::access::{Named, Needs, Operation, Resource, View};
+use crate::server::kafka::access::{MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::partitions;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::describe_topic_partitions::{
@@ -20,36 +20,40 @@ use crate::wire::messages::describe_topic_partitions::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Needs = Needs::topic(Operation::Describe);
+pub const NEEDS: Permission = Permission::topic(Operation::Describe);
 
-pub fn answer(context: &RequestContext, request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
-    let most = context.listener_context().settings().number("max.request.partition.size.limit");
-    page(&context.view(), most, request)
+pub fn handle(context: &RequestContext, request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
+    let limit = context.listener_context().settings().number("max.request.partition.size.limit");
+    build_page(&context.view(), limit, request)
 }
 
-fn page(view: &View, most: i64, request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
-    let mut left = i64::from(request.response_partition_limit).clamp(1, most.max(1)) as usize;
+fn build_page(
+    view: &MetadataView,
+    limit: i64,
+    request: DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
+    let mut remaining = i64::from(request.response_partition_limit).clamp(1, limit.max(1)) as usize;
     let from = request.cursor.unwrap_or_default();
     let mut page = DescribeTopicPartitionsResponse::default();
-    for name in names(view, request.topics.iter().map(|topic| &topic.name)) {
+    for name in topic_names(view, request.topics.iter().map(|topic| &topic.name)) {
         if *name < *from.topic_name {
             continue;
         }
         let first = if *name == *from.topic_name { from.partition_index.max(0) } else { 0 };
-        if left == 0 {
+        if remaining == 0 {
             page.next_cursor = Some(cursor(&name, first));
             break;
         }
-        let topic = match view.topic(Named::Name(&name)) {
+        let topic = match view.topic(TopicRef::Name(&name)) {
             Ok(topic) => topic,
             Err(error) => {
-                page.topics.push(refused(view, name, &error));
+                page.topics.push(topic_error(view, name, &error));
                 continue;
             }
         };
-        let described = described(view, topic, first as usize, left);
+        let described = describe_topic(view, topic, first as usize, remaining);
         let next = first as usize + described.partitions.len();
-        left -= described.partitions.len();
+        remaining -= described.partitions.len();
         page.topics.push(described);
         if next < topic.partition_count() {
             page.next_cursor = Some(cursor(&name, next as i32));
@@ -59,38 +63,47 @@ fn page(view: &View, most: i64, request: DescribeTopicPartitionsRequest) -> Desc
     page
 }
 
-/// The names of the topics that were asked for, sorted and without duplicates; all topics if none was named.
-fn names<'a>(view: &View, asked_for: impl Iterator<Item = &'a Text>) -> BTreeSet<Text> {
-    let asked_for: BTreeSet<Text> = asked_for.cloned().collect();
-    if asked_for.is_empty() { view.topics().map(|topic| Text::from(&*topic.name)).collect() } else { asked_for }
+/// Returns the requested topic names, sorted and deduplicated, or all topic names if the request lists none.
+fn topic_names<'a>(view: &MetadataView, requested: impl Iterator<Item = &'a Text>) -> BTreeSet<Text> {
+    let requested: BTreeSet<Text> = requested.cloned().collect();
+    if requested.is_empty() { view.topics().map(|topic| Text::from(&*topic.name)).collect() } else { requested }
 }
 
 fn cursor(name: &Text, partition_index: i32) -> Cursor {
     Cursor { topic_name: name.clone(), partition_index, ..Default::default() }
 }
 
-fn refused(view: &View, name: Text, error: &PartitionError) -> DescribeTopicPartitionsResponseTopic {
+fn topic_error(view: &MetadataView, name: Text, error: &PartitionError) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic {
-        error_code: partitions::code_of_name(&name, error),
-        topic_authorized_operations: view.operations(Resource::Topic(&name)),
+        error_code: partitions::topic_error_code(&name, error),
+        topic_authorized_operations: view.authorized_operations(Resource::Topic(&name)),
         name: Some(name),
         ..Default::default()
     }
 }
 
-fn described(view: &View, topic: &Topic, first: usize, most: usize) -> DescribeTopicPartitionsResponseTopic {
-    let partitions = topic.partitions().skip(first).take(most);
+fn describe_topic(
+    view: &MetadataView,
+    topic: &Topic,
+    first: usize,
+    limit: usize,
+) -> DescribeTopicPartitionsResponseTopic {
+    let partitions = topic.partitions().skip(first).take(limit);
     DescribeTopicPartitionsResponseTopic {
         name: Some(Text::from(&*topic.name)),
         topic_id: topic.id.0,
         is_internal: topic.is_internal(),
-        partitions: partitions.map(|(index, partition)| partition_of(view, index, partition)).collect(),
-        topic_authorized_operations: view.operations(Resource::Topic(&topic.name)),
+        partitions: partitions.map(|(index, partition)| to_partition(view, index, partition)).collect(),
+        topic_authorized_operations: view.authorized_operations(Resource::Topic(&topic.name)),
         ..Default::default()
     }
 }
 
-fn partition_of(view: &View, index: PartitionIndex, partition: &Partition) -> DescribeTopicPartitionsResponsePartition {
+fn to_partition(
+    view: &MetadataView,
+    index: PartitionIndex,
+    partition: &Partition,
+) -> DescribeTopicPartitionsResponsePartition {
     let state = &partition.state;
     DescribeTopicPartitionsResponsePartition {
         error_code: if state.leader.is_some() { ErrorCode::None } else { ErrorCode::LeaderNotAvailable },
@@ -101,7 +114,7 @@ fn partition_of(view: &View, index: PartitionIndex, partition: &Partition) -> De
         isr_nodes: partition.isr().map(|node| node.0).collect(),
         eligible_leader_replicas: Some(partition.elr().map(|node| node.0).collect()),
         last_known_elr: Some(state.last_known_leader.iter().map(|node| node.0).collect()),
-        offline_replicas: partitions::offline(view, partition),
+        offline_replicas: partitions::offline_replicas(view, partition),
         ..Default::default()
     }
 }
@@ -112,10 +125,10 @@ mod tests {
     use crate::server::kafka::api::fixtures;
     use crate::wire::messages::describe_topic_partitions::TopicRequest;
 
-    /// What a page shows: a topic with the partitions of it, and where the next page begins.
-    type Shown = (Vec<(String, Vec<i32>)>, Option<(String, i32)>);
+    /// The topics and partition indexes on a page, and the start of the next page.
+    type PageSummary = (Vec<(String, Vec<i32>)>, Option<(String, i32)>);
 
-    fn shown(names: &[&str], limit: i32, from: Option<Cursor>) -> (Shown, Option<Cursor>) {
+    fn fetch_page(names: &[&str], limit: i32, from: Option<Cursor>) -> (PageSummary, Option<Cursor>) {
         let topics = names.iter().map(|name| TopicRequest { name: (*name).into(), ..Default::default() }).collect();
         let request = DescribeTopicPartitionsRequest {
             topics,
@@ -123,7 +136,7 @@ mod tests {
             cursor: from,
             ..Default::default()
         };
-        let page = page(&fixtures::view(), 2000, request);
+        let page = build_page(&fixtures::view(), 2000, request);
         let topics = page.topics.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| partition.partition_index).collect();
             (topic.name.as_ref().unwrap().to_string(), partitions)
@@ -133,22 +146,23 @@ mod tests {
     }
 
     #[test]
-    fn all_topics_come_in_order_page_by_page_each_partition_once() {
-        let of = |name: &str, partitions: &[i32]| (name.to_owned(), partitions.to_vec());
-        let (first, next) = shown(&[], 2, None);
-        assert_eq!(first, (vec![of("orders", &[0, 1])], Some(("orders".to_owned(), 2))));
-        let (second, next) = shown(&[], 2, next);
-        assert_eq!(second, (vec![of("orders", &[2]), of("traces", &[0])], None));
+    fn pages_list_each_partition_once_in_order() {
+        let entry = |name: &str, partitions: &[i32]| (name.to_owned(), partitions.to_vec());
+        let (first, next) = fetch_page(&[], 2, None);
+        assert_eq!(first, (vec![entry("orders", &[0, 1])], Some(("orders".to_owned(), 2))));
+        let (second, next) = fetch_page(&[], 2, next);
+        assert_eq!(second, (vec![entry("orders", &[2]), entry("traces", &[0])], None));
         assert_eq!(next, None);
     }
 
     #[test]
-    fn a_topic_that_is_not_there_has_a_code_and_takes_no_room() {
-        let ((topics, next), _) = shown(&["traces", "nowhere", "no where"], 1, None);
+    fn unknown_topics_get_an_error_and_do_not_count_toward_the_limit() {
+        let ((topics, next), _) = fetch_page(&["traces", "nowhere", "no where"], 1, None);
         assert_eq!(topics.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["no where", "nowhere", "traces"]);
         assert_eq!(next, None);
-        let code =
-            |name: &str| refused(&fixtures::view(), name.into(), &PartitionError::UnknownTopicOrPartition).error_code;
+        let code = |name: &str| {
+            topic_error(&fixtures::view(), name.into(), &PartitionError::UnknownTopicOrPartition).error_code
+        };
         assert_eq!(code("nowhere"), ErrorCode::UnknownTopicOrPartition);
         assert_eq!(code("no where"), ErrorCode::InvalidTopicException);
     }

@@ -1,6 +1,6 @@
-//! DescribeTransactions (65), version 0. Transactions that are coordinated here, with their partitions.
+//! DescribeTransactions (65), version 0. Describes transactions that this broker coordinates, with their partitions.
 //!
-//! Answers per id: TRANSACTIONAL_ID_NOT_FOUND; NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS,
+//! Errors (per transactional id): TRANSACTIONAL_ID_NOT_FOUND, NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS,
 //! COORDINATOR_NOT_AVAILABLE.
 
 use std::future::Future;
@@ -8,27 +8,27 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 
-use crate::server::kafka::access::{Needs, Operation, ResourceType};
-use crate::server::kafka::repeated::once;
+use crate::server::kafka::access::{Operation, Permission, ResourceType};
+use crate::server::kafka::repeated::dedup;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::Text;
 use crate::wire::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TransactionState,
 };
 
-pub const NEEDS: Needs = Needs::To(Operation::Describe, ResourceType::TransactionalId);
+pub const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 
-pub fn answer(
+pub fn handle(
     context: Rc<RequestContext>,
     request: DescribeTransactionsRequest,
 ) -> impl Future<Output = DescribeTransactionsResponse> {
-    let described = once(request.transactional_ids, Text::clone).map(|id| describe(&context, id)).collect::<Vec<_>>();
+    let described = dedup(request.transactional_ids, Text::clone).map(|id| describe(&context, id)).collect::<Vec<_>>();
     async move { DescribeTransactionsResponse { transaction_states: join_all(described).await, ..Default::default() } }
 }
 
 fn describe(context: &Rc<RequestContext>, transactional_id: Text) -> impl Future<Output = TransactionState> + use<> {
-    let (id, coordinator) = (transactional_id.clone(), context.coordinator_of(&transactional_id, NEEDS));
-    let described = coordinator.map(|shard| shard.ask(move |transactions, _| transactions.describe(&id)));
-    let refused = |error_code| TransactionState { error_code, transactional_id, ..Default::default() };
-    async move { async { described?.await }.await.unwrap_or_else(refused) }
+    let (id, coordinator) = (transactional_id.clone(), context.txn_coordinator(&transactional_id, NEEDS));
+    let described = coordinator.map(|shard| shard.submit(move |transactions, _| transactions.describe(&id)));
+    let on_error = |error_code| TransactionState { error_code, transactional_id, ..Default::default() };
+    async move { async { described?.await }.await.unwrap_or_else(on_error) }
 }

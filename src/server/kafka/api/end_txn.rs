@@ -1,29 +1,29 @@
-//! EndTxn (26), versions 0-5. A producer commits its transaction or aborts it. The answer comes when that is decided;
-//! the partitions learn it right after. From 5 on it brings the epoch for the next transaction (KIP-890).
+//! EndTxn (26), versions 0-5. Commits or aborts a transaction. The response is sent once the outcome is decided, and
+//! the markers are written right after that. In v5+ it includes the epoch for the next transaction (KIP-890).
 //!
-//! Answers: what the coordinator says (`coordinator/transaction/end.rs`); NOT_COORDINATOR,
-//! COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+//! Errors: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, and the coordinator's errors in
+//! `coordinator/transaction/end.rs`.
 
 use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::access::Needs;
+use crate::server::kafka::access::Permission;
 use crate::server::kafka::request_context::RequestContext;
-use crate::server::kafka::transactions::TO_PRODUCE;
+use crate::server::kafka::transactions::TXN_WRITE;
 use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
-pub const NEEDS: Needs = TO_PRODUCE;
+pub const NEEDS: Permission = TXN_WRITE;
 
-pub fn answer(context: Rc<RequestContext>, request: EndTxnRequest) -> impl Future<Output = EndTxnResponse> {
+pub fn handle(context: Rc<RequestContext>, request: EndTxnRequest) -> impl Future<Output = EndTxnResponse> {
     let (id, version) = (request.transactional_id.clone(), context.version());
-    let ended = context.ask_transactions(&id, move |transactions, env, to| {
-        transactions.end(env, version, &request, to);
+    let ended = context.call_txn_coordinator(&id, move |transactions, env, reply_to| {
+        transactions.end_txn(env, version, &request, reply_to);
     });
     async move {
         match ended.await {
             Ok(Response::EndTxn(response)) => response,
-            Ok(other) => unreachable!("EndTxn is not answered by {other:?}"),
+            Ok(other) => unreachable!("unexpected response to EndTxn: {other:?}"),
             Err(error_code) => EndTxnResponse { error_code, ..Default::default() },
         }
     }

@@ -1,21 +1,22 @@
-//! FindCoordinator (10), versions 0-6. Which broker looks after a group or a transactional id: the one that leads its
-//! partition of `__consumer_offsets` or `__transaction_state`. One key up to 3, many from 4 on.
+//! FindCoordinator (10), versions 0-6. Returns the coordinator of a group or transactional id, which is the leader of
+//! its partition of `__consumer_offsets` or `__transaction_state`. v0-3 requests have one key, and v4+ several.
 //!
-//! The first question makes the topic. While the leader may just have died the answer is held: a client that is sent to
-//! a dead broker loses more time.
+//! The first request creates the internal topic. If the leader may have just died, the response is delayed, because a
+//! client that is sent to a dead broker loses more time.
 //!
-//! Answers: COORDINATOR_NOT_AVAILABLE, which clients retry, while there is no leader, and for share partitions, which
-//! have no coordinators yet; INVALID_REQUEST to an unknown key type.
+//! Errors:
+//! - COORDINATOR_NOT_AVAILABLE (retriable) if there is no leader, and for share partitions (not supported yet).
+//! - INVALID_REQUEST for an unknown key type.
 
 use std::rc::Rc;
 
 use futures_util::future::join_all;
 
-use crate::broker::Hosted;
-use crate::coordinator::group::Groups;
-use crate::coordinator::transaction::Transactions;
-use crate::server::kafka::access::{Needs, Operation, Resource, ResourceType};
-use crate::server::kafka::repeated::once;
+use crate::broker::HostedCoordinator;
+use crate::coordinator::group::GroupCoordinatorShard;
+use crate::coordinator::transaction::TxnCoordinatorShard;
+use crate::server::kafka::access::{Operation, Permission, Resource, ResourceType};
+use crate::server::kafka::repeated::dedup;
 use crate::server::kafka::request_context::{Endpoint, RequestContext};
 use crate::wire::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use crate::wire::{ErrorCode, Text};
@@ -23,17 +24,17 @@ use crate::wire::{ErrorCode, Text};
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
-/// A partition of a share group.
+/// The key type for a share group partition.
 const SHARE: i8 = 2;
 
-pub const NEEDS: Needs = Needs::group(Operation::Describe);
-/// What it takes to look for the coordinator of a transactional id.
-const OF_TRANSACTION: Needs = Needs::To(Operation::Describe, ResourceType::TransactionalId);
+pub const NEEDS: Permission = Permission::group(Operation::Describe);
+/// The permission required to look up the coordinator of a transactional id.
+const TXN_DESCRIBE: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 
-pub async fn answer(context: Rc<RequestContext>, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
+pub async fn handle(context: Rc<RequestContext>, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
     let find = |key| find(&context, request.key_type, key);
     if context.version() >= 4 {
-        let coordinators = join_all(once(request.coordinator_keys, Text::clone).map(find)).await;
+        let coordinators = join_all(dedup(request.coordinator_keys, Text::clone).map(find)).await;
         return FindCoordinatorResponse { coordinators, ..Default::default() };
     }
     let Coordinator { node_id, host, port, error_code, .. } = find(request.key).await;
@@ -43,14 +44,14 @@ pub async fn answer(context: Rc<RequestContext>, request: FindCoordinatorRequest
 
 async fn find(context: &RequestContext, key_type: i8, key: Text) -> Coordinator {
     let found = match key_type {
-        GROUP => coordinator::<Groups>(context, NEEDS, Resource::Group(&key), &key).await,
+        GROUP => find_endpoint::<GroupCoordinatorShard>(context, NEEDS, Resource::Group(&key), &key).await,
         TRANSACTION => {
-            coordinator::<Transactions>(context, OF_TRANSACTION, Resource::TransactionalId(&key), &key).await
+            find_endpoint::<TxnCoordinatorShard>(context, TXN_DESCRIBE, Resource::TransactionalId(&key), &key).await
         }
         SHARE => Err(ErrorCode::CoordinatorNotAvailable),
         _ => Err(ErrorCode::InvalidRequest),
     };
-    let error_message = Some(Text::default()); // as in Kafka: empty, the code is enough
+    let error_message = Some(Text::default()); // empty, as in Kafka: the error code is enough
     match found {
         Ok(Endpoint { node, host, port, .. }) => {
             Coordinator { key, node_id: node.0, host, port, error_message, ..Default::default() }
@@ -59,13 +60,13 @@ async fn find(context: &RequestContext, key_type: i8, key: Text) -> Coordinator 
     }
 }
 
-async fn coordinator<C: Hosted>(
+async fn find_endpoint<C: HostedCoordinator>(
     context: &RequestContext,
-    needs: Needs,
+    permission: Permission,
     resource: Resource<'_>,
     id: &str,
 ) -> Result<Endpoint, ErrorCode> {
-    let authorized = context.authorize_one_by(needs, resource).map_err(|declined| declined.code)?;
+    let authorized = context.authorize_one_with(permission, resource).map_err(|error| error.code)?;
     let node = context.broker(&authorized).find_coordinator::<C>(id).await;
     let view = context.view();
     let node = node.and_then(|node| view.nodes().get(node));

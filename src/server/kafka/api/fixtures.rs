@@ -1,11 +1,11 @@
-//! A small cluster that the tests of handlers ask about.
+//! The metadata of a small cluster, for the unit tests of the handlers.
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
 use crate::metadata::nodes::Registration;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
-use crate::metadata::{Fact, Image};
-use crate::server::kafka::access::{Access, AllowAll, Needs, Operation, View};
+use crate::metadata::{Image, MetadataRecord};
+use crate::server::kafka::access::{AllowAll, ClientAccess, MetadataView, Operation, Permission};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,31 +13,36 @@ use std::sync::Arc;
 pub const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 const TRACES: TopicId = TopicId(Uuid([8; 16]));
 
-/// Brokers 1 and 2, of which 2 is fenced. `orders` has three partitions, the last without a leader; `traces` has one.
+/// Builds an image with broker 1, fenced broker 2, `orders` (three partitions, the last leaderless) and `traces` (one).
 pub fn image() -> Image {
-    let mut facts = Vec::new();
+    let mut records = Vec::new();
     for number in [1, 2] {
         let (node, epoch) = (NodeId(number), BrokerEpoch(number.into()));
-        facts.push(Fact::NodeIdAllocated { node, directory: DirectoryId(Uuid([number as u8; 16])) });
-        facts.push(Fact::NodeRegistered { node, epoch, at: WallMillis(0), registration: registration(number) });
+        records.push(MetadataRecord::NodeIdAllocated { node, directory: DirectoryId(Uuid([number as u8; 16])) });
+        records.push(MetadataRecord::NodeRegistered {
+            node,
+            epoch,
+            at: WallMillis(0),
+            registration: registration(number),
+        });
     }
-    facts.push(Fact::NodeUnfenced { node: NodeId(1), epoch: BrokerEpoch(1) });
-    facts.push(Fact::TopicCreated { topic: ORDERS, name: "orders".to_owned() });
+    records.push(MetadataRecord::NodeUnfenced { node: NodeId(1), epoch: BrokerEpoch(1) });
+    records.push(MetadataRecord::TopicCreated { topic: ORDERS, name: "orders".to_owned() });
     let partitions = vec![partition(Some(1)), partition(Some(1)), partition(None)];
-    facts.push(Fact::PartitionsCreated { topic: ORDERS, first: PartitionIndex(0), partitions });
-    facts.push(Fact::TopicCreated { topic: TRACES, name: "traces".to_owned() });
+    records.push(MetadataRecord::PartitionsCreated { topic: ORDERS, first: PartitionIndex(0), partitions });
+    records.push(MetadataRecord::TopicCreated { topic: TRACES, name: "traces".to_owned() });
     let partitions = vec![partition(Some(1))];
-    facts.push(Fact::PartitionsCreated { topic: TRACES, first: PartitionIndex(0), partitions });
+    records.push(MetadataRecord::PartitionsCreated { topic: TRACES, first: PartitionIndex(0), partitions });
     let mut image = Image::default();
-    facts.iter().for_each(|fact| image.apply(MetadataIndex(1), fact));
+    records.iter().for_each(|record| image.apply(MetadataIndex(1), record));
     image
 }
 
-/// The image above as a client sees it that may do everything.
-pub fn view() -> View {
+/// Returns a view of [`image`] for a client that has every permission.
+pub fn view() -> MetadataView {
     let client = SocketAddr::from(([10, 0, 0, 1], 40_000));
-    let access = Access::new(Arc::new(AllowAll), client);
-    View::new(Arc::new(image()), Rc::new(access), Needs::topic(Operation::Describe))
+    let access = ClientAccess::new(Arc::new(AllowAll), client);
+    MetadataView::new(Arc::new(image()), Rc::new(access), Permission::topic(Operation::Describe))
 }
 
 fn registration(number: i32) -> Box<Registration> {

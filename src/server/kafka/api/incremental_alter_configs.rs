@@ -1,14 +1,15 @@
-//! IncrementalAlterConfigs (44), versions 0-1. Sets or deletes single keys, and appends to or subtracts from lists.
+//! IncrementalAlterConfigs (44), versions 0-1. Sets or deletes individual keys, and appends to or subtracts from lists.
 //!
-//! Answers per resource: as in `alterations.rs`; INVALID_REQUEST to an unknown operation, and to one without the value
-//! it needs; INVALID_CONFIG to appending to a key that is no list. Nothing is changed for a resource that has an error.
+//! Errors (per resource, which is then left unchanged; see also `alterations.rs`):
+//! - INVALID_REQUEST for an unknown operation or a missing value.
+//! - INVALID_CONFIG for an append to a key that is not a list.
 
 use std::rc::Rc;
 
 use crate::controller::ConfigOperation;
-use crate::server::kafka::access::{Needs, Operation};
-use crate::server::kafka::alterations::{Alteration, alter, invalid, without_value};
-use crate::server::kafka::declined::Declined;
+use crate::server::kafka::access::{Operation, Permission};
+use crate::server::kafka::alterations::{Alteration, alter, invalid, null_value_error};
+use crate::server::kafka::declined::ApiError;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -20,41 +21,42 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// Or the same on a group, or on the cluster for brokers.
-pub const NEEDS: Needs = Needs::topic(Operation::AlterConfigs);
+/// The permission for topics. Groups need the same operation on the group, and brokers need it on the cluster.
+pub const NEEDS: Permission = Permission::topic(Operation::AlterConfigs);
 
-pub async fn answer(
+pub async fn handle(
     context: Rc<RequestContext>,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let wanted = request.resources.into_iter().map(wanted).collect();
-    let responses = alter(&context, wanted, request.validate_only).await.map(|altered| AlterConfigsResourceResponse {
-        error_code: altered.error_code,
-        error_message: altered.error_message,
-        resource_type: altered.resource_type,
-        resource_name: altered.resource_name,
-        ..Default::default()
-    });
+    let alterations = request.resources.into_iter().map(to_alteration).collect();
+    let responses =
+        alter(&context, alterations, request.validate_only).await.map(|altered| AlterConfigsResourceResponse {
+            error_code: altered.error_code,
+            error_message: altered.error_message,
+            resource_type: altered.resource_type,
+            resource_name: altered.resource_name,
+            ..Default::default()
+        });
     IncrementalAlterConfigsResponse { responses: responses.collect(), ..Default::default() }
 }
 
-fn wanted(resource: AlterConfigsResource) -> Alteration {
+fn to_alteration(resource: AlterConfigsResource) -> Alteration {
     Alteration {
-        operations: resource.configs.iter().map(operation).collect(),
+        operations: resource.configs.iter().map(to_operation).collect(),
         resource_type: resource.resource_type,
         resource_name: resource.resource_name,
         replaces: false,
     }
 }
 
-fn operation(config: &AlterableConfig) -> Result<(String, ConfigOperation), Declined> {
-    let value = || config.value.as_deref().map(str::to_owned).ok_or_else(|| without_value(&config.name));
+fn to_operation(config: &AlterableConfig) -> Result<(String, ConfigOperation), ApiError> {
+    let value = || config.value.as_deref().map(str::to_owned).ok_or_else(|| null_value_error(&config.name));
     let operation = match config.config_operation {
         SET => ConfigOperation::Set(value()?),
         DELETE => ConfigOperation::Delete,
         APPEND => ConfigOperation::Append(value()?),
         SUBTRACT => ConfigOperation::Subtract(value()?),
-        other => return Err(invalid(format!("there is no operation {other} on a configuration"))),
+        other => return Err(invalid(format!("unknown configuration operation {other}"))),
     };
     Ok((config.name.to_string(), operation))
 }

@@ -1,37 +1,37 @@
-//! InitProducerId (22), versions 0-5. An id for a new producer.
+//! InitProducerId (22), versions 0-5. Assigns a producer id and epoch.
 //!
-//! Without a transactional id, it comes with epoch 0 from any broker. A producer that brings its id and epoch (3+,
-//! KIP-360) gets a new id too, as in Kafka: no epochs are stored for it, so the broker could not tell whether one is
-//! current. With a transactional id, the coordinator raises the epoch: so it fences whoever used the id before, and
-//! aborts what they have left open.
+//! Without a transactional id, any broker returns a new id with epoch 0. As in Kafka, this holds even if the producer
+//! sends its current id and epoch (v3+, KIP-360), because no epoch is stored to validate them against. With a
+//! transactional id, the coordinator bumps the epoch to fence the old producer and aborts its open transaction.
 //!
-//! Answers: INVALID_REQUEST to an empty transactional id and to an id without epoch or the reverse;
-//! COORDINATOR_LOAD_IN_PROGRESS, which clients retry, while this broker has no ids from the controller;
-//! NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE; what the coordinator says (`coordinator/transaction/init.rs`).
+//! Errors (see also `coordinator/transaction/init.rs`):
+//! - INVALID_REQUEST for an empty transactional id, or if only one of the producer id and epoch is set.
+//! - COORDINATOR_LOAD_IN_PROGRESS (retriable) while this broker has no producer ids from the controller.
+//! - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE.
 
 use std::rc::Rc;
 
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::access::{Needs, Operation, Resource};
+use crate::server::kafka::access::{Operation, Permission, Resource};
 use crate::server::kafka::request_context::RequestContext;
-use crate::server::kafka::transactions::TO_PRODUCE;
+use crate::server::kafka::transactions::TXN_WRITE;
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::wire::{ErrorCode, Text};
 
 const NONE: i64 = -1;
 
-pub const NEEDS: Needs = Needs::cluster(Operation::IdempotentWrite);
+pub const NEEDS: Permission = Permission::cluster(Operation::IdempotentWrite);
 
-pub async fn answer(context: Rc<RequestContext>, request: InitProducerIdRequest) -> InitProducerIdResponse {
+pub async fn handle(context: Rc<RequestContext>, request: InitProducerIdRequest) -> InitProducerIdResponse {
     let has_id = request.producer_id != NONE;
     let has_epoch = i64::from(request.producer_epoch) != NONE;
-    let answered = match request.transactional_id.clone() {
+    let result = match request.transactional_id.clone() {
         _ if has_id != has_epoch => Err(ErrorCode::InvalidRequest),
         Some(id) if id.is_empty() => Err(ErrorCode::InvalidRequest),
-        Some(id) => transactional(&context, &id, request).await,
-        None => idempotent(&context).await,
+        Some(id) => init_transactional(&context, &id, request).await,
+        None => init_idempotent(&context).await,
     };
-    answered.unwrap_or_else(|error_code| InitProducerIdResponse {
+    result.unwrap_or_else(|error_code| InitProducerIdResponse {
         error_code,
         producer_id: NONE,
         producer_epoch: NONE as i16,
@@ -39,28 +39,28 @@ pub async fn answer(context: Rc<RequestContext>, request: InitProducerIdRequest)
     })
 }
 
-async fn idempotent(context: &RequestContext) -> Result<InitProducerIdResponse, ErrorCode> {
-    // In Kafka, it is enough to be allowed to write to any topic (KIP-679). An authorizer here will have to say that.
-    let authorized = context.authorize_one(Resource::Cluster).map_err(|declined| declined.code)?;
+async fn init_idempotent(context: &RequestContext) -> Result<InitProducerIdResponse, ErrorCode> {
+    // Kafka also accepts write permission on any topic (KIP-679). A future authorizer must implement that rule.
+    let authorized = context.authorize_one(Resource::Cluster).map_err(|error| error.code)?;
     let id = context.broker(&authorized).producer_id().await;
     let id = id.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
     Ok(InitProducerIdResponse { producer_id: id.0, ..Default::default() })
 }
 
-async fn transactional(
+async fn init_transactional(
     context: &Rc<RequestContext>,
     id: &Text,
     request: InitProducerIdRequest,
 ) -> Result<InitProducerIdResponse, ErrorCode> {
-    let authorized = context.authorize_one_by(TO_PRODUCE, Resource::TransactionalId(id)).map_err(|it| it.code)?;
-    // Without one, the coordinator says so: it needs none for an id that it knows.
-    drop(context.broker(&authorized).have_producer_ids().await);
+    let authorized = context.authorize_one_with(TXN_WRITE, Resource::TransactionalId(id)).map_err(|it| it.code)?;
+    // Ignore failures: the coordinator reports an error if it needs a new producer id, and known ids need none.
+    drop(context.broker(&authorized).ensure_producer_ids().await);
     let version = context.version();
-    let asked = context.ask_transactions(id, move |transactions, env, to| {
-        transactions.init_producer_id(env, version, &request, to);
+    let pending = context.call_txn_coordinator(id, move |transactions, env, reply_to| {
+        transactions.init_producer_id(env, version, &request, reply_to);
     });
-    match asked.await? {
+    match pending.await? {
         Response::InitProducerId(response) => Ok(response),
-        other => unreachable!("InitProducerId is not answered by {other:?}"),
+        other => unreachable!("unexpected response to InitProducerId: {other:?}"),
     }
 }

@@ -1,12 +1,11 @@
-//! ListConfigResources (74), versions 0-1. What can have configuration of its own: topics and brokers, and
-//! the groups that have some.
+//! ListConfigResources (74), versions 0-1. Lists the topics, the brokers, and the groups that have a configuration.
+//! v0 lists only client metrics subscriptions, of which there are none. In v1+ an empty type list means all types.
 //!
-//! Version 0 asks for client metrics subscriptions only, of which there are none; from 1 on an empty list means all.
-//! Answers: UNSUPPORTED_VERSION to an unknown resource type.
+//! Errors: UNSUPPORTED_VERSION for an unknown resource type.
 
 use crate::metadata::configs::ConfigScope;
-use crate::server::kafka::access::{Needs, Operation, Resource, View};
-use crate::server::kafka::repeated::once;
+use crate::server::kafka::access::{MetadataView, Operation, Permission, Resource};
+use crate::server::kafka::repeated::dedup;
 use crate::server::kafka::request_context::RequestContext;
 use crate::server::kafka::resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::wire::messages::list_config_resources::{
@@ -16,39 +15,39 @@ use crate::wire::{ErrorCode, Text};
 
 const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 
-pub const NEEDS: Needs = Needs::cluster(Operation::DescribeConfigs);
+pub const NEEDS: Permission = Permission::cluster(Operation::DescribeConfigs);
 
-pub fn answer(context: &RequestContext, request: ListConfigResourcesRequest) -> ListConfigResourcesResponse {
-    if let Err(declined) = context.authorize_one(Resource::Cluster) {
-        return ListConfigResourcesResponse { error_code: declined.code, ..Default::default() };
+pub fn handle(context: &RequestContext, request: ListConfigResourcesRequest) -> ListConfigResourcesResponse {
+    if let Err(error) = context.authorize_one(Resource::Cluster) {
+        return ListConfigResourcesResponse { error_code: error.code, ..Default::default() };
     }
     let types = match &request.resource_types[..] {
         _ if context.version() == 0 => &[CLIENT_METRICS][..],
         [] => &TYPES,
-        some => some,
+        listed => listed,
     };
-    if !types.iter().all(|wanted| TYPES.contains(wanted)) {
+    if !types.iter().all(|kind| TYPES.contains(kind)) {
         return ListConfigResourcesResponse { error_code: ErrorCode::UnsupportedVersion, ..Default::default() };
     }
     let view = context.view();
-    let resources = once(types.to_vec(), |it| *it).flat_map(|resource_type| {
+    let resources = dedup(types.to_vec(), |it| *it).flat_map(|resource_type| {
         let resource = move |name| ConfigResource { resource_name: name, resource_type, ..Default::default() };
-        names(&view, resource_type).into_iter().map(resource)
+        list_names(&view, resource_type).into_iter().map(resource)
     });
     ListConfigResourcesResponse { config_resources: resources.collect(), ..Default::default() }
 }
 
-fn names(view: &View, resource_type: i8) -> Vec<Text> {
+fn list_names(view: &MetadataView, resource_type: i8) -> Vec<Text> {
     match resource_type {
         TOPIC => view.topics().map(|topic| Text::from(&*topic.name)).collect(),
         BROKER | BROKER_LOGGER => {
             view.nodes().iter().filter(|node| node.is_broker()).map(|node| node.id.to_string().into()).collect()
         }
-        GROUP => view.configs().scopes().filter_map(|scope| group(&scope)).collect(),
+        GROUP => view.configs().scopes().filter_map(|scope| group_name(&scope)).collect(),
         _ => Vec::new(),
     }
 }
 
-fn group(scope: &ConfigScope) -> Option<Text> {
+fn group_name(scope: &ConfigScope) -> Option<Text> {
     if let ConfigScope::Group(name) = scope { Some(Text::from(&**name)) } else { None }
 }

@@ -1,26 +1,25 @@
-//! ListGroups (16), versions 0-5. The groups that this broker coordinates, from 4 on of some states only, from 5 on of
-//! some types.
+//! ListGroups (16), versions 0-5. Lists the groups that this broker coordinates, filtered by state (v4+) or type (v5+).
 //!
-//! Answers: COORDINATOR_LOAD_IN_PROGRESS while some of them are not loaded.
+//! Errors: COORDINATOR_LOAD_IN_PROGRESS while some of the groups are still loading.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::broker::Shard;
 use crate::coordinator::Reply;
-use crate::coordinator::group::Groups;
-use crate::server::kafka::access::{Needs, Operation, Resource};
+use crate::coordinator::group::GroupCoordinatorShard;
+use crate::server::kafka::access::{Operation, Permission, Resource};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 
-pub const NEEDS: Needs = Needs::group(Operation::Describe);
+pub const NEEDS: Permission = Permission::group(Operation::Describe);
 
-pub async fn answer(context: Rc<RequestContext>, request: ListGroupsRequest) -> ListGroupsResponse {
+pub async fn handle(context: Rc<RequestContext>, request: ListGroupsRequest) -> ListGroupsResponse {
     let request = Arc::new(request);
-    let list = |shard: Arc<Shard<Groups>>| {
+    let list = |shard: Arc<Shard<GroupCoordinatorShard>>| {
         let request = Arc::clone(&request);
-        shard.ask(move |groups, _| Reply::now(groups.list(&request)))
+        shard.submit(move |groups, _| Reply::now(groups.list(&request)))
     };
-    let (groups, error_code) = context.list(list, |it| Resource::Group(&it.group_id)).await;
+    let (groups, error_code) = context.list_coordinators(list, |it| Resource::Group(&it.group_id)).await;
     ListGroupsResponse { groups, error_code, ..Default::default() }
 }

@@ -1,28 +1,30 @@
-//! ListOffsets (2), versions 1-11. The offset for a timestamp, or for a special position in the log.
+//! ListOffsets (2), versions 1-11. Returns the offset for a timestamp or for a special position in the log.
 //!
-//! Special positions: -1 the end that the isolation level may read, -2 the start, -3 the record with the largest
-//! timestamp (7+), -4 the local start (8+), which is the start; -5 and -6 are about tiered storage (9+, 11+), where
-//! there is nothing. A timestamp finds the first record at or after it, on a worker, because it reads the log. What is
-//! not found is answered with offset -1 and no error.
+//! A timestamp finds the first record at or after that time, on a worker because it reads the log. No match yields
+//! offset -1 and no error. Negative timestamps are the special positions: -1 is the readable end for the isolation
+//! level, -2 the log start, -3 the record with the largest timestamp (v7+), and -4 the local log start (v8+, equal to
+//! -2). -5 (v9+) and -6 (v11+) refer to tiered storage and never match.
 //!
-//! Some clients reset a position that lies beyond the reported end. So the broker first tries to find out whether it
-//! has been replaced as leader (`broker/metadata_sync.rs`), and a leader that is cut off reports only the start.
+//! Some clients reset their position if it is beyond the reported end. The broker therefore first checks whether it has
+//! been replaced as leader (`broker/metadata_sync.rs`), and an isolated leader reports only the log start.
 //!
-//! Answers: UNSUPPORTED_VERSION to a position that the version does not know; FENCED_LEADER_EPOCH,
-//! UNKNOWN_LEADER_EPOCH; OFFSET_NOT_AVAILABLE from a leader that does not know the end yet (KIP-207);
-//! NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION; INVALID_REQUEST to a partition that is named twice, as in Kafka.
+//! Errors:
+//! - UNSUPPORTED_VERSION for a special position that the request version does not support.
+//! - OFFSET_NOT_AVAILABLE if the leader does not know the end offset yet (KIP-207).
+//! - FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
+//! - INVALID_REQUEST if a partition is listed twice, as in Kafka.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::log::Found;
+use crate::log::TimestampMatch;
 use crate::partition::{Isolation, Partition, PartitionError};
-use crate::server::kafka::access::{Named, Needs, Operation};
+use crate::server::kafka::access::{Operation, Permission, TopicRef};
 use crate::server::kafka::numbers;
 use crate::server::kafka::partitions;
-use crate::server::kafka::repeated::repeated;
+use crate::server::kafka::repeated::find_duplicates;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::list_offsets::{
@@ -37,9 +39,9 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-pub const NEEDS: Needs = Needs::topic(Operation::Describe);
+pub const NEEDS: Permission = Permission::topic(Operation::Describe);
 
-pub fn answer(context: Rc<RequestContext>, request: ListOffsetsRequest) -> impl Future<Output = ListOffsetsResponse> {
+pub fn handle(context: Rc<RequestContext>, request: ListOffsetsRequest) -> impl Future<Output = ListOffsetsResponse> {
     let refreshed = context.refresh_metadata();
     async move {
         refreshed.await;
@@ -48,8 +50,8 @@ pub fn answer(context: Rc<RequestContext>, request: ListOffsetsRequest) -> impl 
 }
 
 async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let isolation = numbers::isolation(request.isolation_level);
-    let duplicates = repeated(
+    let isolation = numbers::parse_isolation(request.isolation_level);
+    let duplicates = find_duplicates(
         request
             .topics
             .iter()
@@ -58,52 +60,52 @@ async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffs
     let mut topics = Vec::with_capacity(request.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let mut responses = Vec::with_capacity(partitions.len());
-        for wanted in partitions {
-            if duplicates.contains(&(name.clone(), wanted.partition_index)) {
-                let (partition_index, error_code) = (wanted.partition_index, ErrorCode::InvalidRequest);
+        for query in partitions {
+            if duplicates.contains(&(name.clone(), query.partition_index)) {
+                let (partition_index, error_code) = (query.partition_index, ErrorCode::InvalidRequest);
                 responses.push(ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() });
                 continue;
             }
-            let partition = partitions::find(context, Named::Name(&name), wanted.partition_index);
-            responses.push(response(context, &name, partition, &wanted, isolation).await);
+            let partition = partitions::find(context, TopicRef::Name(&name), query.partition_index);
+            responses.push(list_partition(context, &name, partition, &query, isolation).await);
         }
         topics.push(ListOffsetsTopicResponse { name, partitions: responses, ..Default::default() });
     }
     ListOffsetsResponse { topics, ..Default::default() }
 }
 
-async fn response(
+async fn list_partition(
     context: &RequestContext,
     topic: &str,
     partition: Result<Arc<Partition>, PartitionError>,
-    wanted: &ListOffsetsPartition,
+    query: &ListOffsetsPartition,
     isolation: Isolation,
 ) -> ListOffsetsPartitionResponse {
-    let unknown = ListOffsetsPartitionResponse { partition_index: wanted.partition_index, ..Default::default() };
-    if context.version() < first_version(wanted.timestamp) {
+    let unknown = ListOffsetsPartitionResponse { partition_index: query.partition_index, ..Default::default() };
+    if context.version() < min_version(query.timestamp) {
         return ListOffsetsPartitionResponse { error_code: ErrorCode::UnsupportedVersion, ..unknown };
     }
     let found = match partition {
-        Ok(partition) => look_up(context, &partition, wanted, isolation).await,
+        Ok(partition) => find_offset(context, &partition, query, isolation).await,
         Err(error) => Err(error),
     };
     match found {
         Ok(None) => unknown,
-        Ok(Some(Found { offset, timestamp, leader_epoch })) => ListOffsetsPartitionResponse {
+        Ok(Some(TimestampMatch { offset, timestamp, leader_epoch })) => ListOffsetsPartitionResponse {
             timestamp: timestamp.0,
             offset: offset.0,
             leader_epoch: leader_epoch.0,
             ..unknown
         },
         Err(error) => {
-            let error_code = partitions::refusal(context, topic, wanted.partition_index, &error);
+            let error_code = partitions::report_error(context, topic, query.partition_index, &error);
             ListOffsetsPartitionResponse { error_code, ..unknown }
         }
     }
 }
 
-/// The first version in which this timestamp may be asked for.
-fn first_version(timestamp: i64) -> i16 {
+/// Returns the first request version that supports this timestamp value.
+fn min_version(timestamp: i64) -> i16 {
     match timestamp {
         MAX_TIMESTAMP => 7,
         EARLIEST_LOCAL => 8,
@@ -114,18 +116,19 @@ fn first_version(timestamp: i64) -> i16 {
     }
 }
 
-async fn look_up(
+async fn find_offset(
     context: &RequestContext,
     partition: &Partition,
-    wanted: &ListOffsetsPartition,
+    query: &ListOffsetsPartition,
     isolation: Isolation,
-) -> Result<Option<Found>, PartitionError> {
-    partitions::check_epoch(partition, numbers::epoch(wanted.current_leader_epoch))?;
-    let place =
-        |(offset, leader_epoch): (Offset, LeaderEpoch)| Some(Found { offset, timestamp: WallMillis(-1), leader_epoch });
-    match wanted.timestamp {
-        LATEST => partition.latest(isolation).map(place),
-        EARLIEST | EARLIEST_LOCAL => partition.earliest().map(place),
+) -> Result<Option<TimestampMatch>, PartitionError> {
+    partitions::check_epoch(partition, numbers::parse_epoch(query.current_leader_epoch))?;
+    let to_found = |(offset, leader_epoch): (Offset, LeaderEpoch)| {
+        Some(TimestampMatch { offset, timestamp: WallMillis(-1), leader_epoch })
+    };
+    match query.timestamp {
+        LATEST => partition.latest_offset(isolation).map(to_found),
+        EARLIEST | EARLIEST_LOCAL => partition.earliest_offset().map(to_found),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(None),
         MAX_TIMESTAMP => match partition.max_timestamp()? {
             Some(largest) => search(context, partition, largest, isolation).await,
@@ -140,8 +143,8 @@ async fn search(
     partition: &Partition,
     time: WallMillis,
     isolation: Isolation,
-) -> Result<Option<Found>, PartitionError> {
+) -> Result<Option<TimestampMatch>, PartitionError> {
     let (search, end) = partition.search_timestamp(time, isolation)?;
     let found = context.listener_context().cold_reads.call(move || search.run()).await?;
-    Ok(found.filter(|found| found.offset < end)) // beyond it there is nothing for this reader yet
+    Ok(found.filter(|found| found.offset < end)) // later offsets are not yet visible at this isolation level
 }

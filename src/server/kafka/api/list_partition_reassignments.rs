@@ -1,24 +1,24 @@
-//! ListPartitionReassignments (46), version 0. The partitions whose replicas are about to change: of the topics that
-//! are named, or of all (null). Those that rest, or do not exist, are left out.
+//! ListPartitionReassignments (46), version 0. Lists the reassignments in progress for the given topics, or for all
+//! topics if the list is null. Partitions that do not exist or are not being reassigned are omitted.
 
 use crate::base::ids::PartitionIndex;
 use crate::metadata::partitions::{Partition, ReplicaSet};
 use crate::metadata::topics::Topic;
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::declined::Declined;
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::declined::ApiError;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, OngoingPartitionReassignment,
     OngoingTopicReassignment,
 };
 
-pub const NEEDS: Needs = Needs::cluster(Operation::Describe);
+pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub fn answer(
+pub fn handle(
     context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    if let Err(Declined { code, message }) = context.authorize_one(Resource::Cluster) {
+    if let Err(ApiError { code, message }) = context.authorize_one(Resource::Cluster) {
         return ListPartitionReassignmentsResponse {
             error_code: code,
             error_message: Some(message),
@@ -27,32 +27,32 @@ pub fn answer(
     }
     let view = context.view();
     let topics = match &request.topics {
-        None => view.topics().filter_map(|topic| ongoing(topic, topic.partitions())).collect(),
-        Some(wanted) => {
-            let named = wanted.iter().filter_map(|wanted| Some((view.topic_named(&wanted.name)?, wanted)));
-            let ongoing = named.filter_map(|(topic, wanted)| {
-                let indexes = wanted.partition_indexes.iter().copied().map(PartitionIndex);
-                ongoing(topic, indexes.filter_map(|index| Some((index, topic.partition(index)?))))
+        None => view.topics().filter_map(|topic| list_ongoing(topic, topic.partitions())).collect(),
+        Some(requested) => {
+            let found = requested.iter().filter_map(|item| Some((view.topic_by_name(&item.name)?, item)));
+            let ongoing = found.filter_map(|(topic, item)| {
+                let indexes = item.partition_indexes.iter().copied().map(PartitionIndex);
+                list_ongoing(topic, indexes.filter_map(|index| Some((index, topic.partition(index)?))))
             });
             ongoing.collect()
         }
     };
-    // Kafka's is empty, too, not missing.
+    // As in Kafka, the error message is empty rather than null.
     ListPartitionReassignmentsResponse { error_message: Some("".into()), topics, ..Default::default() }
 }
 
-/// The topic with those of these partitions that are being reassigned; nothing if there are none.
-fn ongoing<'a>(
+/// Returns the topic's entry with those `partitions` that are being reassigned, or `None` if there are none.
+fn list_ongoing<'a>(
     topic: &Topic,
     partitions: impl Iterator<Item = (PartitionIndex, &'a Partition)>,
 ) -> Option<OngoingTopicReassignment> {
-    let reassigned = partitions.filter(|(_, partition)| partition.is_reassigned());
-    let partitions: Vec<_> = reassigned.map(|(index, partition)| reassignment(index, partition)).collect();
+    let reassigned = partitions.filter(|(_, partition)| partition.is_reassigning());
+    let partitions: Vec<_> = reassigned.map(|(index, partition)| to_reassignment(index, partition)).collect();
     let name = topic.name.as_ref().into();
     (!partitions.is_empty()).then(|| OngoingTopicReassignment { name, partitions, ..Default::default() })
 }
 
-fn reassignment(index: PartitionIndex, partition: &Partition) -> OngoingPartitionReassignment {
+fn to_reassignment(index: PartitionIndex, partition: &Partition) -> OngoingPartitionReassignment {
     let nodes = |set: ReplicaSet| partition.members(set).map(|node| node.0).collect();
     OngoingPartitionReassignment {
         partition_index: index.0,

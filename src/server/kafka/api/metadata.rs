@@ -1,28 +1,30 @@
-//! Metadata (3), versions 0-13. Brokers, topics, and who leads which partition, as this broker's image has them.
+//! Metadata (3), versions 0-13. Returns brokers, topics and partition leaders from this broker's metadata image.
 //!
-//! By name, by id (10+), or all topics (null; in version 0 an empty list). An unknown name is created if the client
-//! (4+) and `auto.create.topics.enable` allow it: it is still answered with UNKNOWN_TOPIC_OR_PARTITION, as in Kafka,
-//! and the client asks again. Brokers are shown with their endpoints of the listener that the client is connected to,
-//! fenced ones only for a moment longer (`broker/recently_fenced.rs`). The controller is the active controller's node
-//! if clients can reach it, or else this broker: any broker forwards. While a broker may just have died the answer is
-//! held for a moment: a stale one would cost the client a back-off.
+//! Topics are requested by name or id (v10+); null (in v0, an empty list) means all. An unknown topic is created if the
+//! client (v4+) and `auto.create.topics.enable` allow it. As in Kafka, the client still gets UNKNOWN_TOPIC_OR_PARTITION
+//! and retries. If a broker may have just died, the response is briefly delayed, as stale metadata causes a backoff.
 //!
-//! Answers per topic: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_TOPIC_EXCEPTION, and what the controller
-//! says about a topic to be created; per partition: LEADER_NOT_AVAILABLE (leader -1).
+//! Endpoints are for the listener that the client connected to. Fenced brokers stay listed only briefly
+//! (`broker/recently_fenced.rs`). The controller id is the active controller if clients can reach it, and otherwise
+//! this broker, since any broker forwards requests.
+//!
+//! Errors:
+//! - Per topic: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_TOPIC_EXCEPTION, or an error from auto-creation.
+//! - Per partition: LEADER_NOT_AVAILABLE, with leader -1.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::base::ids::PartitionIndex;
-use crate::base::limits::KAFKA_AUTO_CREATE_PATIENCE_MS;
+use crate::base::limits::KAFKA_AUTO_CREATE_TIMEOUT_MS;
 use crate::broker::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
-use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, Refusal, Reply};
+use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
-use crate::server::kafka::access::{Named, Needs, Operation, Resource, View};
+use crate::server::kafka::access::{MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::operations;
 use crate::server::kafka::partitions;
-use crate::server::kafka::repeated::once;
+use crate::server::kafka::repeated::dedup;
 use crate::server::kafka::request_context::{Endpoint, RequestContext};
 use crate::wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
@@ -30,19 +32,19 @@ use crate::wire::messages::metadata::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Needs = Needs::topic(Operation::Describe);
+pub const NEEDS: Permission = Permission::topic(Operation::Describe);
 
-pub async fn answer(context: Rc<RequestContext>, request: MetadataRequest) -> MetadataResponse {
+pub async fn handle(context: Rc<RequestContext>, request: MetadataRequest) -> MetadataResponse {
     let version = context.version();
     let view = context.settled_view().await;
     let mut topics = match request.topics {
-        None => all(&view),
-        Some(wanted) if wanted.is_empty() && version == 0 => all(&view),
-        Some(wanted) => find_all(&view, version, wanted),
+        None => describe_all(&view),
+        Some(requested) if requested.is_empty() && version == 0 => describe_all(&view),
+        Some(requested) => find_all(&view, version, requested),
     };
     if request.allow_auto_topic_creation {
         create_internal(&context, &topics).await;
-        if context.listener_context().creates_topics {
+        if context.listener_context().auto_create_topics {
             create_unknown(&context, &mut topics).await;
         }
     }
@@ -50,61 +52,61 @@ pub async fn answer(context: Rc<RequestContext>, request: MetadataRequest) -> Me
         let found = topics.iter_mut().filter(|topic| !topic.error_code.is_error());
         found.for_each(|topic| {
             let name = topic.name.as_deref().unwrap_or_default();
-            topic.topic_authorized_operations = view.operations(Resource::Topic(name));
+            topic.topic_authorized_operations = view.authorized_operations(Resource::Topic(name));
         });
     }
     let brokers = context.endpoints(view.nodes());
     MetadataResponse {
         cluster_authorized_operations: match request.include_cluster_authorized_operations {
-            true => view.operations(Resource::Cluster),
-            false => operations::NOT_ASKED_FOR,
+            true => view.authorized_operations(Resource::Cluster),
+            false => operations::NOT_REQUESTED,
         },
         cluster_id: view.cluster().id.map(|id| id.to_string().into()),
-        controller_id: context.controller(&view, &brokers),
-        brokers: brokers.into_iter().map(broker).collect(),
+        controller_id: context.controller_id(&view, &brokers),
+        brokers: brokers.into_iter().map(to_broker).collect(),
         topics,
         ..Default::default()
     }
 }
 
-fn all(view: &View) -> Vec<MetadataResponseTopic> {
-    view.topics().map(|topic| described(view, topic)).collect()
+fn describe_all(view: &MetadataView) -> Vec<MetadataResponseTopic> {
+    view.topics().map(|topic| describe_topic(view, topic)).collect()
 }
 
 /// Describes each requested topic once. The name is ignored where an id is given.
-fn find_all(view: &View, version: i16, wanted: Vec<MetadataRequestTopic>) -> Vec<MetadataResponseTopic> {
+fn find_all(view: &MetadataView, version: i16, requested: Vec<MetadataRequestTopic>) -> Vec<MetadataResponseTopic> {
     let key = |topic: &MetadataRequestTopic| (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id.is_zero()));
-    once(wanted, key).map(|topic| find(view, version, &topic)).collect()
+    dedup(requested, key).map(|topic| find(view, version, &topic)).collect()
 }
 
-fn find(view: &View, version: i16, wanted: &MetadataRequestTopic) -> MetadataResponseTopic {
-    let by_id = version >= 10 && !wanted.topic_id.is_zero();
-    let found = match &wanted.name {
-        _ if by_id => view.topic(Named::Id(wanted.topic_id)).map_err(|error| error.code()),
-        Some(name) => view.topic(Named::Name(name)).map_err(|error| partitions::code_of_name(name, &error)),
+fn find(view: &MetadataView, version: i16, requested: &MetadataRequestTopic) -> MetadataResponseTopic {
+    let by_id = version >= 10 && !requested.topic_id.is_zero();
+    let found = match &requested.name {
+        _ if by_id => view.topic(TopicRef::Id(requested.topic_id)).map_err(|error| error.code()),
+        Some(name) => view.topic(TopicRef::Name(name)).map_err(|error| partitions::topic_error_code(name, &error)),
         None => Err(ErrorCode::InvalidTopicException),
     };
     let error_code = match found {
-        Ok(topic) => return described(view, topic),
+        Ok(topic) => return describe_topic(view, topic),
         Err(error_code) => error_code,
     };
-    let name = if by_id { None } else { wanted.name.clone() };
+    let name = if by_id { None } else { requested.name.clone() };
     let name = if version < 12 { name.or_else(|| Some(Text::default())) } else { name };
-    MetadataResponseTopic { error_code, name, topic_id: wanted.topic_id, ..Default::default() }
+    MetadataResponseTopic { error_code, name, topic_id: requested.topic_id, ..Default::default() }
 }
 
-fn described(view: &View, topic: &Topic) -> MetadataResponseTopic {
+fn describe_topic(view: &MetadataView, topic: &Topic) -> MetadataResponseTopic {
     MetadataResponseTopic {
         error_code: ErrorCode::None,
         name: Some(Text::from(&*topic.name)),
         topic_id: topic.id.0,
         is_internal: topic.is_internal(),
-        partitions: topic.partitions().map(|(index, partition)| partition_of(view, index, partition)).collect(),
+        partitions: topic.partitions().map(|(index, partition)| to_partition(view, index, partition)).collect(),
         ..Default::default()
     }
 }
 
-fn partition_of(view: &View, index: PartitionIndex, partition: &Partition) -> MetadataResponsePartition {
+fn to_partition(view: &MetadataView, index: PartitionIndex, partition: &Partition) -> MetadataResponsePartition {
     let state = &partition.state;
     let error_code = if state.leader.is_some() { ErrorCode::None } else { ErrorCode::LeaderNotAvailable };
     MetadataResponsePartition {
@@ -114,31 +116,31 @@ fn partition_of(view: &View, index: PartitionIndex, partition: &Partition) -> Me
         leader_epoch: state.leader_epoch.0,
         replica_nodes: partition.replicas.iter().map(|node| node.0).collect(),
         isr_nodes: partition.isr().map(|node| node.0).collect(),
-        offline_replicas: partitions::offline(view, partition),
+        offline_replicas: partitions::offline_replicas(view, partition),
         ..Default::default()
     }
 }
 
-fn broker(endpoint: Endpoint) -> MetadataResponseBroker {
+fn to_broker(endpoint: Endpoint) -> MetadataResponseBroker {
     let Endpoint { node, host, port, rack } = endpoint;
     MetadataResponseBroker { node_id: node.0, host, port, rack, ..Default::default() }
 }
 
-/// Creates the topics of coordinators if they were asked for: as ordinary ones, they would lose what they are for.
+/// Creates missing internal topics with their own settings, as ordinary defaults could lose coordinator state.
 async fn create_internal(context: &RequestContext, topics: &[MetadataResponseTopic]) {
     let missing = topics.iter().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition);
     for topic in missing {
-        let is_meant = |internal: &&InternalTopic| topic.name.as_deref() == Some(internal.name);
-        if let Some(internal) = [&CONSUMER_OFFSETS, &TRANSACTION_STATE].into_iter().find(is_meant)
+        let is_requested = |internal: &&InternalTopic| topic.name.as_deref() == Some(internal.name);
+        if let Some(internal) = [&CONSUMER_OFFSETS, &TRANSACTION_STATE].into_iter().find(is_requested)
             && let Ok(authorized) = context.authorize_one(Resource::Topic(internal.name))
         {
-            // The client asks again, whatever came of it.
-            drop(context.broker(&authorized).with_internal_topic(internal).await);
+            // The result is ignored because the client retries either way.
+            drop(context.broker(&authorized).ensure_internal_topic(internal).await);
         }
     }
 }
 
-/// Creates the topics that were asked for by name and do not exist, with the defaults of the cluster.
+/// Creates the topics that were requested by name and do not exist, using the cluster defaults.
 async fn create_unknown(context: &RequestContext, topics: &mut [MetadataResponseTopic]) {
     let missing = topics.iter().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition);
     let new_topic =
@@ -148,22 +150,23 @@ async fn create_unknown(context: &RequestContext, topics: &mut [MetadataResponse
     if new.is_empty() {
         return;
     }
-    let create = Needs::topic(Operation::Create);
-    let (new, authorized) = context.authorize_by(create, new, |topic: &NewTopic| Resource::Topic(&topic.name));
-    let topics_wanted = new.into_iter().flatten().collect();
-    let command = Command::CreateTopics(CreateTopics { topics: topics_wanted, validate_only: false });
-    let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_PATIENCE_MS).await {
+    let create = Permission::topic(Operation::Create);
+    let (new, authorized) = context.authorize_with(create, new, |topic: &NewTopic| Resource::Topic(&topic.name));
+    let allowed = new.into_iter().flatten().collect();
+    let command = Command::CreateTopics(CreateTopics { topics: allowed, validate_only: false });
+    let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT_MS).await {
         Ok(Reply::CreatedTopics(created)) => created,
-        Ok(other) => unreachable!("CreateTopics is not answered by {other:?}"),
-        Err(_) => return, // the client asks again
+        Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
+        Err(_) => return, // the client retries
     };
     let created: BTreeMap<&str, &CreatedTopic> = created.iter().map(|topic| (&*topic.name, topic)).collect();
     for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition) {
         let Some(created) = topic.name.as_deref().and_then(|name| created.get(name)) else { continue };
-        // A topic that another request created first is no error: the client finds it when it asks again.
-        let refused = created.outcome.as_ref().err().filter(|refused| refused.refusal != Refusal::TopicAlreadyExists);
-        if let Some(refused) = refused {
-            topic.error_code = ErrorCode::from_number(refused.refusal.code());
+        // It is not an error if another request created the topic first. The client finds it when it retries.
+        let rejection =
+            created.outcome.as_ref().err().filter(|rejection| rejection.code != RejectionCode::TopicAlreadyExists);
+        if let Some(rejection) = rejection {
+            topic.error_code = ErrorCode::from_number(rejection.code.number());
         }
     }
 }
@@ -174,21 +177,21 @@ mod tests {
     use crate::base::ids::Uuid;
     use crate::server::kafka::api::fixtures;
 
-    fn asked_for(version: i16, name: Option<&str>, topic_id: Uuid) -> MetadataResponseTopic {
-        let wanted = MetadataRequestTopic { topic_id, name: name.map(Text::from), ..Default::default() };
-        find(&fixtures::view(), version, &wanted)
+    fn query(version: i16, name: Option<&str>, topic_id: Uuid) -> MetadataResponseTopic {
+        let requested = MetadataRequestTopic { topic_id, name: name.map(Text::from), ..Default::default() };
+        find(&fixtures::view(), version, &requested)
     }
 
     #[test]
-    fn a_topic_is_found_by_its_name_and_by_its_id() {
-        let by_name = asked_for(13, Some("orders"), Uuid::ZERO);
+    fn finds_a_topic_by_name_and_by_id() {
+        let by_name = query(13, Some("orders"), Uuid::ZERO);
         assert_eq!((by_name.error_code, by_name.topic_id), (ErrorCode::None, fixtures::ORDERS.0));
-        assert_eq!(asked_for(13, None, fixtures::ORDERS.0), by_name);
+        assert_eq!(query(13, None, fixtures::ORDERS.0), by_name);
     }
 
     #[test]
-    fn what_is_not_found_is_told_by_what_it_was_asked_by() {
-        let code = |name, id| asked_for(13, name, id).error_code;
+    fn missing_topic_error_depends_on_the_lookup_key() {
+        let code = |name, id| query(13, name, id).error_code;
         assert_eq!(code(Some("nowhere"), Uuid::ZERO), ErrorCode::UnknownTopicOrPartition);
         assert_eq!(code(Some("no where"), Uuid::ZERO), ErrorCode::InvalidTopicException);
         assert_eq!(code(None, Uuid([1; 16])), ErrorCode::UnknownTopicId);
@@ -196,11 +199,11 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_without_a_leader_says_so_and_who_is_away() {
-        let topic = asked_for(13, Some("orders"), Uuid::ZERO);
-        let told = |at: usize| (topic.partitions[at].error_code, topic.partitions[at].leader_id);
-        assert_eq!(told(0), (ErrorCode::None, 1));
-        assert_eq!(told(2), (ErrorCode::LeaderNotAvailable, -1));
+    fn leaderless_partition_reports_an_error_and_offline_replicas() {
+        let topic = query(13, Some("orders"), Uuid::ZERO);
+        let status = |index: usize| (topic.partitions[index].error_code, topic.partitions[index].leader_id);
+        assert_eq!(status(0), (ErrorCode::None, 1));
+        assert_eq!(status(2), (ErrorCode::LeaderNotAvailable, -1));
         assert_eq!(topic.partitions[2].offline_replicas, [2]);
         assert_eq!(topic.partitions[2].leader_epoch, 5);
     }

@@ -1,21 +1,20 @@
-//! The handlers: one file per API.
+//! The Kafka request handlers, one module per API.
 //!
 //! To add an API:
-//! - its messages as a `.wire` file in `proto/kafka/` (most are there);
-//! - a module here with a function `answer`, which judges by what it declares in `NEEDS` (`server/kafka/access.rs`);
-//! - a line in `dispatch.rs`, in the order of the APIs' keys: only what stands there is served and advertised.
+//! 1. Define its messages in a `.wire` file in `proto/kafka/`. Most APIs already have one.
+//! 2. Add a module here with a `handle` function that checks the permission in its `NEEDS` (`server/kafka/access.rs`).
+//! 3. Add it to the table in `dispatch.rs`, in API key order. Only the APIs in that table are served and advertised.
+//! 4. Test it in `tests/it/kafka_api/`. There, `golden.rs` compares responses with Kafka's in `tests/frames/`, and
+//!    `access.rs` fails until a recorded or hand-written request is denied. Test Kafka's tools in
+//!    `tests/it/clients/tools.rs`.
 //!
-//! If it changes metadata, the active controller decides. `update_features.rs` is the model: its command stands in
-//! `Command` (`controller/mod.rs`), is judged in `controller/features.rs`, and travels by `proto/controller.proto` and
-//! `controller/codec.rs`. If it stores something of a new kind, `metadata/mod.rs` says how to add a fact. If it only
-//! asks the active controller something, `describe_quorum.rs` is the model: the question is in `broker/handle.rs` and
-//! `broker/link.rs`, its rpc `Describe` in `proto/controller.proto`, the answer in `server/grpc/controller.rs`.
+//! If the API changes metadata, follow `update_features.rs`. Its `Command` (`controller/mod.rs`) is validated in
+//! `controller/features.rs` and encoded by `proto/controller.proto` and `controller/codec.rs`. Test the command with a
+//! script in `tests/scripts/controller/` (the verbs are in `controller/tests/script.rs`) and its encoding in
+//! `controller/codec/tests.rs`. `metadata/mod.rs` explains how to add a new metadata record.
 //!
-//! Its tests go into `tests/it/kafka_api/`: `golden.rs` compares with what Kafka has answered, where `tests/frames/`
-//! has that; `access.rs` there fails until the API has refused a request, a recorded one or one that is added there.
-//! A command of the controller is tested by a script in `tests/scripts/controller/`, whose verbs are in
-//! `controller/tests/script.rs`, and its encoding in `controller/codec/tests.rs`. What Kafka's own tools do with the
-//! API goes into `tests/it/clients/tools.rs`.
+//! If the API only queries the active controller, follow `describe_quorum.rs`. `broker/handle.rs` and `broker/link.rs`
+//! send the `Describe` RPC (`proto/controller.proto`), and `server/grpc/controller.rs` handles it.
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;

@@ -1,14 +1,14 @@
-//! OffsetCommit (8), versions 2-10. A group notes how far it has come. Topics by name up to 9, by id from 10 on.
+//! OffsetCommit (8), versions 2-10. Commits a group's offsets. Topics are identified by name, or by id in v10+.
 //!
-//! Answers per partition: what the coordinator says (`coordinator/group/offsets/commit.rs`); to all of them
-//! NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+//! Errors (per partition): see `coordinator/group/offsets/commit.rs`. NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS and
+//! COORDINATOR_NOT_AVAILABLE apply to all partitions.
 
 use std::future::{Future, ready};
 use std::rc::Rc;
 
 use futures_util::TryFutureExt;
 
-use crate::server::kafka::access::{Needs, Operation, Resource};
+use crate::server::kafka::access::{Operation, Permission, Resource};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::offset_commit::{
@@ -16,20 +16,20 @@ use crate::wire::messages::offset_commit::{
     OffsetCommitResponseTopic,
 };
 
-pub const NEEDS: Needs = Needs::group(Operation::Read);
+pub const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub fn answer(context: Rc<RequestContext>, request: OffsetCommitRequest) -> impl Future<Output = OffsetCommitResponse> {
+pub fn handle(context: Rc<RequestContext>, request: OffsetCommitRequest) -> impl Future<Output = OffsetCommitResponse> {
     let (group, version) = (request.group_id.clone(), context.version());
-    let refused = refused(&request.topics);
+    let on_error = error_builder(&request.topics);
     let topics = request.topics.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
     let committed = context
         .authorize_topics(Operation::Read, topics)
-        .map(|()| context.ask_group(&group, move |groups, env| groups.commit_offsets(env, version, &request)));
-    ready(committed).try_flatten().unwrap_or_else(refused)
+        .map(|()| context.call_group(&group, move |groups, env| groups.commit_offsets(env, version, &request)));
+    ready(committed).try_flatten().unwrap_or_else(on_error)
 }
 
-/// The answer to a request that no coordinator has judged. It is rarely needed, so only what it takes is kept.
-fn refused(topics: &[OffsetCommitRequestTopic]) -> impl FnOnce(ErrorCode) -> OffsetCommitResponse + use<> {
+/// Returns a closure that fails every partition with one error code. It is rarely called, so it copies only the keys.
+fn error_builder(topics: &[OffsetCommitRequestTopic]) -> impl FnOnce(ErrorCode) -> OffsetCommitResponse + use<> {
     let partitions = |topic: &OffsetCommitRequestTopic| topic.partitions.iter().map(|it| it.partition_index).collect();
     let topics: Vec<(_, _, Vec<i32>)> =
         topics.iter().map(|topic| (topic.name.clone(), topic.topic_id, partitions(topic))).collect();

@@ -1,16 +1,16 @@
-//! OffsetFetch (9), versions 1-10. How far groups have come, as they last committed it: one group up to 7, many from 8
-//! on; topics by name up to 9, by id from 10 on; null topics (2+) ask for all that were committed.
+//! OffsetFetch (9), versions 1-10. Returns the committed offsets of one group (v1-7) or several (v8+). Topics are
+//! identified by name up to v9 and by id in v10+. A null topic list (v2+) means all committed offsets.
 //!
-//! Answers per group and partition: what the coordinator says (`coordinator/group/offsets/fetch.rs`); per group
-//! NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, in version 1 to each partition.
+//! Errors: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS and COORDINATOR_NOT_AVAILABLE per group (in v1, per
+//! partition), and the group and partition errors in `coordinator/group/offsets/fetch.rs`.
 
 use std::future::Future;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
 
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::repeated::once;
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::repeated::dedup;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::offset_fetch::{
@@ -19,22 +19,21 @@ use crate::wire::messages::offset_fetch::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 
-pub const NEEDS: Needs = Needs::group(Operation::Describe);
+pub const NEEDS: Permission = Permission::group(Operation::Describe);
 
-/// What stands for «no offset».
-const NONE: i64 = -1;
+const NO_OFFSET: i64 = -1;
 
-pub fn answer(context: Rc<RequestContext>, request: OffsetFetchRequest) -> impl Future<Output = OffsetFetchResponse> {
+pub fn handle(context: Rc<RequestContext>, request: OffsetFetchRequest) -> impl Future<Output = OffsetFetchResponse> {
     let (version, require_stable) = (context.version(), request.require_stable);
-    let groups = if version >= 8 { request.groups } else { vec![in_new_form(request.group_id, request.topics)] };
-    let fetched: Vec<_> = once(groups, |group| group.group_id.clone())
+    let groups = if version >= 8 { request.groups } else { vec![from_legacy(request.group_id, request.topics)] };
+    let fetched: Vec<_> = dedup(groups, |group| group.group_id.clone())
         .map(|group| fetch(&context, version, require_stable, group))
         .collect();
     async move {
         let mut groups = join_all(fetched).await;
         match version {
             8.. => OffsetFetchResponse { groups, ..Default::default() },
-            _ => in_old_form(version, groups.remove(0)),
+            _ => to_legacy(version, groups.remove(0)),
         }
     }
 }
@@ -47,35 +46,35 @@ fn fetch(
 ) -> impl Future<Output = OffsetFetchResponseGroup> + use<> {
     let (group_id, topics) = (request.group_id.clone(), request.topics.clone());
     let fetched =
-        context.ask_group(&group_id, move |groups, env| groups.fetch_offsets(env, version, require_stable, &request));
+        context.call_group(&group_id, move |groups, env| groups.fetch_offsets(env, version, require_stable, &request));
     let context = Rc::clone(context);
     async move {
-        let shown = fetched.await.and_then(|group| shown(&context, group, topics.is_some()));
-        shown.unwrap_or_else(|error_code| OffsetFetchResponseGroup {
+        let result = fetched.await.and_then(|group| filter_topics(&context, group, topics.is_some()));
+        result.unwrap_or_else(|error_code| OffsetFetchResponseGroup {
             group_id,
             error_code,
-            topics: topics.into_iter().flatten().map(unknown).collect(),
+            topics: topics.into_iter().flatten().map(empty_topic).collect(),
             ..Default::default()
         })
     }
 }
 
-/// Topics that the client may not see are left out, or refused if it has named them.
-fn shown(
+/// Removes the topics that the client may not describe, or fails if the client requested one of them explicitly.
+fn filter_topics(
     context: &RequestContext,
     mut group: OffsetFetchResponseGroup,
-    are_named: bool,
+    is_explicit: bool,
 ) -> Result<OffsetFetchResponseGroup, ErrorCode> {
-    let (all, needs) = (group.topics.len(), Needs::topic(Operation::Describe));
-    group.topics.retain(|it| context.authorize_one_by(needs, Resource::topic(&it.name, it.topic_id)).is_ok());
-    if are_named && group.topics.len() < all { Err(ErrorCode::TopicAuthorizationFailed) } else { Ok(group) }
+    let (count, permission) = (group.topics.len(), Permission::topic(Operation::Describe));
+    group.topics.retain(|it| context.authorize_one_with(permission, Resource::topic(&it.name, it.topic_id)).is_ok());
+    if is_explicit && group.topics.len() < count { Err(ErrorCode::TopicAuthorizationFailed) } else { Ok(group) }
 }
 
-/// A topic of a group that could not be asked: version 1 has no other place for the error than its partitions.
-fn unknown(topic: OffsetFetchRequestTopics) -> OffsetFetchResponseTopics {
+/// Builds a topic entry without offsets for a failed group, because v1 can report the error only per partition.
+fn empty_topic(topic: OffsetFetchRequestTopics) -> OffsetFetchResponseTopics {
     let partition = |partition_index| OffsetFetchResponsePartitions {
         partition_index,
-        committed_offset: NONE,
+        committed_offset: NO_OFFSET,
         ..Default::default()
     };
     OffsetFetchResponseTopics {
@@ -86,7 +85,7 @@ fn unknown(topic: OffsetFetchRequestTopics) -> OffsetFetchResponseTopics {
     }
 }
 
-fn in_new_form(group_id: crate::wire::Text, topics: Option<Vec<OffsetFetchRequestTopic>>) -> OffsetFetchRequestGroup {
+fn from_legacy(group_id: crate::wire::Text, topics: Option<Vec<OffsetFetchRequestTopic>>) -> OffsetFetchRequestGroup {
     let topic = |topic: OffsetFetchRequestTopic| OffsetFetchRequestTopics {
         name: topic.name,
         partition_indexes: topic.partition_indexes,
@@ -96,7 +95,7 @@ fn in_new_form(group_id: crate::wire::Text, topics: Option<Vec<OffsetFetchReques
     OffsetFetchRequestGroup { group_id, topics, ..Default::default() }
 }
 
-fn in_old_form(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
+fn to_legacy(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
     let error_code = group.error_code;
     let partition = |it: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
         partition_index: it.partition_index,

@@ -1,20 +1,21 @@
-//! Produce (0), versions 3-13. Appends one batch to each partition in the request that is led here.
+//! Produce (0), versions 3-13. Appends one batch to each requested partition that this broker leads.
 //!
-//! Appends happen in the order of arrival; those of requests that arrived together are made together (`appending.rs`),
-//! after workers have opened the large ones among their batches, and coordinators have confirmed the transactions that
-//! their partitions do not know (`verifying.rs`).
-//! With acks=all the answer waits until they are committed, at most `timeout_ms`: then REQUEST_TIMED_OUT, although they
-//! may still be committed later. With acks=0 there is no answer at all, and an error closes the connection, because
-//! there is no other way to report it; requests that arrived together with the failed one are appended all the same.
-//! Topics by name up to 12, by id from 13 on.
+//! Batches are appended in arrival order, and requests that arrive together are appended as a group (`appending.rs`).
+//! Before that, workers decompress large batches and coordinators verify transactions that are new to a partition
+//! (`verifying.rs`). Topics are identified by name up to v12 and by id in v13+. As in Kafka, v0-2 are advertised
+//! because old clients check for them, but using them closes the connection.
 //!
-//! Answers: INVALID_REQUIRED_ACKS; UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; INVALID_TOPIC_EXCEPTION to internal
-//! topics; NOT_LEADER_OR_FOLLOWER for a `NotLeaderReason`, from 10 on with the leader, and held for a moment where that
-//! one may just have died (`partition/park.rs`); what `record/check.rs` finds wrong with a batch, from 8 on with the
-//! records to blame; what the partition says (sequences, NOT_ENOUGH_REPLICAS); what the coordinator says of a
-//! transaction, as this version of clients knows it; TRANSACTIONAL_ID_AUTHORIZATION_FAILED to transactional batches in
-//! a request without a transactional id. Absent on purpose: versions 0-2, which are advertised for the sake of old
-//! clients that look for them, but close the connection when used, as in Kafka.
+//! With acks=all the response waits until the batches are committed. With acks=0 there is no response, so an error
+//! closes the connection instead. The other requests in the same group are still appended.
+//!
+//! Errors:
+//! - INVALID_REQUIRED_ACKS, UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; INVALID_TOPIC_EXCEPTION for internal topics.
+//! - REQUEST_TIMED_OUT if a batch is not committed within `timeout_ms`. It may still be committed later.
+//! - NOT_LEADER_OR_FOLLOWER for a `NotLeaderReason`, with the current leader (v10+). The response is briefly delayed if
+//!   that leader may have just died (`partition/park.rs`).
+//! - Validation errors (`record/check.rs`), with the invalid records (v8+); sequence errors; NOT_ENOUGH_REPLICAS.
+//! - The transaction coordinator's errors, mapped to codes that the request version supports.
+//! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch in a request without a transactional id.
 
 use std::sync::Arc;
 
@@ -22,131 +23,134 @@ use bytes::Bytes;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::KAFKA_RECORD_ERRORS_MAX;
+use crate::base::limits::MAX_KAFKA_RECORD_ERRORS;
 use crate::metadata::topics::Topic;
-use crate::partition::{Partition, PartitionError, Produced, TrafficKind};
-use crate::record::check::{self, Checked};
+use crate::partition::{AppendResult, Partition, PartitionError, TrafficKind};
+use crate::record::check::{self, Validation};
 use crate::record::{BatchHeader, RecordError};
 use crate::replica::leader::Acks;
-use crate::server::kafka::access::{Named, Needs, Operation, Resource, View};
-use crate::server::kafka::answers::{Answer, Answers};
-use crate::server::kafka::appending::{Appended, Appends, Deadlines, Failure, Wait, append_all};
+use crate::server::kafka::access::{MetadataView, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::answers::{ApiResponse, ResponseQueue};
+use crate::server::kafka::appending::{
+    AppendError, AppendOutcome, Appends, PendingAppend, ProduceDeadlines, append_all,
+};
 use crate::server::kafka::disconnect::DisconnectReason;
-use crate::server::kafka::hints::Hints;
+use crate::server::kafka::hints::LeaderHints;
 use crate::server::kafka::partitions;
 use crate::server::kafka::request_context::{Endpoint, RequestContext};
-use crate::server::kafka::transactions::TO_PRODUCE;
-use crate::server::kafka::verifying::{self, Unverified};
+use crate::server::kafka::transactions::TXN_WRITE;
+use crate::server::kafka::verifying::{self, UnverifiedAppends};
 use crate::wire::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Needs = Needs::topic(Operation::Write);
+pub const NEEDS: Permission = Permission::topic(Operation::Write);
 
-/// Requests that arrived together, and what they append.
-pub struct Together {
-    requests: Vec<Producing>,
+/// Produce requests that arrived together on one connection, and the batches that they append.
+pub struct ProduceGroup {
+    requests: Vec<PendingProduce>,
     appends: Appends,
-    unverified: Unverified,
-    view: View,
+    unverified: UnverifiedAppends,
+    view: MetadataView,
 }
 
-impl Together {
-    /// Checks the requests, but for large compressed batches and unknown transactions; none if there are no requests.
-    pub fn check(requests: Vec<(RequestContext, ProduceRequest)>) -> Option<Self> {
+impl ProduceGroup {
+    /// Validates the requests, leaving large compressed batches and unknown transactions to `prepare`. Returns `None`
+    /// if there are no requests.
+    pub fn validate(requests: Vec<(RequestContext, ProduceRequest)>) -> Option<Self> {
         let (context, _) = requests.first()?;
         let (view, now) = (context.view(), context.listener_context().world().clock.now());
-        let (mut appends, mut unverified) = (Appends::with_capacity(requests.len()), Unverified::default());
-        let begin =
-            |(context, request)| Producing::begin(context, request, &view, now, (&mut appends, &mut unverified));
-        let requests = requests.into_iter().map(begin).collect();
+        let (mut appends, mut unverified) = (Appends::with_capacity(requests.len()), UnverifiedAppends::default());
+        let start =
+            |(context, request)| PendingProduce::new(context, request, &view, now, (&mut appends, &mut unverified));
+        let requests = requests.into_iter().map(start).collect();
         Some(Self { requests, appends, unverified, view })
     }
 
-    /// Whether `prepare` must come before `append`.
-    pub fn is_unprepared(&self) -> bool {
-        self.appends.has_unopened() || !self.unverified.is_empty()
+    /// Returns whether `prepare` must be called before `append`.
+    pub fn needs_prepare(&self) -> bool {
+        self.appends.has_compressed() || !self.unverified.is_empty()
     }
 
-    /// Has workers check the large compressed batches, and coordinators confirm the unknown transactions.
+    /// Validates large compressed batches on workers and verifies unknown transactions with their coordinators.
     pub async fn prepare(mut self) -> Self {
         let Some(request) = self.requests.first() else { return self };
         let listener = request.context.listener_context();
         let verify = std::mem::take(&mut self.unverified).verify(listener);
-        let ((), refused) = tokio::join!(self.appends.open(&listener.batch_openers), verify);
-        refused.into_iter().for_each(|(place, code)| self.appends.refuse(place, code));
+        let ((), rejected) = tokio::join!(self.appends.decompress(&listener.decompression), verify);
+        rejected.into_iter().for_each(|(slot, code)| self.appends.reject(slot, code));
         self
     }
 
-    /// Appends and answers, in the order of the requests.
-    pub fn append(self, answers: &mut Answers) -> Result<(), DisconnectReason> {
+    /// Appends the batches and queues the responses, in request order.
+    pub fn append(self, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
         let Some(first) = self.requests.first() else { return Ok(()) };
         let mut outcomes = append_all(self.appends, &mut first.context.client.sequence_gaps.borrow_mut());
         self.requests.into_iter().try_for_each(|request| {
-            answers.push(request.finish(&self.view, &mut outcomes)?);
+            responses.push(request.finish(&self.view, &mut outcomes)?);
             Ok(())
         })
     }
 }
 
-/// A request that is being answered.
-struct Producing {
+/// A validated produce request whose response is not complete yet.
+struct PendingProduce {
     context: RequestContext,
     acks: i16,
     timeout_ms: i32,
     response: ProduceResponse,
-    /// The places in the response for the outcomes of its appends, in the order of the appends.
-    appends: Vec<Place>,
-    /// The partitions for which nothing is appended, and why.
-    refused: Vec<(Place, Failure)>,
+    /// The response slot of each append, in append order.
+    appends: Vec<ResponseSlot>,
+    /// The response slots of the partitions that were rejected before the append, with their errors.
+    rejected: Vec<(ResponseSlot, AppendError)>,
 }
 
-/// A partition's place in a response.
+/// The position of a partition's entry in a produce response.
 #[derive(Clone, Copy)]
-struct Place {
-    topic_at: usize,
-    partition_at: usize,
+struct ResponseSlot {
+    topic_pos: usize,
+    partition_pos: usize,
     topic: TopicId,
 }
 
-impl Producing {
-    /// Checks a request and adds its valid batches to `appends`, and to `unverified` those of unknown transactions.
-    fn begin(
+impl PendingProduce {
+    /// Validates a request and adds its batches to `appends`, and also to `unverified` if their transaction is unknown.
+    fn new(
         context: RequestContext,
         request: ProduceRequest,
-        view: &View,
+        view: &MetadataView,
         now: WallMillis,
-        (appends, unverified): (&mut Appends, &mut Unverified),
+        (appends, unverified): (&mut Appends, &mut UnverifiedAppends),
     ) -> Self {
-        let (acks, id) = (acks(&request), request.transactional_id.as_ref());
-        let (mut places, mut refused) = (Vec::new(), Vec::new());
+        let (acks, id) = (parse_acks(&request), request.transactional_id.as_ref());
+        let (mut slots, mut rejected) = (Vec::new(), Vec::new());
         let mut responses = Vec::with_capacity(request.topic_data.len());
-        for (topic_at, data) in request.topic_data.into_iter().enumerate() {
+        for (topic_pos, data) in request.topic_data.into_iter().enumerate() {
             let TopicProduceData { name, topic_id, partition_data, .. } = data;
-            let named = if context.version() >= 13 { Named::Id(topic_id) } else { Named::Name(&name) };
-            let found = view.topic(named);
+            let topic_ref = if context.version() >= 13 { TopicRef::Id(topic_id) } else { TopicRef::Name(&name) };
+            let found = view.topic(topic_ref);
             let topic = found.as_ref().map_or(TopicId::default(), |topic| topic.id);
             let mut partition_responses = Vec::with_capacity(partition_data.len());
-            for (partition_at, data) in partition_data.into_iter().enumerate() {
-                let place = Place { topic_at, partition_at, topic };
+            for (partition_pos, data) in partition_data.into_iter().enumerate() {
+                let slot = ResponseSlot { topic_pos, partition_pos, topic };
                 partition_responses.push(PartitionProduceResponse { index: data.index, ..Default::default() });
-                let found = found.as_ref().map_err(|error| Failure::Partition(error.clone()));
-                match found.and_then(|topic| checked(&context, topic, &data, acks, now)) {
-                    Ok((_, batch, _)) if is_refused(&context, &batch, id) => {
-                        refused.push((place, Failure::Code(ErrorCode::TransactionalIdAuthorizationFailed)));
+                let found = found.as_ref().map_err(|error| AppendError::Partition(error.clone()));
+                match found.and_then(|topic| validate_batch(&context, topic, &data, acks, now)) {
+                    Ok((_, batch, _)) if is_txn_denied(&context, &batch, id) => {
+                        rejected.push((slot, AppendError::Code(ErrorCode::TransactionalIdAuthorizationFailed)));
                     }
                     Ok((partition, batch, acks)) => {
                         if let Some(id) = id.filter(|_| batch.header().attributes.is_transactional()) {
-                            unverified.add(appends.next_place(), &partition, batch.header(), (id, context.version()));
+                            unverified.add(appends.next_index(), &partition, batch.header(), (id, context.version()));
                         }
                         appends.push(partition, batch, acks);
-                        places.push(place);
+                        slots.push(slot);
                     }
                     Err(failure) => {
-                        note_gap(&context, named, &data, &failure);
-                        refused.push((place, failure));
+                        record_gap(&context, topic_ref, &data, &failure);
+                        rejected.push((slot, failure));
                     }
                 }
             }
@@ -154,80 +158,82 @@ impl Producing {
         }
         let response = ProduceResponse { responses, ..Default::default() };
         let (acks, timeout_ms) = (request.acks, request.timeout_ms);
-        Self { context, acks, timeout_ms, response, appends: places, refused }
+        Self { context, acks, timeout_ms, response, appends: slots, rejected }
     }
 
-    /// Makes the answer from the outcomes of the appends.
+    /// Builds the response from the append outcomes, deferring it if any append is still pending.
     fn finish(
         self,
-        view: &View,
-        outcomes: &mut impl Iterator<Item = Result<Appended, Failure>>,
-    ) -> Result<Answer, DisconnectReason> {
-        let Self { context, acks, timeout_ms, mut response, appends, refused } = self;
+        view: &MetadataView,
+        outcomes: &mut impl Iterator<Item = Result<AppendOutcome, AppendError>>,
+    ) -> Result<ApiResponse, DisconnectReason> {
+        let Self { context, acks, timeout_ms, mut response, appends, rejected } = self;
         let mut waits = Vec::new();
-        let refused = refused.into_iter().map(|(place, failure)| (place, Err(failure)));
-        let appended = appends.into_iter().zip(outcomes).filter_map(|(place, outcome)| match outcome {
-            Ok(Appended::Done(produced)) => Some((place, Ok(produced))),
-            Ok(Appended::Waits(wait)) => {
-                waits.push((place, wait));
+        let rejected = rejected.into_iter().map(|(slot, failure)| (slot, Err(failure)));
+        let appended = appends.into_iter().zip(outcomes).filter_map(|(slot, outcome)| match outcome {
+            Ok(AppendOutcome::Done(produced)) => Some((slot, Ok(produced))),
+            Ok(AppendOutcome::Pending(wait)) => {
+                waits.push((slot, wait));
                 None
             }
-            Err(failure) => Some((place, Err(failure))),
+            Err(failure) => Some((slot, Err(failure))),
         });
-        tell(&context, view, &mut response, refused.chain(appended));
+        write_outcomes(&context, view, &mut response, rejected.chain(appended));
         if acks == 0 {
-            return unacknowledged(&response);
+            return finish_without_acks(&response);
         }
         if waits.is_empty() {
-            return Ok(Answer::Ready(context.encode(&response)?));
+            return Ok(ApiResponse::Ready(context.encode(&response)?));
         }
-        let deadlines = Deadlines::of(timeout_ms);
-        Ok(Answer::Later(Box::pin(async move { context.encode(&settled(&context, response, waits, deadlines).await) })))
+        let deadlines = ProduceDeadlines::new(timeout_ms);
+        Ok(ApiResponse::Deferred(Box::pin(async move {
+            context.encode(&await_appends(&context, response, waits, deadlines).await)
+        })))
     }
 }
 
-fn checked(
+fn validate_batch(
     context: &RequestContext,
     topic: &Topic,
     data: &PartitionProduceData,
     acks: Result<Acks, ErrorCode>,
     now: WallMillis,
-) -> Result<(Arc<Partition>, Checked, Acks), Failure> {
+) -> Result<(Arc<Partition>, Validation, Acks), AppendError> {
     let partition = partitions::partition(context, topic, data.index);
     if let Ok(partition) = &partition {
         partition.traffic.add(TrafficKind::ProduceRequests, 1);
     }
-    let acks = acks.map_err(Failure::Code)?;
+    let acks = acks.map_err(AppendError::Code)?;
     if topic.is_internal() {
         return Err(PartitionError::InternalTopic.into());
     }
     let partition = partition?;
     let rules = partition.settings().rules(now);
-    let batch = check::from_client(records(data), &rules).map_err(PartitionError::Record)?;
+    let batch = check::from_client(batch_bytes(data), &rules).map_err(PartitionError::Record)?;
     Ok((partition, batch, acks))
 }
 
-fn records(data: &PartitionProduceData) -> Bytes {
+fn batch_bytes(data: &PartitionProduceData) -> Bytes {
     data.records.as_ref().map(|records| records.bytes().clone()).unwrap_or_default()
 }
 
-/// A batch has not even come to its partition: the next one must not overtake it.
-fn note_gap(context: &RequestContext, topic: Named<'_>, data: &PartitionProduceData, failure: &Failure) {
+/// Records a sequence gap for a batch that failed before reaching its partition, so the next batch cannot overtake it.
+fn record_gap(context: &RequestContext, topic: TopicRef<'_>, data: &PartitionProduceData, failure: &AppendError) {
     if failure.is_retriable()
-        && let Ok(header) = BatchHeader::parse(&records(data))
+        && let Ok(header) = BatchHeader::parse(&batch_bytes(data))
     {
-        context.client.sequence_gaps.borrow_mut().note(topic, PartitionIndex(data.index), &header);
+        context.client.sequence_gaps.borrow_mut().record(topic, PartitionIndex(data.index), &header);
     }
 }
 
-/// Whether a batch is part of a transaction that its request does not name, or that the client has no access to.
-fn is_refused(context: &RequestContext, batch: &Checked, transactional_id: Option<&Text>) -> bool {
-    let is_allowed = |id: &Text| context.authorize_one_by(TO_PRODUCE, Resource::TransactionalId(id)).is_ok();
+/// Returns whether the batch is transactional but the request's transactional id is missing or not authorized.
+fn is_txn_denied(context: &RequestContext, batch: &Validation, transactional_id: Option<&Text>) -> bool {
+    let is_allowed = |id: &Text| context.authorize_one_with(TXN_WRITE, Resource::TransactionalId(id)).is_ok();
     batch.header().attributes.is_transactional() && !transactional_id.is_some_and(is_allowed)
 }
 
-/// The `acks` of a request, or the error code for all of its partitions.
-fn acks(request: &ProduceRequest) -> Result<Acks, ErrorCode> {
+/// Parses the request's `acks`. An invalid value fails all of the request's partitions.
+fn parse_acks(request: &ProduceRequest) -> Result<Acks, ErrorCode> {
     match request.acks {
         0 => Ok(Acks::None),
         1 => Ok(Acks::Leader),
@@ -236,16 +242,16 @@ fn acks(request: &ProduceRequest) -> Result<Acks, ErrorCode> {
     }
 }
 
-/// The result for acks=0: no answer, or, after an error, the reason to close the connection.
-fn unacknowledged(response: &ProduceResponse) -> Result<Answer, DisconnectReason> {
+/// Completes an acks=0 request: sends no response, but closes the connection if any partition failed.
+fn finish_without_acks(response: &ProduceResponse) -> Result<ApiResponse, DisconnectReason> {
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     match partitions.find(|partition| partition.error_code.is_error()) {
-        None => Ok(Answer::Nothing),
-        Some(failed) => Err(DisconnectReason::UnacknowledgedFailure { why: failed.error_code.to_string() }),
+        None => Ok(ApiResponse::Omitted),
+        Some(partition) => Err(DisconnectReason::UnacknowledgedFailure { reason: partition.error_code.to_string() }),
     }
 }
 
-fn succeeded(index: PartitionIndex, produced: &Produced) -> PartitionProduceResponse {
+fn success_entry(index: PartitionIndex, produced: &AppendResult) -> PartitionProduceResponse {
     PartitionProduceResponse {
         index: index.0,
         base_offset: produced.base.0,
@@ -255,28 +261,28 @@ fn succeeded(index: PartitionIndex, produced: &Produced) -> PartitionProduceResp
     }
 }
 
-fn failed(
+fn error_entry(
     context: &RequestContext,
     (topic, name, index): (TopicId, &str, PartitionIndex),
-    failure: Failure,
-    hints: &mut Hints<'_>,
+    failure: AppendError,
+    hints: &mut LeaderHints<'_>,
 ) -> PartitionProduceResponse {
     let response = PartitionProduceResponse { index: index.0, base_offset: -1, ..Default::default() };
     let error = match failure {
-        Failure::Code(error_code) => return PartitionProduceResponse { error_code, ..response },
-        Failure::Partition(error) => error,
+        AppendError::Code(error_code) => return PartitionProduceResponse { error_code, ..response },
+        AppendError::Partition(error) => error,
     };
     let leader = hints.leader(topic, index, &error);
-    let record_errors = record_errors(&error, &format!("{name}-{index}"));
-    let error_code = match partitions::refusal(context, name, index.0, &error) {
+    let record_errors = list_record_errors(&error, &format!("{name}-{index}"));
+    let error_code = match partitions::report_error(context, name, index.0, &error) {
         _ if error == PartitionError::UnknownTransaction => verifying::unknown_transaction(context.version()),
         code => code,
     };
     PartitionProduceResponse {
         error_code,
-        error_message: Some(message(&error, &record_errors).into()),
+        error_message: Some(error_message(&error, &record_errors).into()),
         record_errors,
-        current_leader: named(leader),
+        current_leader: to_leader_hint(leader),
         ..response
     }
 }
@@ -289,7 +295,7 @@ fn count_failure(context: &RequestContext, topic: &Topic, response: &PartitionPr
     }
 }
 
-fn named(leader: Option<(NodeId, LeaderEpoch)>) -> LeaderIdAndEpoch {
+fn to_leader_hint(leader: Option<(NodeId, LeaderEpoch)>) -> LeaderIdAndEpoch {
     leader.map_or_else(Default::default, |(leader, epoch)| LeaderIdAndEpoch {
         leader_id: leader.0,
         leader_epoch: epoch.0,
@@ -297,10 +303,10 @@ fn named(leader: Option<(NodeId, LeaderEpoch)>) -> LeaderIdAndEpoch {
     })
 }
 
-/// Kafka's message for the error, and the details that are known here.
-fn message(error: &PartitionError, records: &[BatchIndexAndErrorMessage]) -> String {
-    /// Kafka names as many.
-    const NAMED_MAX: usize = 3;
+/// Returns Kafka's message for the error, with any available details.
+fn error_message(error: &PartitionError, records: &[BatchIndexAndErrorMessage]) -> String {
+    /// The number of record errors that Kafka lists in the message.
+    const MAX_LISTED_ERRORS: usize = 3;
     let code = error.code();
     match error {
         PartitionError::NotLeader { .. }
@@ -308,69 +314,69 @@ fn message(error: &PartitionError, records: &[BatchIndexAndErrorMessage]) -> Str
         | PartitionError::UnknownTopicId
         | PartitionError::TopicUnauthorized => code.message().to_owned(),
         PartitionError::Record(RecordError::Rejected(_)) => {
-            let named = records.iter().take(NAMED_MAX).map(|record| {
-                let why = record.batch_index_error_message.as_ref().map_or("", Text::as_str);
-                format!("RecordError(batchIndex={}, message='{why}')", record.batch_index)
+            let listed = records.iter().take(MAX_LISTED_ERRORS).map(|record| {
+                let reason = record.batch_index_error_message.as_ref().map_or("", Text::as_str);
+                format!("RecordError(batchIndex={}, message='{reason}')", record.batch_index)
             });
             format!(
                 "One or more records have been rejected due to {} record errors in total, and only showing the first \
                  three errors at most: [{}]",
                 records.len(),
-                named.collect::<Vec<_>>().join(", ")
+                listed.collect::<Vec<_>>().join(", ")
             )
         }
         error => code.explained(error),
     }
 }
 
-/// Which records made the batch fail.
-fn record_errors(error: &PartitionError, partition: &str) -> Vec<BatchIndexAndErrorMessage> {
-    let PartitionError::Record(why) = error else { return Vec::new() };
-    let told = |(batch_index, why): (i32, String)| BatchIndexAndErrorMessage {
+/// Returns an error entry for each record that caused the batch to be rejected.
+fn list_record_errors(error: &PartitionError, partition: &str) -> Vec<BatchIndexAndErrorMessage> {
+    let PartitionError::Record(reason) = error else { return Vec::new() };
+    let to_entry = |(batch_index, reason): (i32, String)| BatchIndexAndErrorMessage {
         batch_index,
-        batch_index_error_message: Some(why.into()),
+        batch_index_error_message: Some(reason.into()),
         ..Default::default()
     };
-    why.blamed(partition).into_iter().map(told).collect()
+    reason.record_errors(partition).into_iter().map(to_entry).collect()
 }
 
 fn node_endpoint(Endpoint { node, host, port, rack }: Endpoint) -> NodeEndpoint {
     NodeEndpoint { node_id: node.0, host, port, rack, ..Default::default() }
 }
 
-/// The response, once every append is committed or has failed, or time is up.
-async fn settled(
+/// Waits until every append has committed, failed or timed out, and returns the completed response.
+async fn await_appends(
     context: &RequestContext,
     mut response: ProduceResponse,
-    waits: Vec<(Place, Wait)>,
-    deadlines: Deadlines,
+    waits: Vec<(ResponseSlot, PendingAppend)>,
+    deadlines: ProduceDeadlines,
 ) -> ProduceResponse {
-    let mut known = Vec::with_capacity(waits.len());
-    for (place, wait) in waits {
-        known.push((place, wait.outcome(deadlines).await.map_err(Failure::Partition)));
+    let mut outcomes = Vec::with_capacity(waits.len());
+    for (slot, wait) in waits {
+        outcomes.push((slot, wait.wait(deadlines).await.map_err(AppendError::Partition)));
     }
-    tell(context, &context.view(), &mut response, known);
+    write_outcomes(context, &context.view(), &mut response, outcomes);
     response
 }
 
-/// Writes outcomes to their places in the response.
-fn tell(
+/// Writes each outcome to its slot in the response.
+fn write_outcomes(
     context: &RequestContext,
-    view: &View,
+    view: &MetadataView,
     response: &mut ProduceResponse,
-    outcomes: impl IntoIterator<Item = (Place, Result<Produced, Failure>)>,
+    outcomes: impl IntoIterator<Item = (ResponseSlot, Result<AppendResult, AppendError>)>,
 ) {
-    let mut hints = Hints::new(context, view);
-    let mut record_errors_left = KAFKA_RECORD_ERRORS_MAX;
-    for (Place { topic_at, partition_at, topic }, outcome) in outcomes {
-        let partition = &mut response.responses[topic_at].partition_responses[partition_at];
+    let mut hints = LeaderHints::new(context, view);
+    let mut record_errors_left = MAX_KAFKA_RECORD_ERRORS;
+    for (ResponseSlot { topic_pos, partition_pos, topic }, outcome) in outcomes {
+        let partition = &mut response.responses[topic_pos].partition_responses[partition_pos];
         let index = PartitionIndex(partition.index);
         *partition = match outcome {
-            Ok(produced) => succeeded(index, &produced),
+            Ok(produced) => success_entry(index, &produced),
             Err(failure) => {
-                let found = view.topic_of(topic);
+                let found = view.topic_by_id(topic);
                 let name = found.map_or("", |topic| &topic.name);
-                let mut response = failed(context, (topic, name, index), failure, &mut hints);
+                let mut response = error_entry(context, (topic, name, index), failure, &mut hints);
                 response.record_errors.truncate(record_errors_left);
                 response.record_errors.shrink_to_fit();
                 record_errors_left -= response.record_errors.len();
@@ -379,7 +385,8 @@ fn tell(
             }
         };
     }
-    let known = |endpoint: &Endpoint| response.node_endpoints.iter().any(|known| known.node_id == endpoint.node.0);
-    let new: Vec<_> = hints.into_endpoints().into_iter().filter(|endpoint| !known(endpoint)).collect();
+    let is_listed =
+        |endpoint: &Endpoint| response.node_endpoints.iter().any(|is_listed| is_listed.node_id == endpoint.node.0);
+    let new: Vec<_> = hints.into_endpoints().into_iter().filter(|endpoint| !is_listed(endpoint)).collect();
     response.node_endpoints.extend(new.into_iter().map(node_endpoint));
 }

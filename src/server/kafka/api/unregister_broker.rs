@@ -1,29 +1,30 @@
-//! UnregisterBroker (64), version 0. Removes a dead broker. Any broker takes it; the active controller decides.
+//! UnregisterBroker (64), version 0. Removes a stopped broker. Any broker forwards it to the active controller.
 //!
-//! As in Kafka, its replicas stay assigned to it: a broker that registers again under its id takes them over. Unlike in
-//! Kafka it must have been stopped: a running one would go on serving clients although the cluster no longer knows it.
+//! As in Kafka, the replicas stay assigned, and a broker that registers with the same id takes them over. Unlike in
+//! Kafka, the broker must be stopped first, or it would keep serving clients after leaving the cluster.
 //!
-//! Answers: BROKER_ID_NOT_REGISTERED; INVALID_REQUEST about a broker that is alive; REQUEST_TIMED_OUT when no
-//! controller is active.
+//! Errors:
+//! - BROKER_ID_NOT_REGISTERED; INVALID_REQUEST if the broker is still alive.
+//! - REQUEST_TIMED_OUT if no controller is active.
 
 use std::rc::Rc;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::KAFKA_ALTER_PATIENCE_MS;
+use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::controller::Command;
-use crate::server::kafka::access::{Needs, Operation, Resource};
-use crate::server::kafka::declined::told;
+use crate::server::kafka::access::{Operation, Permission, Resource};
+use crate::server::kafka::declined::error_fields;
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-pub const NEEDS: Needs = Needs::cluster(Operation::Alter);
+pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn answer(context: Rc<RequestContext>, request: UnregisterBrokerRequest) -> UnregisterBrokerResponse {
+pub async fn handle(context: Rc<RequestContext>, request: UnregisterBrokerRequest) -> UnregisterBrokerResponse {
     let command = Command::Remove { node: NodeId(request.broker_id) };
     let outcome = match context.authorize_one(Resource::Cluster) {
-        Ok(authorized) => context.submit(&command, authorized, KAFKA_ALTER_PATIENCE_MS).await,
-        Err(declined) => Err(declined),
+        Ok(authorized) => context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await,
+        Err(error) => Err(error),
     };
-    let (error_code, error_message) = told(outcome.map(drop));
+    let (error_code, error_message) = error_fields(outcome.map(drop));
     UnregisterBrokerResponse { error_code, error_message, ..Default::default() }
 }

@@ -1,13 +1,14 @@
-//! WriteTxnMarkers (27), versions 1-2. Ends transactions in partitions that are led here. Administrators send it to end
-//! one that hangs; our own coordinators do the same on the peer port (`broker/transactions/markers.rs`).
+//! WriteTxnMarkers (27), versions 1-2. Writes transaction markers on the leader and responds once they are committed.
+//! Administrators use it to end hanging transactions. Coordinators use the peer port
+//! (`broker/transactions/markers.rs`).
 //!
-//! Answers per partition, when its marker is committed: UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER,
-//! INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT.
+//! Errors (per partition): UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, INVALID_PRODUCER_EPOCH,
+//! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use crate::server::kafka::access::{Needs, Operation, Resource};
+use crate::server::kafka::access::{Operation, Permission, Resource};
 use crate::server::kafka::request_context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::write_txn_markers::{
@@ -15,28 +16,28 @@ use crate::wire::messages::write_txn_markers::{
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 
-pub const NEEDS: Needs = Needs::cluster(Operation::ClusterAction);
+pub const NEEDS: Permission = Permission::cluster(Operation::ClusterAction);
 
-pub async fn answer(context: Rc<RequestContext>, mut request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
-    request.markers.iter_mut().for_each(remove_repeated_partitions);
+pub async fn handle(context: Rc<RequestContext>, mut request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+    request.markers.iter_mut().for_each(dedup_partitions);
     match context.authorize_one(Resource::Cluster) {
         Ok(authorized) => context.broker(&authorized).write_markers(request, context.client_id()).await,
-        Err(declined) => {
-            let markers = request.markers.into_iter().map(|marker| refused(marker, declined.code)).collect();
+        Err(error) => {
+            let markers = request.markers.into_iter().map(|marker| error_result(marker, error.code)).collect();
             WriteTxnMarkersResponse { markers, ..Default::default() }
         }
     }
 }
 
-/// Each entry appends a batch, and one marker per partition is enough.
-fn remove_repeated_partitions(marker: &mut WritableTxnMarker) {
-    let mut seen = BTreeSet::new();
+/// Removes duplicate partitions, because each entry appends a batch and one marker per partition is enough.
+fn dedup_partitions(marker: &mut WritableTxnMarker) {
+    let mut unique = BTreeSet::new();
     for topic in &mut marker.topics {
-        topic.partition_indexes.retain(|index| seen.insert((topic.name.clone(), *index)));
+        topic.partition_indexes.retain(|index| unique.insert((topic.name.clone(), *index)));
     }
 }
 
-fn refused(marker: WritableTxnMarker, error_code: ErrorCode) -> WritableTxnMarkerResult {
+fn error_result(marker: WritableTxnMarker, error_code: ErrorCode) -> WritableTxnMarkerResult {
     let partition =
         |partition_index| WritableTxnMarkerPartitionResult { partition_index, error_code, ..Default::default() };
     let topics = marker.topics.into_iter().map(|topic| WritableTxnMarkerTopicResult {

@@ -1,4 +1,4 @@
-//! Conversations with simulated clients, on paused time that the tests advance.
+//! Tests of a connection with simulated clients and a paused clock.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,19 +11,19 @@ use tokio::time::{Instant, advance, timeout};
 use super::*;
 use crate::base::executor::{BoxFuture, Job};
 use crate::base::limits::{
-    KAFKA_ANSWER_BYTES_MAX, KAFKA_CONNECTION_BYTES_FREE, KAFKA_FRAME_PATIENCE_MS, KAFKA_MEMORY_WAIT_MS_MAX,
-    KAFKA_MESSAGE_BYTES_MAX, KAFKA_UNREAD_BYTES_FREE,
+    KAFKA_FRAME_TIMEOUT_MS, MAX_KAFKA_MESSAGE_BYTES, MAX_RESPONSE_MEMORY_BYTES, REQUEST_ALLOWANCE_BYTES,
+    REQUEST_MEMORY_TIMEOUT_MS, RESPONSE_ALLOWANCE_BYTES,
 };
-use crate::base::network::{Detached, Stream};
-use crate::server::kafka::answers::Answer;
-use crate::server::kafka::memory::Memory;
+use crate::base::network::{ByteStream, DetachedStream};
+use crate::server::kafka::answers::ApiResponse;
+use crate::server::kafka::memory::MemoryBudget;
 use crate::wire::messages::api_versions::ApiVersionsResponse;
 use crate::wire::{ApiKey, Frame, RequestHeader, Writer};
 
-const NOBODY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
-const TERMS: Terms = Terms { request_bytes_max: 1 << 20, idle_max: None };
+const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+const CONFIG: ConnectionConfig = ConnectionConfig { max_request_bytes: 1 << 20, max_idle: None };
 
-/// One end of a pipe.
+/// One end of an in-memory connection.
 pub struct Pipe(pub DuplexStream);
 
 impl AsyncRead for Pipe {
@@ -46,30 +46,30 @@ impl AsyncWrite for Pipe {
     }
 }
 
-impl Stream for Pipe {
+impl ByteStream for Pipe {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
-        Ok(NOBODY)
+        Ok(ADDRESS)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(NOBODY)
+        Ok(ADDRESS)
     }
 
-    fn detach(self: Box<Self>) -> io::Result<Box<dyn Detached>> {
+    fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }
 
-/// A pipe that counts how often it is written to.
-struct Counted(Pipe, Arc<AtomicUsize>);
+/// A pipe that counts its writes.
+struct CountingPipe(Pipe, Arc<AtomicUsize>);
 
-impl AsyncRead for Counted {
+impl AsyncRead for CountingPipe {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, into)
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for CountingPipe {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
         self.1.fetch_add(1, Ordering::Relaxed);
         Pin::new(&mut self.0).poll_write(cx, from)
@@ -80,8 +80,8 @@ impl AsyncWrite for Counted {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let whole: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
-        self.poll_write(cx, &whole)
+        let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
+        self.poll_write(cx, &bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -93,7 +93,7 @@ impl AsyncWrite for Counted {
     }
 }
 
-impl Stream for Counted {
+impl ByteStream for CountingPipe {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.0.peer_addr()
     }
@@ -102,62 +102,62 @@ impl Stream for Counted {
         self.0.local_addr()
     }
 
-    fn detach(self: Box<Self>) -> io::Result<Box<dyn Detached>> {
+    fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
         Box::new(self.0).detach()
     }
 }
 
 /// A worker that runs its jobs immediately.
-struct AtOnce;
+struct InlineWorker;
 
-impl Worker for AtOnce {
+impl Worker for InlineWorker {
     fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
         job();
         Box::pin(std::future::ready(()))
     }
 }
 
-/// Answers a request of one byte `n` with its number, when the `n`-th sender says so; others at once.
+/// A handler that echoes each request's first byte. The `n`-th response waits for the `n`-th receiver, if there is one.
 #[derive(Default)]
-struct Waiter(VecDeque<oneshot::Receiver<()>>);
+struct DelayedHandler(VecDeque<oneshot::Receiver<()>>);
 
-impl Answerer for Waiter {
-    fn take(&mut self, frame: Bytes, answers: &mut Answers) -> Result<(), DisconnectReason> {
-        let answer = numbered(frame.first().copied().unwrap_or_default());
-        answers.push(match self.0.pop_front() {
-            Some(told) => Answer::Later(Box::pin(async move {
-                told.await.expect("the test tells everybody");
-                Ok(answer)
+impl RequestHandler for DelayedHandler {
+    fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        let response = numbered_response(frame.first().copied().unwrap_or_default());
+        responses.push(match self.0.pop_front() {
+            Some(released) => ApiResponse::Deferred(Box::pin(async move {
+                released.await.expect("the test releases every response");
+                Ok(response)
             })),
-            None => Answer::Ready(answer),
+            None => ApiResponse::Ready(response),
         });
         Ok(())
     }
 
-    fn settle(&mut self, _: &mut Answers, _: &mut Context<'_>) -> Result<(), DisconnectReason> {
+    fn flush(&mut self, _: &mut ResponseQueue, _: &mut Context<'_>) -> Result<(), DisconnectReason> {
         Ok(())
     }
 }
 
-/// Is busy with its first request until it is told to answer it; takes no other meanwhile.
-struct Busy(Option<(Frame, oneshot::Receiver<()>)>, Option<oneshot::Receiver<()>>);
+/// A handler that stays busy with its first request until the test releases it.
+struct BusyHandler(Option<(Frame, oneshot::Receiver<()>)>, Option<oneshot::Receiver<()>>);
 
-impl Answerer for Busy {
-    fn take(&mut self, frame: Bytes, answers: &mut Answers) -> Result<(), DisconnectReason> {
-        assert!(!self.is_busy(), "it is not asked while it is busy");
-        let answer = numbered(frame.first().copied().unwrap_or_default());
+impl RequestHandler for BusyHandler {
+    fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        assert!(!self.is_busy(), "a busy handler must not receive requests");
+        let response = numbered_response(frame.first().copied().unwrap_or_default());
         match self.1.take() {
-            Some(told) => self.0 = Some((answer, told)),
-            None => answers.push(Answer::Ready(answer)),
+            Some(released) => self.0 = Some((response, released)),
+            None => responses.push(ApiResponse::Ready(response)),
         }
         Ok(())
     }
 
-    fn settle(&mut self, answers: &mut Answers, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
-        if let Some((answer, told)) = &mut self.0
-            && pin!(told).poll(cx).is_ready()
+    fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        if let Some((response, released)) = &mut self.0
+            && pin!(released).poll(cx).is_ready()
         {
-            answers.push(Answer::Ready(answer.clone()));
+            responses.push(ApiResponse::Ready(response.clone()));
             self.0 = None;
         }
         Ok(())
@@ -168,16 +168,16 @@ impl Answerer for Busy {
     }
 }
 
-/// Answers as a waiter does, at a port that is being closed.
-struct Closing(Waiter);
+/// A [`DelayedHandler`] on a port that is closing.
+struct ClosingHandler(DelayedHandler);
 
-impl Answerer for Closing {
-    fn take(&mut self, frame: Bytes, answers: &mut Answers) -> Result<(), DisconnectReason> {
-        self.0.take(frame, answers)
+impl RequestHandler for ClosingHandler {
+    fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        self.0.handle(frame, responses)
     }
 
-    fn settle(&mut self, answers: &mut Answers, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
-        self.0.settle(answers, cx)
+    fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        self.0.flush(responses, cx)
     }
 
     fn is_closing(&self) -> bool {
@@ -185,8 +185,8 @@ impl Answerer for Closing {
     }
 }
 
-/// A frame that can be told from others by its correlation id.
-fn numbered(number: u8) -> Frame {
+/// Returns a response frame whose correlation id is `number`.
+fn numbered_response(number: u8) -> Frame {
     response_frame(number, &ApiVersionsResponse::default())
 }
 
@@ -213,21 +213,24 @@ async fn read_number(client: &mut DuplexStream) -> u8 {
     frame[3]
 }
 
-/// A client's end of a conversation, and the conversation.
-fn conversation(
-    answerer: Waiter,
-    memory: &Memory,
-    terms: Terms,
+/// Returns the client's end of a new connection, and the future that serves it.
+fn connect(
+    handler: DelayedHandler,
+    memory: &MemoryBudget,
+    config: ConnectionConfig,
 ) -> (DuplexStream, impl Future<Output = DisconnectReason> + use<>) {
     let (client, server) = duplex(1 << 20);
-    (client, serve(Box::new(Pipe(server)), answerer, memory.share(), terms, LastUse::now(), Arc::new(AtOnce)))
+    (
+        client,
+        serve(Box::new(Pipe(server)), handler, memory.reservation(), config, LastUse::now(), Arc::new(InlineWorker)),
+    )
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_came_together_is_answered_together_and_what_said_goodbye_still_is() {
+async fn pipelined_responses_share_one_write_even_after_client_shutdown() {
     const REQUESTS: u8 = 5;
     let (mut client, server) = duplex(1 << 20);
-    // More than is read at once.
+    // The requests add up to more than one read.
     let request =
         |number| [&(1 + CHUNK_BYTES as i32 / 2).to_be_bytes()[..], &vec![number; 1 + CHUNK_BYTES / 2]].concat();
     for number in 0..REQUESTS {
@@ -235,10 +238,10 @@ async fn what_came_together_is_answered_together_and_what_said_goodbye_still_is(
     }
     client.shutdown().await.unwrap();
     let writes = Arc::new(AtomicUsize::new(0));
-    let stream = Box::new(Counted(Pipe(server), writes.clone()));
-    let share = Memory::new(1 << 20).share();
-    let disconnect = serve(stream, Waiter::default(), share, TERMS, LastUse::now(), Arc::new(AtOnce)).await;
-    assert!(matches!(disconnect, DisconnectReason::ByPeer), "{disconnect}");
+    let stream = Box::new(CountingPipe(Pipe(server), writes.clone()));
+    let share = MemoryBudget::new(1 << 20).reservation();
+    let reason = serve(stream, DelayedHandler::default(), share, CONFIG, LastUse::now(), Arc::new(InlineWorker)).await;
+    assert!(matches!(reason, DisconnectReason::ClosedByClient), "{reason}");
     assert_eq!(writes.load(Ordering::Relaxed), 1);
     for number in 0..REQUESTS {
         assert_eq!(read_number(&mut client).await, number);
@@ -246,68 +249,78 @@ async fn what_came_together_is_answered_together_and_what_said_goodbye_still_is(
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_come_in_the_order_of_the_requests() {
-    let ((tell_first, first), (tell_second, second)) = (oneshot::channel(), oneshot::channel());
-    let (mut client, serving) = conversation(Waiter([first, second].into()), &Memory::new(1 << 20), TERMS);
-    let talking = async {
+async fn responses_are_sent_in_request_order() {
+    let ((release_first, first), (release_second, second)) = (oneshot::channel(), oneshot::channel());
+    let (mut client, serving) = connect(DelayedHandler([first, second].into()), &MemoryBudget::new(1 << 20), CONFIG);
+    let client_task = async {
         for number in 1..=3 {
             client.write_all(&request(number)).await.unwrap();
         }
-        tell_second.send(()).unwrap();
-        assert!(timeout(Duration::from_secs(1), read_number(&mut client)).await.is_err(), "the first is not done");
-        tell_first.send(()).unwrap();
+        release_second.send(()).unwrap();
+        assert!(
+            timeout(Duration::from_secs(1), read_number(&mut client)).await.is_err(),
+            "the first response is still pending"
+        );
+        release_first.send(()).unwrap();
         for number in 1..=3 {
             assert_eq!(read_number(&mut client).await, number);
         }
         drop(client);
     };
-    let (disconnect, ()) = tokio::join!(serving, talking);
-    assert!(matches!(disconnect, DisconnectReason::ByPeer), "{disconnect}");
+    let (reason, ()) = tokio::join!(serving, client_task);
+    assert!(matches!(reason, DisconnectReason::ClosedByClient), "{reason}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_request_is_taken_while_an_earlier_one_is_carried_out() {
-    let (tell, told) = oneshot::channel();
+async fn busy_handler_receives_no_requests() {
+    let (release, released) = oneshot::channel();
     let (mut client, server) = duplex(1 << 20);
-    let share = Memory::new(1 << 20).share();
-    let busy = Busy(None, Some(told));
-    let serving = serve(Box::new(Pipe(server)), busy, share, TERMS, LastUse::now(), Arc::new(AtOnce));
-    let talking = async {
+    let share = MemoryBudget::new(1 << 20).reservation();
+    let busy = BusyHandler(None, Some(released));
+    let serving = serve(Box::new(Pipe(server)), busy, share, CONFIG, LastUse::now(), Arc::new(InlineWorker));
+    let client_task = async {
         client.write_all(&[request(1), request(2), request(3)].concat()).await.unwrap();
-        assert!(timeout(Duration::from_secs(60), read_number(&mut client)).await.is_err(), "the first is not done");
+        assert!(
+            timeout(Duration::from_secs(60), read_number(&mut client)).await.is_err(),
+            "the first request is still executing"
+        );
         client.write_all(&request(4)).await.unwrap();
-        tell.send(()).unwrap();
+        release.send(()).unwrap();
         for number in 1..=4 {
             assert_eq!(read_number(&mut client).await, number);
         }
         drop(client);
     };
-    let (disconnect, ()) = tokio::join!(serving, talking);
-    assert!(matches!(disconnect, DisconnectReason::ByPeer), "{disconnect}");
+    let (reason, ()) = tokio::join!(serving, client_task);
+    assert!(matches!(reason, DisconnectReason::ClosedByClient), "{reason}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn connection_of_a_port_that_closes_ends_once_all_is_answered() {
-    let (tell, told) = oneshot::channel();
+async fn closing_port_disconnects_after_the_last_response() {
+    let (release, released) = oneshot::channel();
     let (mut client, server) = duplex(1 << 20);
     client.write_all(&request(1)).await.unwrap();
-    let (closing, share) = (Closing(Waiter([told].into())), Memory::new(1 << 20).share());
-    let serving = serve(Box::new(Pipe(server)), closing, share, TERMS, LastUse::now(), Arc::new(AtOnce));
-    let talking = async {
-        assert!(timeout(Duration::from_secs(1), read_number(&mut client)).await.is_err(), "it takes a while");
+    let (closing, share) =
+        (ClosingHandler(DelayedHandler([released].into())), MemoryBudget::new(1 << 20).reservation());
+    let serving = serve(Box::new(Pipe(server)), closing, share, CONFIG, LastUse::now(), Arc::new(InlineWorker));
+    let client_task = async {
+        assert!(
+            timeout(Duration::from_secs(1), read_number(&mut client)).await.is_err(),
+            "the response is still pending"
+        );
         client.write_all(&request(2)).await.unwrap();
-        tell.send(()).unwrap();
+        release.send(()).unwrap();
         [read_number(&mut client).await, read_number(&mut client).await]
     };
-    let (disconnect, answered) = tokio::join!(serving, talking);
-    assert!(matches!(disconnect, DisconnectReason::Stopping), "{disconnect}");
-    assert_eq!(answered, [1, 2]);
+    let (reason, responses) = tokio::join!(serving, client_task);
+    assert!(matches!(reason, DisconnectReason::Stopping), "{reason}");
+    assert_eq!(responses, [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_does_not_grow_ends_the_connection() {
+async fn stalled_request_closes_the_connection() {
     for (pause_ms, bytes) in [(1_000, 0), (1_000, 1), (5_000, 100)] {
-        let (mut client, serving) = conversation(Waiter::default(), &Memory::new(1 << 20), TERMS);
+        let (mut client, serving) = connect(DelayedHandler::default(), &MemoryBudget::new(1 << 20), CONFIG);
         let trickling = async {
             client.write_all(&1_000_000_i32.to_be_bytes()).await.unwrap();
             loop {
@@ -318,63 +331,63 @@ async fn a_request_that_does_not_grow_ends_the_connection() {
             }
         };
         let start = Instant::now();
-        let disconnect = tokio::select! {
+        let reason = tokio::select! {
             biased;
-            disconnect = serving => disconnect,
-            () = trickling => unreachable!("it goes on for ever"),
+            reason = serving => reason,
+            () = trickling => unreachable!("the client loops forever"),
         };
-        assert!(matches!(disconnect, DisconnectReason::Slow { .. }), "{disconnect}");
-        let patience = Duration::from_millis(KAFKA_FRAME_PATIENCE_MS);
-        assert!((patience..2 * patience).contains(&start.elapsed()), "{:?}", start.elapsed());
+        assert!(matches!(reason, DisconnectReason::SlowRequest { .. }), "{reason}");
+        let limit = Duration::from_millis(KAFKA_FRAME_TIMEOUT_MS);
+        assert!((limit..2 * limit).contains(&start.elapsed()), "{:?}", start.elapsed());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_request_that_comes_fast_enough_may_take_its_time() {
-    let (mut client, serving) = conversation(Waiter::default(), &Memory::new(2 << 20), TERMS);
+async fn large_request_above_the_minimum_rate_does_not_time_out() {
+    let (mut client, serving) = connect(DelayedHandler::default(), &MemoryBudget::new(2 << 20), CONFIG);
     let sending = async {
         client.write_all(&500_000_i32.to_be_bytes()).await.unwrap();
         for _ in 0..100 {
             advance(Duration::from_secs(2)).await;
             if client.write_all(&[7; 5_000]).await.is_err() {
-                return; // the other end reports the reason
+                return; // the server side reports the reason
             }
         }
         assert_eq!(read_number(&mut client).await, 7);
         drop(client);
     };
-    let (disconnect, ()) = tokio::join!(serving, sending);
-    assert!(matches!(disconnect, DisconnectReason::ByPeer), "{disconnect}");
+    let (reason, ()) = tokio::join!(serving, sending);
+    assert!(matches!(reason, DisconnectReason::ClosedByClient), "{reason}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_ends_the_connection_only_between_requests() {
-    let idle_max = Duration::from_secs(60);
-    let (tell, told) = oneshot::channel();
-    let terms = Terms { idle_max: Some(idle_max), ..TERMS };
-    let (mut client, serving) = conversation(Waiter([told].into()), &Memory::new(1 << 20), terms);
-    let talking = async {
+async fn idle_timeout_applies_only_between_requests() {
+    let max_idle = Duration::from_secs(60);
+    let (release, released) = oneshot::channel();
+    let config = ConnectionConfig { max_idle: Some(max_idle), ..CONFIG };
+    let (mut client, serving) = connect(DelayedHandler([released].into()), &MemoryBudget::new(1 << 20), config);
+    let client_task = async {
         client.write_all(&request(1)).await.unwrap();
-        advance(10 * idle_max).await;
-        tell.send(()).unwrap();
-        assert_eq!(read_number(&mut client).await, 1, "it was we who were silent");
+        advance(10 * max_idle).await;
+        release.send(()).unwrap();
+        assert_eq!(read_number(&mut client).await, 1, "waiting for a response does not count as idle");
         let start = Instant::now();
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
         start.elapsed()
     };
-    let (disconnect, silence) = tokio::join!(serving, talking);
-    assert!(matches!(disconnect, DisconnectReason::Idle(_)), "{disconnect}");
-    assert!((idle_max..2 * idle_max).contains(&silence), "{silence:?}");
+    let (reason, idle_time) = tokio::join!(serving, client_task);
+    assert!(matches!(reason, DisconnectReason::Idle(_)), "{reason}");
+    assert!((max_idle..2 * max_idle).contains(&idle_time), "{idle_time:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_wait_for_memory_but_not_for_ever() {
-    let memory = Memory::new(2 * KAFKA_CONNECTION_BYTES_FREE); // enough for one of them
-    let large = vec![0; 2 * KAFKA_CONNECTION_BYTES_FREE - 1_000];
-    let (mut first, serving_first) = conversation(Waiter::default(), &memory, TERMS);
-    let (mut second, serving_second) = conversation(Waiter::default(), &memory, TERMS);
+async fn waiting_for_request_memory_times_out() {
+    let memory = MemoryBudget::new(2 * REQUEST_ALLOWANCE_BYTES); // enough for only one connection
+    let large = vec![0; 2 * REQUEST_ALLOWANCE_BYTES - 1_000];
+    let (mut first, serving_first) = connect(DelayedHandler::default(), &memory, CONFIG);
+    let (mut second, serving_second) = connect(DelayedHandler::default(), &memory, CONFIG);
     let sending = async {
-        // Each has more than its allowance and waits for the rest of it.
+        // Each connection exceeds its allowance and then waits for the rest of its request.
         for client in [&mut first, &mut second] {
             client.write_all(&1_000_000_i32.to_be_bytes()).await.unwrap();
             client.write_all(&large).await.unwrap();
@@ -382,53 +395,66 @@ async fn requests_wait_for_memory_but_not_for_ever() {
         std::future::pending::<()>().await;
     };
     let start = Instant::now();
-    let disconnect = tokio::select! {
+    let reason = tokio::select! {
         biased;
-        disconnect = serving_first => disconnect,
-        disconnect = serving_second => disconnect,
-        () = sending => unreachable!("it goes on for ever"),
+        reason = serving_first => reason,
+        reason = serving_second => reason,
+        () = sending => unreachable!("the clients wait forever"),
     };
-    assert!(matches!(disconnect, DisconnectReason::NoMemory), "{disconnect}");
-    let patience = Duration::from_millis(KAFKA_MEMORY_WAIT_MS_MAX);
-    assert!((patience..2 * patience).contains(&start.elapsed()), "{:?}", start.elapsed());
+    assert!(matches!(reason, DisconnectReason::NoMemory), "{reason}");
+    let limit = Duration::from_millis(REQUEST_MEMORY_TIMEOUT_MS);
+    assert!((limit..2 * limit).contains(&start.elapsed()), "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_asks_too_much_at_once_is_not_read_from() {
-    let waiting: Vec<_> = (0..2 * KAFKA_REQUESTS_IN_FLIGHT_MAX).map(|_| oneshot::channel::<()>()).collect();
-    let (tell, told): (Vec<_>, VecDeque<_>) = waiting.into_iter().unzip();
-    let mut conversation = {
+async fn reading_stops_at_the_in_flight_limit() {
+    let waiting: Vec<_> = (0..2 * MAX_IN_FLIGHT_REQUESTS).map(|_| oneshot::channel::<()>()).collect();
+    let (release, released): (Vec<_>, VecDeque<_>) = waiting.into_iter().unzip();
+    let mut connection = {
         let (mut client, server) = duplex(1 << 20);
-        for number in 0..2 * KAFKA_REQUESTS_IN_FLIGHT_MAX {
+        for number in 0..2 * MAX_IN_FLIGHT_REQUESTS {
             client.write_all(&request(number as u8)).await.unwrap();
         }
-        let share = Memory::new(1 << 20).share();
-        Conversation::new(Box::new(Pipe(server)), Waiter(told), share, TERMS, LastUse::now(), Arc::new(AtOnce))
+        let share = MemoryBudget::new(1 << 20).reservation();
+        ClientConnection::new(
+            Box::new(Pipe(server)),
+            DelayedHandler(released),
+            share,
+            CONFIG,
+            LastUse::now(),
+            Arc::new(InlineWorker),
+        )
     };
-    tokio::task::yield_now().await; // so much writing has used up what one poll may do
+    tokio::task::yield_now().await; // the writes have used up tokio's cooperative budget
     poll_fn(|cx| {
-        assert!(conversation.poll(cx).is_pending());
+        assert!(connection.poll(cx).is_pending());
         Poll::Ready(())
     })
     .await;
-    assert_eq!(conversation.answers.len(), KAFKA_REQUESTS_IN_FLIGHT_MAX);
-    drop(tell);
+    assert_eq!(connection.responses.len(), MAX_IN_FLIGHT_REQUESTS);
+    drop(release);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_large_unread_response_closes_its_connection_only_far_above_the_budget() {
-    for (held_by_others, is_closed) in [(0, false), (KAFKA_ANSWER_BYTES_MAX + KAFKA_MESSAGE_BYTES_MAX, true)] {
-        let memory = Memory::new(1 << 20);
-        let mut others = memory.share();
-        others.note_answers(held_by_others);
+    for (held_by_others, is_closed) in [(0, false), (MAX_RESPONSE_MEMORY_BYTES + MAX_KAFKA_MESSAGE_BYTES, true)] {
+        let memory = MemoryBudget::new(1 << 20);
+        let mut others = memory.reservation();
+        others.set_response_bytes(held_by_others);
         let (_client, server) = duplex(1_000);
-        let (stream, handler) = (Box::new(Pipe(server)), Waiter::default());
-        let mut connection =
-            Conversation::new(stream, handler, memory.share(), TERMS, LastUse::now(), Arc::new(AtOnce));
-        let api_keys = vec![Default::default(); KAFKA_UNREAD_BYTES_FREE / 4];
+        let (stream, handler) = (Box::new(Pipe(server)), DelayedHandler::default());
+        let mut connection = ClientConnection::new(
+            stream,
+            handler,
+            memory.reservation(),
+            CONFIG,
+            LastUse::now(),
+            Arc::new(InlineWorker),
+        );
+        let api_keys = vec![Default::default(); RESPONSE_ALLOWANCE_BYTES / 4];
         let response = response_frame(1, &ApiVersionsResponse { api_keys, ..Default::default() });
-        connection.answers.open(0, 0, Instant::now());
-        connection.answers.push(Answer::Ready(response));
+        connection.responses.add_request(0, 0, Instant::now());
+        connection.responses.push(ApiResponse::Ready(response));
         let outcome = poll_fn(|cx| Poll::Ready(connection.poll(cx))).await;
         assert_eq!(matches!(outcome, Poll::Ready(Err(DisconnectReason::TooManyUnreadResponses))), is_closed);
     }

@@ -1,107 +1,113 @@
-//! Reads the connection limits from the settings, by the precedence of all dynamic settings (`values.rs`).
+//! Reads the connection limits from the configuration, with the usual precedence of dynamic settings (`values.rs`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use tracing::warn;
 
-use crate::base::limits::KAFKA_CONNECTIONS_MAX;
+use crate::base::limits::MAX_KAFKA_CONNECTIONS;
 use crate::config::{Value, table};
-use crate::server::kafka::values::{Set, Values};
+use crate::server::kafka::values::{ConfigLookup, SourcedValue};
 
-pub const IN_ALL: &str = "max.connections";
-pub const OF_ONE: &str = "max.connections.per.ip";
-const OF_SOME: &str = "max.connections.per.ip.overrides";
-const PER_SECOND: &str = "max.connection.creation.rate";
+pub const MAX_CONNECTIONS: &str = "max.connections";
+pub const MAX_PER_IP: &str = "max.connections.per.ip";
+const MAX_PER_IP_OVERRIDES: &str = "max.connections.per.ip.overrides";
+const MAX_CREATION_RATE: &str = "max.connection.creation.rate";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Limits {
-    in_all: AtMost,
-    of_address: usize,
-    /// The limits of single addresses: the setting's text, and what was parsed from it.
-    of_some: (String, BTreeMap<IpAddr, usize>),
-    at_listener: BTreeMap<String, AtMost>,
+pub struct ConnectionLimits {
+    broker: Quota,
+    per_address: usize,
+    /// The per-address overrides, as the setting's raw text and in parsed form.
+    overrides: (String, BTreeMap<IpAddr, usize>),
+    listeners: BTreeMap<String, Quota>,
 }
 
-/// How many connections may be open, and how many may be accepted per second.
+/// The maximum number of open connections, and of connections accepted per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct AtMost {
-    places: usize,
+struct Quota {
+    connections: usize,
     per_second: u32,
 }
 
-impl Limits {
-    pub fn of(values: &Values<'_>, listeners: &[String]) -> Self {
-        let of_server = |name| first(values.of_server(table::server_key(name).expect("the table has it")));
-        let at_listener = |listener: &String| {
-            let own = |name| {
-                let key = table::server_key(name).expect("the table has it");
-                first(values.of_listener(key, &format!("listener.name.{}.{name}", listener.to_lowercase())))
+impl ConnectionLimits {
+    pub fn from_config(values: &ConfigLookup<'_>, listeners: &[String]) -> Self {
+        let server_value =
+            |name| effective_value(values.for_server(table::server_key(name).expect("the key is in the config table")));
+        let listener_quota = |listener: &String| {
+            let listener_value = |name| {
+                let key = table::server_key(name).expect("the key is in the config table");
+                effective_value(values.for_listener(key, &format!("listener.name.{}.{name}", listener.to_lowercase())))
             };
-            (listener.clone(), AtMost::read(own))
+            (listener.clone(), Quota::read(listener_value))
         };
-        let of_some = of_server(OF_SOME).to_string();
-        let addresses = addresses(&of_some);
+        let overrides = server_value(MAX_PER_IP_OVERRIDES).to_string();
+        let addresses = parse_addresses(&overrides);
         Self {
-            in_all: AtMost::read(of_server),
-            of_address: count(&of_server(OF_ONE)),
-            of_some: (of_some, addresses),
-            at_listener: listeners.iter().map(at_listener).collect(),
+            broker: Quota::read(server_value),
+            per_address: to_count(&server_value(MAX_PER_IP)),
+            overrides: (overrides, addresses),
+            listeners: listeners.iter().map(listener_quota).collect(),
         }
     }
 
-    /// Warns of overrides for host names, which have no effect here; Kafka would resolve them.
-    pub fn warn_of_names(&self) {
-        for (host, _) in overrides(&self.of_some.0).filter(|(host, _)| host.parse::<IpAddr>().is_err()) {
-            warn!(event = "kafka.override_ignored", host, "{OF_SOME} counts for addresses, not for names");
+    /// Logs a warning for each override that uses a host name. Kafka resolves host names, but Dohle ignores them.
+    pub fn warn_about_host_names(&self) {
+        for (host, _) in parse_overrides(&self.overrides.0).filter(|(host, _)| host.parse::<IpAddr>().is_err()) {
+            warn!(
+                event = "kafka.override_ignored",
+                host, "ignored a host name in {MAX_PER_IP_OVERRIDES}; use an IP address"
+            );
         }
     }
 
     pub fn listeners(&self) -> impl Iterator<Item = &str> {
-        self.at_listener.keys().map(String::as_str)
+        self.listeners.keys().map(String::as_str)
     }
 
-    pub fn in_all(&self) -> usize {
-        self.in_all.places
+    pub fn for_broker(&self) -> usize {
+        self.broker.connections
     }
 
-    pub fn at_listener(&self, listener: &str) -> usize {
-        self.at_listener[listener].places
+    pub fn for_listener(&self, listener: &str) -> usize {
+        self.listeners[listener].connections
     }
 
-    pub fn of_address(&self, address: IpAddr) -> usize {
-        self.of_some.1.get(&address).copied().unwrap_or(self.of_address)
+    pub fn for_address(&self, address: IpAddr) -> usize {
+        self.overrides.1.get(&address).copied().unwrap_or(self.per_address)
     }
 
-    /// How many connections may be accepted per second, in total and at a listener.
-    pub fn per_second(&self, listener: &str) -> [u32; 2] {
-        [self.in_all.per_second, self.at_listener[listener].per_second]
+    /// Returns the maximum connections accepted per second by the broker and by the listener.
+    pub fn max_rates(&self, listener: &str) -> [u32; 2] {
+        [self.broker.per_second, self.listeners[listener].per_second]
     }
 }
 
-impl AtMost {
+impl Quota {
     fn read(value: impl Fn(&'static str) -> Value) -> Self {
-        let per_second = u32::try_from(count(&value(PER_SECOND))).unwrap_or(u32::MAX);
-        Self { places: count(&value(IN_ALL)).min(KAFKA_CONNECTIONS_MAX), per_second }
+        let per_second = u32::try_from(to_count(&value(MAX_CREATION_RATE))).unwrap_or(u32::MAX);
+        Self { connections: to_count(&value(MAX_CONNECTIONS)).min(MAX_KAFKA_CONNECTIONS), per_second }
     }
 }
 
-/// The value that takes precedence.
-fn first(mut sets: Vec<Set>) -> Value {
-    sets.swap_remove(0).value
+/// Returns the value with the highest precedence.
+fn effective_value(mut entries: Vec<SourcedValue>) -> Value {
+    entries.swap_remove(0).value
 }
 
-fn count(value: &Value) -> usize {
-    let Value::Whole(number) = value else { unreachable!("limits are numbers by their table, not {value:?}") };
+fn to_count(value: &Value) -> usize {
+    let Value::Integer(number) = value else { unreachable!("expected an integer limit, found {value:?}") };
     usize::try_from(*number).unwrap_or(0)
 }
 
-/// The elements of [`OF_SOME`]: a host, and how many connections it may have.
-fn overrides(text: &str) -> impl Iterator<Item = (&str, usize)> {
+/// Parses [`MAX_PER_IP_OVERRIDES`] into pairs of a host and its connection limit.
+fn parse_overrides(text: &str) -> impl Iterator<Item = (&str, usize)> {
     let pairs = text.split(',').filter_map(|item| item.trim().rsplit_once(':'));
     pairs.filter_map(|(host, count)| Some((host.trim_matches(['[', ']']), count.parse().ok()?)))
 }
 
-fn addresses(text: &str) -> BTreeMap<IpAddr, usize> {
-    overrides(text).filter_map(|(host, count)| Some((host.parse::<IpAddr>().ok()?.to_canonical(), count))).collect()
+fn parse_addresses(text: &str) -> BTreeMap<IpAddr, usize> {
+    parse_overrides(text)
+        .filter_map(|(host, count)| Some((host.parse::<IpAddr>().ok()?.to_canonical(), count)))
+        .collect()
 }

@@ -1,8 +1,8 @@
-//! How fast connections are accepted: as many per second as are allowed, and up to a second's worth at once.
+//! Limits the rate of accepting connections, allowing bursts of up to one second's worth.
 //!
-//! No connection is refused. One that comes too soon waits, and so do all after it, but never longer than a second for
-//! one connection: so no rate, not even 0, shuts a listener. Kafka's longest wait is as long
-//! (`quota.window.size.seconds`); it lets ten seconds' worth come at once.
+//! Connections over the rate are delayed, never rejected. Each waits for at most one second, so even a rate of 0 does
+//! not block a listener. Kafka has the same maximum delay (`quota.window.size.seconds`), but allows bursts of ten
+//! seconds' worth.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The rate limiter of a listener, or of all together.
+/// The connection rate limiter of one listener or of the broker.
 #[derive(Default)]
-pub struct Pace {
-    /// When the connections so far would all have come, had they come at exactly the allowed rate (as in GCRA).
+pub struct RateLimiter {
+    /// GCRA's theoretical arrival time: when all connections so far would have arrived at exactly the allowed rate.
     spent_until: Option<Instant>,
 }
 
-impl Pace {
-    /// Counts a connection that comes now, and returns how long it has to wait.
+impl RateLimiter {
+    /// Counts a new connection, and returns how long it must wait.
     pub fn delay(&mut self, per_second: u32, now: Instant) -> Duration {
-        let each = SECOND / per_second.max(1);
-        let spent_until = self.spent_until.map_or(now, |until| until.max(now).min(now + SECOND)) + each;
+        let interval = SECOND / per_second.max(1);
+        let spent_until = self.spent_until.map_or(now, |until| until.max(now).min(now + SECOND)) + interval;
         self.spent_until = Some(spent_until);
         spent_until.saturating_duration_since(now + SECOND)
     }
@@ -32,12 +32,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seconds_worth_comes_at_once_and_the_rest_at_its_pace() {
-        let (mut pace, start) = (Pace::default(), Instant::now());
+    fn allows_a_one_second_burst_then_throttles() {
+        let (mut limiter, start) = (RateLimiter::default(), Instant::now());
         let mut now = start;
         let mut accept = |count: usize| {
             for _ in 0..count {
-                now += pace.delay(10, now);
+                now += limiter.delay(10, now);
             }
             (now - start).as_millis()
         };
@@ -45,15 +45,15 @@ mod tests {
         assert_eq!(accept(1), 100);
         assert_eq!(accept(19), 2_000);
         let later = start + 10 * SECOND;
-        assert_eq!(pace.delay(10, later), Duration::ZERO, "who has not come for a while may come");
-        assert_eq!(pace.delay(1, later), Duration::from_millis(100), "a new rate holds from the next one on");
+        assert_eq!(limiter.delay(10, later), Duration::ZERO, "there is no delay after an idle period");
+        assert_eq!(limiter.delay(1, later), Duration::from_millis(100), "a new rate applies immediately");
     }
 
     #[test]
-    fn no_rate_stops_all_connections_and_a_large_one_costs_nothing() {
-        let (mut pace, now) = (Pace::default(), Instant::now());
-        assert_eq!([(); 3].map(|()| pace.delay(0, now)), [Duration::ZERO, SECOND, SECOND]);
-        let mut pace = Pace::default();
-        assert!((0..10_000).all(|_| pace.delay(i32::MAX as u32, now).is_zero()));
+    fn zero_rate_never_blocks_and_huge_rate_never_delays() {
+        let (mut limiter, now) = (RateLimiter::default(), Instant::now());
+        assert_eq!([(); 3].map(|()| limiter.delay(0, now)), [Duration::ZERO, SECOND, SECOND]);
+        let mut limiter = RateLimiter::default();
+        assert!((0..10_000).all(|_| limiter.delay(i32::MAX as u32, now).is_zero()));
     }
 }

@@ -1,4 +1,4 @@
-//! Connections that open, wait and close, while the limits change.
+//! Tests of opening, queueing and evicting connections while the limits change.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
@@ -7,98 +7,97 @@ use tokio::time::advance;
 
 use super::*;
 use crate::base::ids::NodeId;
-use crate::config::{Given, load};
+use crate::config::{RawSetting, load};
 use crate::metadata::configs::Configs;
-use crate::server::kafka::values::Values;
+use crate::server::kafka::values::ConfigLookup;
 
-/// The limits of a node that was started with these settings.
-fn limits(given: &[&str]) -> Limits {
-    let given: Vec<_> = given.iter().map(|setting| Given::set(setting).expect("key=value")).collect();
+/// Returns the limits of a node started with these settings.
+fn limits(given: &[&str]) -> ConnectionLimits {
+    let given: Vec<_> = given.iter().map(|setting| RawSetting::from_set_arg(setting).expect("key=value")).collect();
     let (settings, problems) = load(None, [], &given);
     assert!(problems.is_empty(), "{problems:?}");
-    let values = Values { configs: &Configs::default(), settings: &settings, node: NodeId(1) };
-    Limits::of(&values, &["INSIDE".to_owned(), "OUTSIDE".to_owned()])
+    let values = ConfigLookup { configs: &Configs::default(), settings: &settings, node: NodeId(1) };
+    ConnectionLimits::from_config(&values, &["INSIDE".to_owned(), "OUTSIDE".to_owned()])
 }
 
 fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// The immediate result for a new connection.
-fn arrives(at: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot, TooMany>> {
-    poll(pin!(at.place(from.parse().expect("an address"))))
+/// Polls once for a new connection's slot.
+fn try_connect(quota: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot, AddressLimitReached>> {
+    poll(pin!(quota.acquire(from.parse().expect("an address"))))
 }
 
 /// Opens a connection that the limits allow.
-fn enters(at: &ListenerQuota, from: &str) -> ConnectionSlot {
-    match arrives(at, from) {
-        Poll::Ready(Ok(place)) => place,
-        Poll::Ready(Err(TooMany)) => panic!("{from} has too many"),
+fn connect(quota: &ListenerQuota, from: &str) -> ConnectionSlot {
+    match try_connect(quota, from) {
+        Poll::Ready(Ok(slot)) => slot,
+        Poll::Ready(Err(AddressLimitReached)) => panic!("{from} has too many connections"),
         Poll::Pending => panic!("{from} has to wait"),
     }
 }
 
 #[test]
-fn an_address_has_so_many_places_and_no_more() {
-    let of_some = "max.connections.per.ip.overrides=10.0.0.9:3, host.example:1, [::1]:1, 10.0.0.8:0";
-    let listener_context = ConnectionQuotas::new(limits(&["max.connections.per.ip=2", of_some])).at("INSIDE");
-    let is_refused = |from| matches!(arrives(&listener_context, from), Poll::Ready(Err(TooMany)));
-    let _two = ["10.0.0.1", "::ffff:10.0.0.1"].map(|from| enters(&listener_context, from));
-    assert!(is_refused("10.0.0.1") && is_refused("10.0.0.8"));
-    let one = enters(&listener_context, "::1");
-    assert!(is_refused("::1"));
+fn enforces_per_address_limits() {
+    let overrides = "max.connections.per.ip.overrides=10.0.0.9:3, host.example:1, [::1]:1, 10.0.0.8:0";
+    let quota = ConnectionQuotas::new(limits(&["max.connections.per.ip=2", overrides])).for_listener("INSIDE");
+    let is_rejected = |from| matches!(try_connect(&quota, from), Poll::Ready(Err(AddressLimitReached)));
+    let _two = ["10.0.0.1", "::ffff:10.0.0.1"].map(|from| connect(&quota, from));
+    assert!(is_rejected("10.0.0.1") && is_rejected("10.0.0.8"));
+    let one = connect(&quota, "::1");
+    assert!(is_rejected("::1"));
     drop(one);
-    let _again = enters(&listener_context, "::1");
-    let _three = [(); 3].map(|()| enters(&listener_context, "10.0.0.9"));
-    assert!(is_refused("10.0.0.9"));
-    listener_context.connection_quotas.limit(limits(&["max.connections.per.ip=3"]));
-    let _third = enters(&listener_context, "10.0.0.1");
-    assert!(is_refused("10.0.0.1") && is_refused("10.0.0.9"), "another limit is one for all");
+    let _again = connect(&quota, "::1");
+    let _three = [(); 3].map(|()| connect(&quota, "10.0.0.9"));
+    assert!(is_rejected("10.0.0.9"));
+    quota.quotas.set_limits(limits(&["max.connections.per.ip=3"]));
+    let _third = connect(&quota, "10.0.0.1");
+    assert!(is_rejected("10.0.0.1") && is_rejected("10.0.0.9"), "the new limit has no overrides");
 }
 
 #[test]
-fn who_finds_no_place_waits_until_somebody_leaves() {
-    let connection_quotas =
-        ConnectionQuotas::new(limits(&["max.connections=3", "listener.name.outside.max.connections=1"]));
-    let (inside, outside) = (connection_quotas.at("INSIDE"), connection_quotas.at("OUTSIDE"));
-    let stranger = enters(&outside, "10.0.0.1");
-    assert!(arrives(&outside, "10.0.0.2").is_pending(), "one outside is as many as its listener takes");
-    let (friend, _another) = (enters(&inside, "10.0.0.3"), enters(&inside, "10.0.0.4"));
-    let mut next = pin!(inside.place("10.0.0.5".parse().unwrap()));
-    assert!(poll(next.as_mut()).is_pending(), "three are as many as the broker takes");
-    drop(friend);
+fn connection_over_the_limit_waits_for_a_free_slot() {
+    let quotas = ConnectionQuotas::new(limits(&["max.connections=3", "listener.name.outside.max.connections=1"]));
+    let (inside, outside) = (quotas.for_listener("INSIDE"), quotas.for_listener("OUTSIDE"));
+    let external = connect(&outside, "10.0.0.1");
+    assert!(try_connect(&outside, "10.0.0.2").is_pending(), "the OUTSIDE listener is at its limit");
+    let (internal, _another) = (connect(&inside, "10.0.0.3"), connect(&inside, "10.0.0.4"));
+    let mut next = pin!(inside.acquire("10.0.0.5".parse().unwrap()));
+    assert!(poll(next.as_mut()).is_pending(), "the broker is at its limit");
+    drop(internal);
     assert!(matches!(poll(next.as_mut()), Poll::Ready(Ok(_))));
-    drop(stranger);
-    enters(&outside, "10.0.0.2");
+    drop(external);
+    connect(&outside, "10.0.0.2");
 }
 
 #[test]
-fn more_places_are_given_to_those_who_wait() {
-    let connection_quotas = ConnectionQuotas::new(limits(&["max.connections=1"]));
-    let inside = connection_quotas.at("INSIDE");
-    let _first = enters(&inside, "10.0.0.1");
-    let mut next = pin!(inside.place("10.0.0.2".parse().unwrap()));
+fn raising_the_limit_admits_waiting_connections() {
+    let quotas = ConnectionQuotas::new(limits(&["max.connections=1"]));
+    let inside = quotas.for_listener("INSIDE");
+    let _first = connect(&inside, "10.0.0.1");
+    let mut next = pin!(inside.acquire("10.0.0.2".parse().unwrap()));
     assert!(poll(next.as_mut()).is_pending());
-    connection_quotas.limit(limits(&["max.connections=2"]));
-    let Poll::Ready(Ok(_second)) = poll(next.as_mut()) else { panic!("there is room for two") };
-    assert!(arrives(&inside, "10.0.0.3").is_pending());
+    quotas.set_limits(limits(&["max.connections=2"]));
+    let Poll::Ready(Ok(_second)) = poll(next.as_mut()) else { panic!("the limit allows two connections") };
+    assert!(try_connect(&inside, "10.0.0.3").is_pending());
 }
 
 #[tokio::test(start_paused = true)]
-async fn fewer_places_are_left_to_those_who_used_theirs_last() {
-    let connection_quotas = ConnectionQuotas::new(limits(&[]));
-    let (inside, outside) = (connection_quotas.at("INSIDE"), connection_quotas.at("OUTSIDE"));
-    let mut guests = Vec::new();
-    for entrance in [&inside, &outside, &inside, &outside] {
-        guests.push(enters(entrance, "10.0.0.1"));
+async fn lowering_the_limit_evicts_least_recently_used_connections() {
+    let quotas = ConnectionQuotas::new(limits(&[]));
+    let (inside, outside) = (quotas.for_listener("INSIDE"), quotas.for_listener("OUTSIDE"));
+    let mut slots = Vec::new();
+    for quota in [&inside, &outside, &inside, &outside] {
+        slots.push(connect(quota, "10.0.0.1"));
         advance(Duration::from_secs(1)).await;
     }
-    guests[0].used().note();
-    let left = || guests.iter().map(|guest| poll(pin!(guest.lost())).is_ready()).collect::<Vec<_>>();
-    connection_quotas.limit(limits(&["listener.name.inside.max.connections=1", "max.connections.per.ip=1"]));
-    assert_eq!(left(), [false; 4], "these are for those who come");
-    connection_quotas.limit(limits(&["max.connections=2"]));
-    assert_eq!(left(), [false, true, true, false]);
-    connection_quotas.limit(limits(&["max.connections=1"]));
-    assert_eq!(left(), [false, false, false, true], "who was told to leave is not told again");
+    slots[0].last_use().touch();
+    let evicted = || slots.iter().map(|slot| poll(pin!(slot.evicted())).is_ready()).collect::<Vec<_>>();
+    quotas.set_limits(limits(&["listener.name.inside.max.connections=1", "max.connections.per.ip=1"]));
+    assert_eq!(evicted(), [false; 4], "these limits apply only to new connections");
+    quotas.set_limits(limits(&["max.connections=2"]));
+    assert_eq!(evicted(), [false, true, true, false]);
+    quotas.set_limits(limits(&["max.connections=1"]));
+    assert_eq!(evicted(), [false, false, false, true], "an evicted connection is not signalled again");
 }

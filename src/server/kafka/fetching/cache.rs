@@ -1,119 +1,132 @@
-//! The cache that holds fetch sessions between the requests that use them.
+//! Stores fetch sessions between requests.
 //!
-//! A request takes its session out and puts it back; the lock is held only for a look at a table. A session that is
-//! taken out cannot be used by another request, and ends if its request ends without an answer.
+//! A request checks its session out and returns it afterwards, so the lock is held only for map operations. No other
+//! request can use a checked-out session. If the request ends without a response, the session is closed.
 //!
-//! As in Kafka the number of sessions is bounded (`max.incremental.fetch.session.cache.slots`). When all slots are
-//! taken, a new session evicts one that was not used for two minutes, or else the smallest of those that were created
-//! longer ago than that, if it is smaller than the new one: large sessions save most. A client that gets no slot is
+//! As in Kafka, `max.incremental.fetch.session.cache.slots` limits the number of sessions. When the cache is full, a
+//! new session evicts one that has been unused for two minutes. Failing that, it evicts the smallest session older than
+//! two minutes if that is smaller than itself, because large sessions save the most. A client that gets no slot is
 //! served without a session.
 //!
-//! The total number of their partitions is bounded too, because a session may name as many as fit into a request,
-//! whether they exist or not. For that limit only sessions that were not used for two minutes are evicted.
+//! The total number of partitions is limited too, because a session can list as many as fit in a request, whether they
+//! exist or not. That limit only evicts sessions that have been unused for two minutes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-use super::session::Session;
-use crate::base::limits::KAFKA_FETCH_SESSION_SAFE_MS;
+use super::session::FetchSession;
+use crate::base::limits::FETCH_SESSION_EVICTION_MS;
 use crate::wire::ErrorCode;
 
-/// All fetch sessions of a broker. Clones share them.
+/// The broker's cache of fetch sessions. Clones share the same cache.
 #[derive(Clone)]
-pub struct Sessions {
-    cache: Arc<Mutex<Cache>>,
+pub struct SessionCache {
+    cache: Arc<Mutex<CacheState>>,
 }
 
-struct Cache {
-    kept: BTreeMap<i32, Kept>,
+struct CacheState {
+    entries: BTreeMap<i32, CachedSession>,
     slots: usize,
-    /// The total over all sessions.
+    /// The total number of partitions in all sessions.
     partitions: usize,
-    partitions_max: usize,
+    max_partitions: usize,
 }
 
-struct Kept {
-    /// `None` while a request works on it.
-    session: Option<Session>,
-    /// The epoch that the next request has to name.
+struct CachedSession {
+    /// The session, or `None` while a request has it checked out.
+    session: Option<FetchSession>,
+    /// The session epoch expected in the next request.
     epoch: i32,
     uses_ids: bool,
     size: usize,
-    made: Instant,
-    used: Instant,
+    created_at: Instant,
+    used_at: Instant,
 }
 
-/// The right to put back a session that was taken out. Dropping it instead ends the session.
-pub struct Ticket {
+/// A guard for a checked-out session. Dropping it without calling `check_in` closes the session.
+pub struct SessionLease {
     id: i32,
-    sessions: Sessions,
-    is_out: bool,
+    sessions: SessionCache,
+    is_checked_out: bool,
 }
 
-impl Sessions {
-    pub fn new(slots: usize, partitions_max: usize) -> Self {
-        Self { cache: Arc::new(Mutex::new(Cache { kept: BTreeMap::new(), slots, partitions: 0, partitions_max })) }
+impl SessionCache {
+    pub fn new(slots: usize, max_partitions: usize) -> Self {
+        Self {
+            cache: Arc::new(Mutex::new(CacheState { entries: BTreeMap::new(), slots, partitions: 0, max_partitions })),
+        }
     }
 
-    /// Takes a session out for a request that names this epoch.
-    pub fn take(&self, id: i32, epoch: i32, uses_ids: bool, now: Instant) -> Result<(Session, Ticket), ErrorCode> {
+    /// Checks out a session for a request, after validating the request's session epoch and use of topic ids.
+    pub fn check_out(
+        &self,
+        id: i32,
+        epoch: i32,
+        uses_ids: bool,
+        now: Instant,
+    ) -> Result<(FetchSession, SessionLease), ErrorCode> {
         let mut cache = self.lock();
-        let kept = cache.kept.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
-        if kept.epoch != epoch || kept.session.is_none() {
+        let entry = cache.entries.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
+        if entry.epoch != epoch || entry.session.is_none() {
             return Err(ErrorCode::InvalidFetchSessionEpoch);
         }
-        if kept.uses_ids != uses_ids {
+        if entry.uses_ids != uses_ids {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
-        kept.epoch = epoch.checked_add(1).unwrap_or(1);
-        kept.used = now;
-        let session = kept.session.take().expect("looked at above");
-        Ok((session, Ticket { id, sessions: self.clone(), is_out: true }))
+        entry.epoch = epoch.checked_add(1).unwrap_or(1);
+        entry.used_at = now;
+        let session = entry.session.take().expect("checked above");
+        Ok((session, SessionLease { id, sessions: self.clone(), is_checked_out: true }))
     }
 
-    /// Keeps a new session under an unused id from `draw`, and returns the id; 0 if the cache has no space for it.
-    pub fn admit(&self, mut session: Session, now: Instant, mut draw: impl FnMut() -> i32) -> i32 {
+    /// Stores a new session under an unused id from `random_id`. Returns the id, or 0 if the cache is full.
+    pub fn insert(&self, mut session: FetchSession, now: Instant, mut random_id: impl FnMut() -> i32) -> i32 {
         let mut cache = self.lock();
-        if !cache.make_room(session.len(), now) {
+        if !cache.free_slot(session.len(), now) {
             return 0;
         }
         let id = loop {
-            let id = draw() & i32::MAX;
-            if id != 0 && !cache.kept.contains_key(&id) {
+            let id = random_id() & i32::MAX;
+            if id != 0 && !cache.entries.contains_key(&id) {
                 break id;
             }
         };
-        session.keep();
+        session.build_index();
         let (uses_ids, size) = (session.uses_ids(), session.len());
         cache.partitions += size;
-        cache.kept.insert(id, Kept { session: Some(session), epoch: 1, uses_ids, size, made: now, used: now });
+        cache.entries.insert(
+            id,
+            CachedSession { session: Some(session), epoch: 1, uses_ids, size, created_at: now, used_at: now },
+        );
         id
     }
 
-    /// Ends a session, even while a request works on it.
+    /// Closes a session, even if it is checked out.
     pub fn close(&self, id: i32) {
         self.lock().remove(id);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Cache> {
+    fn lock(&self) -> MutexGuard<'_, CacheState> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Ticket {
-    /// Puts the session back, unless it was ended or evicted meanwhile. Returns its id, or 0 if it had to end because
-    /// it has grown beyond the limit of partitions.
-    pub fn put_back(mut self, session: Session, now: Instant) -> i32 {
-        self.is_out = false;
+impl SessionLease {
+    /// Puts the session back in the cache, unless it was closed or evicted while checked out. Returns its id, or 0 if
+    /// the session was closed for exceeding the partition limit.
+    pub fn check_in(mut self, session: FetchSession, now: Instant) -> i32 {
+        self.is_checked_out = false;
         let cache = &mut *self.sessions.lock();
-        let Some(kept) = cache.kept.get_mut(&self.id).filter(|kept| kept.session.is_none()) else { return self.id };
-        let (before, size) = (kept.size, session.len());
-        kept.size = size;
-        kept.session = Some(session);
+        let Some(entry) = cache.entries.get_mut(&self.id).filter(|entry| entry.session.is_none()) else {
+            return self.id;
+        };
+        let (before, size) = (entry.size, session.len());
+        entry.size = size;
+        entry.session = Some(session);
         cache.partitions = cache.partitions - before + size;
-        if size > before && !cache.has_room_for(0, now) {
+        if size > before && !cache.evict_to_fit(0, now) {
             cache.remove(self.id);
             return 0;
         }
@@ -121,51 +134,51 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for SessionLease {
     fn drop(&mut self) {
-        if self.is_out {
+        if self.is_checked_out {
             self.sessions.close(self.id);
         }
     }
 }
 
-impl Cache {
-    fn make_room(&mut self, size: usize, now: Instant) -> bool {
-        if !self.has_room_for(size, now) {
+impl CacheState {
+    fn free_slot(&mut self, size: usize, now: Instant) -> bool {
+        if !self.evict_to_fit(size, now) {
             return false;
         }
-        if self.kept.len() < self.slots {
+        if self.entries.len() < self.slots {
             return true;
         }
-        let old = self.kept.iter().filter(|(_, kept)| is_old(kept.made, now));
-        let smaller = old.min_by_key(|(_, kept)| kept.size).filter(|(_, kept)| kept.size < size);
-        let Some(id) = self.stale(now).or(smaller.map(|(id, _)| *id)) else { return false };
+        let old = self.entries.iter().filter(|(_, entry)| is_old(entry.created_at, now));
+        let smaller = old.min_by_key(|(_, entry)| entry.size).filter(|(_, entry)| entry.size < size);
+        let Some(id) = self.find_stale(now).or(smaller.map(|(id, _)| *id)) else { return false };
         self.remove(id);
         true
     }
 
-    /// Whether `more` partitions fit into the cache, after evicting unused sessions if necessary.
-    fn has_room_for(&mut self, more: usize, now: Instant) -> bool {
-        while self.partitions + more > self.partitions_max {
-            let Some(id) = self.stale(now) else { return false };
+    /// Evicts stale sessions until `more` partitions fit in the cache, and returns whether they do.
+    fn evict_to_fit(&mut self, more: usize, now: Instant) -> bool {
+        while self.partitions + more > self.max_partitions {
+            let Some(id) = self.find_stale(now) else { return false };
             self.remove(id);
         }
         true
     }
 
-    /// The session that was not used for longest, if that is two minutes or more.
-    fn stale(&self, now: Instant) -> Option<i32> {
-        let (id, kept) = self.kept.iter().min_by_key(|(_, kept)| kept.used)?;
-        is_old(kept.used, now).then_some(*id)
+    /// Returns the least recently used session, if it has been unused for over two minutes.
+    fn find_stale(&self, now: Instant) -> Option<i32> {
+        let (id, entry) = self.entries.iter().min_by_key(|(_, entry)| entry.used_at)?;
+        is_old(entry.used_at, now).then_some(*id)
     }
 
     fn remove(&mut self, id: i32) {
-        self.partitions -= self.kept.remove(&id).map_or(0, |kept| kept.size);
+        self.partitions -= self.entries.remove(&id).map_or(0, |entry| entry.size);
     }
 }
 
 fn is_old(since: Instant, now: Instant) -> bool {
-    now.duration_since(since).as_millis() > u128::from(KAFKA_FETCH_SESSION_SAFE_MS)
+    now.duration_since(since).as_millis() > u128::from(FETCH_SESSION_EVICTION_MS)
 }
 
 #[cfg(test)]
@@ -175,10 +188,10 @@ mod tests {
     use super::*;
     use crate::wire::messages::fetch::{FetchPartition, FetchTopic};
 
-    fn session(partitions: i32) -> Session {
+    fn session(partitions: i32) -> FetchSession {
         let partition = |partition| FetchPartition { partition, ..Default::default() };
         let partitions = (0..partitions).map(partition).collect();
-        Session::new(&[FetchTopic { topic: "t".into(), partitions, ..Default::default() }], false)
+        FetchSession::new(&[FetchTopic { topic: "t".into(), partitions, ..Default::default() }], false)
     }
 
     fn ids() -> impl FnMut() -> i32 {
@@ -190,84 +203,85 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_a_session_follow_each_other() {
-        let (sessions, now) = (Sessions::new(10, 100), Instant::now());
-        let id = sessions.admit(session(1), now, ids());
-        let error = |id, epoch, uses_ids| sessions.take(id, epoch, uses_ids, now).err();
+    fn session_requests_must_be_sequential() {
+        let (sessions, now) = (SessionCache::new(10, 100), Instant::now());
+        let id = sessions.insert(session(1), now, ids());
+        let error = |id, epoch, uses_ids| sessions.check_out(id, epoch, uses_ids, now).err();
         assert_eq!(error(id + 1, 1, false), Some(ErrorCode::FetchSessionIdNotFound));
         assert_eq!(error(id, 2, false), Some(ErrorCode::InvalidFetchSessionEpoch));
         assert_eq!(error(id, 1, true), Some(ErrorCode::FetchSessionTopicIdError));
 
-        let (first, ticket) = sessions.take(id, 1, false, now).unwrap();
-        assert_eq!(error(id, 2, false), Some(ErrorCode::InvalidFetchSessionEpoch), "somebody works on it");
-        ticket.put_back(first, now);
-        assert_eq!(error(id, 1, false), Some(ErrorCode::InvalidFetchSessionEpoch), "that request has been");
-        let (_, ticket) = sessions.take(id, 2, false, now).unwrap();
-        drop(ticket);
-        assert_eq!(error(id, 3, false), Some(ErrorCode::FetchSessionIdNotFound), "its request ended without an answer");
+        let (first, lease) = sessions.check_out(id, 1, false, now).unwrap();
+        assert_eq!(error(id, 2, false), Some(ErrorCode::InvalidFetchSessionEpoch), "the session is checked out");
+        lease.check_in(first, now);
+        assert_eq!(error(id, 1, false), Some(ErrorCode::InvalidFetchSessionEpoch), "epoch 1 was already used");
+        let (_, lease) = sessions.check_out(id, 2, false, now).unwrap();
+        drop(lease);
+        assert_eq!(error(id, 3, false), Some(ErrorCode::FetchSessionIdNotFound), "the lease was dropped");
     }
 
     #[test]
-    fn a_session_that_was_ended_while_it_was_out_does_not_come_back() {
-        let (sessions, now) = (Sessions::new(10, 100), Instant::now());
-        let id = sessions.admit(session(1), now, ids());
-        let (out, ticket) = sessions.take(id, 1, false, now).unwrap();
+    fn session_closed_while_checked_out_stays_closed() {
+        let (sessions, now) = (SessionCache::new(10, 100), Instant::now());
+        let id = sessions.insert(session(1), now, ids());
+        let (out, lease) = sessions.check_out(id, 1, false, now).unwrap();
         sessions.close(id);
-        ticket.put_back(out, now);
-        assert_eq!(sessions.take(id, 2, false, now).err(), Some(ErrorCode::FetchSessionIdNotFound));
+        lease.check_in(out, now);
+        assert_eq!(sessions.check_out(id, 2, false, now).err(), Some(ErrorCode::FetchSessionIdNotFound));
     }
 
     #[test]
-    fn large_sessions_drive_out_small_ones_that_are_old_and_all_drive_out_who_is_silent() {
-        let (sessions, mut draw) = (Sessions::new(2, 100), ids());
+    fn full_cache_evicts_stale_or_smaller_old_sessions() {
+        let (sessions, mut random_id) = (SessionCache::new(2, 100), ids());
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let small = sessions.admit(session(1), at(0), &mut draw);
-        let middle = sessions.admit(session(5), at(0), &mut draw);
-        assert_eq!(sessions.admit(session(9), at(60), &mut draw), 0, "nobody is older than two minutes");
+        let small = sessions.insert(session(1), at(0), &mut random_id);
+        let middle = sessions.insert(session(5), at(0), &mut random_id);
+        assert_eq!(sessions.insert(session(9), at(60), &mut random_id), 0, "no session is older than two minutes");
 
         for (id, epoch) in [(small, 1), (middle, 1)] {
-            let (session, ticket) = sessions.take(id, epoch, false, at(100)).unwrap();
-            ticket.put_back(session, at(100));
+            let (session, lease) = sessions.check_out(id, epoch, false, at(100)).unwrap();
+            lease.check_in(session, at(100));
         }
-        assert_eq!(sessions.admit(session(1), at(130), &mut draw), 0, "an equal one is not worth it");
-        assert_ne!(sessions.admit(session(9), at(130), &mut draw), 0);
-        assert_eq!(sessions.take(small, 2, false, at(130)).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_ne!(sessions.admit(session(1), at(230), &mut draw), 0, "nobody has heard of the middle one");
-        assert_eq!(sessions.take(middle, 2, false, at(230)).err(), Some(ErrorCode::FetchSessionIdNotFound));
+        assert_eq!(sessions.insert(session(1), at(130), &mut random_id), 0, "a session of equal size evicts nothing");
+        assert_ne!(sessions.insert(session(9), at(130), &mut random_id), 0);
+        assert_eq!(sessions.check_out(small, 2, false, at(130)).err(), Some(ErrorCode::FetchSessionIdNotFound));
+        assert_ne!(sessions.insert(session(1), at(230), &mut random_id), 0, "the stale middle session is evicted");
+        assert_eq!(sessions.check_out(middle, 2, false, at(230)).err(), Some(ErrorCode::FetchSessionIdNotFound));
     }
 
     #[test]
-    fn sessions_have_so_many_partitions_together_and_no_more() {
-        let (sessions, mut draw) = (Sessions::new(10, 10), ids());
+    fn limits_the_total_number_of_partitions() {
+        let (sessions, mut random_id) = (SessionCache::new(10, 10), ids());
         let start = Instant::now();
-        let silent = sessions.admit(session(3), start, &mut draw);
+        let idle = sessions.insert(session(3), start, &mut random_id);
         let later = start + Duration::from_secs(100);
-        let growing = sessions.admit(session(5), later, &mut draw);
-        assert_eq!(sessions.admit(session(3), later, &mut draw), 0, "eleven are too many");
-        assert_ne!(sessions.admit(session(2), later, &mut draw), 0);
+        let growing = sessions.insert(session(5), later, &mut random_id);
+        assert_eq!(sessions.insert(session(3), later, &mut random_id), 0, "11 partitions exceed the limit");
+        assert_ne!(sessions.insert(session(2), later, &mut random_id), 0);
 
         let grow = |epoch, partitions, now| {
-            let (mut out, ticket) = sessions.take(growing, epoch, false, now).unwrap();
+            let (mut out, lease) = sessions.check_out(growing, epoch, false, now).unwrap();
             let partition = |partition| FetchPartition { partition, ..Default::default() };
             let partitions = (0..partitions).map(partition).collect();
             out.update(&[FetchTopic { topic: "t".into(), partitions, ..Default::default() }], &[]);
-            ticket.put_back(out, now)
+            lease.check_in(out, now)
         };
         let last = start + Duration::from_secs(130);
-        assert_eq!(grow(1, 8, last), growing, "who has been silent since the start makes room");
-        assert_eq!(sessions.take(silent, 1, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_eq!(grow(2, 9, last), 0, "nobody else has been");
-        assert_eq!(sessions.take(growing, 3, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
-        assert_ne!(sessions.admit(session(8), last, &mut draw), 0, "it has left its room");
+        assert_eq!(grow(1, 8, last), growing, "the stale session is evicted");
+        assert_eq!(sessions.check_out(idle, 1, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
+        assert_eq!(grow(2, 9, last), 0, "no other session is stale");
+        assert_eq!(sessions.check_out(growing, 3, false, last).err(), Some(ErrorCode::FetchSessionIdNotFound));
+        assert_ne!(sessions.insert(session(8), last, &mut random_id), 0, "the closed session freed its partitions");
     }
 
     #[test]
     fn repeated_partitions_of_a_large_request_are_read_once() {
         let partitions = (0..1_000).map(|at| FetchPartition { partition: at % 3, ..Default::default() }).collect();
-        let mut session = Session::new(&[FetchTopic { topic: "t".into(), partitions, ..Default::default() }], false);
+        let mut session =
+            FetchSession::new(&[FetchTopic { topic: "t".into(), partitions, ..Default::default() }], false);
         assert_eq!(session.len(), 3);
-        session.keep();
+        session.build_index();
         assert_eq!(session.len(), 3);
     }
 }

@@ -1,103 +1,107 @@
-//! One pass over the partitions of a session: finds what the reader has to be sent.
+//! Makes one pass over the due partitions of a fetch session, and collects the results to send to the consumer.
 
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::session::{Place, Session, Wanted};
-use crate::log::Located;
-use crate::partition::{FetchFrom, Fetched, Isolation, Partition, PartitionError, Watch};
+use super::session::{FetchSession, PartitionRequest, SessionPartition};
+use crate::log::ReadLocation;
+use crate::partition::{FetchResult, FetchSpec, Isolation, Partition, PartitionError, Watch};
 use crate::server::kafka::partitions;
 use crate::server::kafka::request_context::RequestContext;
 
-/// The parameters of a request that apply to all its partitions.
+/// The parameters of a fetch request that apply to all its partitions.
 #[derive(Clone, Copy)]
-pub struct Terms {
+pub struct FetchParams {
     pub isolation: Isolation,
-    pub bytes_max: usize,
-    /// Until then, errors that point to a leader that may just have died are held back.
-    pub held_until: Instant,
+    pub max_bytes: usize,
+    /// The time until which not-leader errors are delayed if the leader may have just failed.
+    pub hold_errors_until: Instant,
 }
 
-/// The result of one pass over the partitions that are due.
+/// The result of one pass over the due partitions of a session.
 #[derive(Default)]
-pub struct Look {
-    /// In the order of the answer, without partitions that have nothing new.
-    pub outcomes: Vec<(u32, Result<Fetched, PartitionError>)>,
+pub struct FetchPass {
+    /// The outcome for each partition tag, in response order. Unchanged partitions are omitted.
+    pub outcomes: Vec<(u32, Result<FetchResult, PartitionError>)>,
     pub bytes: usize,
-    /// There is an error or a diverging epoch, which is answered without waiting for more.
+    /// Whether there is an error or a diverging epoch, which must be returned without waiting for more data.
     pub is_urgent: bool,
-    /// Some outcome is OFFSET_OUT_OF_RANGE.
+    /// Whether any outcome is OFFSET_OUT_OF_RANGE.
     pub has_out_of_range: bool,
-    /// Some records have to be looked up on disk first: it is not known yet how many there are.
+    /// Whether some records must first be located on disk, so that their size is not known yet.
     pub has_cold: bool,
-    /// Some outcomes have to be completed by a worker.
+    /// Whether a worker has to complete some of the outcomes.
     pub is_incomplete: bool,
-    /// Some errors are held back, see [`Terms::held_until`].
-    pub has_held: bool,
+    /// Whether some errors are being delayed, see [`FetchParams::hold_errors_until`].
+    pub has_held_errors: bool,
 }
 
-impl Session {
-    /// Reads every partition that is due, once. With `watches`, `news` reports whatever changes after this pass.
-    pub fn look(&mut self, context: &RequestContext, terms: &Terms, watches: bool) -> Look {
-        for tag in self.news.take() {
-            self.make_due(tag); // if the tag was reused, another one is read needlessly
+impl FetchSession {
+    /// Reads each due partition once. If `watch` is set, later changes to these partitions wake `changed`.
+    pub fn read_due(&mut self, context: &RequestContext, params: &FetchParams, watch: bool) -> FetchPass {
+        for tag in self.changes.take() {
+            self.mark_due(tag); // a reused tag only causes an unnecessary read
         }
         let view = context.view();
-        let mut look = Look::default();
+        let mut pass = FetchPass::default();
         let mut due = std::mem::take(&mut self.due);
         due.retain(|tag| {
-            let Some(place) = self.places[*tag as usize].as_mut() else {
-                self.free.push(*tag); // only now, because `due` still referred to it
+            let Some(entry) = self.entries[*tag as usize].as_mut() else {
+                self.free_tags.push(*tag); // the tag was not reusable while `due` contained it
                 return false;
             };
-            if watches && place.watch.is_none() {
-                place.watch = Some(Watch::new(*tag, &self.news));
+            if watch && entry.watch.is_none() {
+                entry.watch = Some(Watch::new(*tag, &self.changes));
             }
-            let from = place.from(terms, look.bytes);
-            let named = place.key.named(self.uses_ids);
-            let found = view.topic(named);
-            let partition = found.and_then(|topic| partitions::partition(context, topic, place.key.index));
+            let from = entry.read_params(params, pass.bytes);
+            let topic_ref = entry.key.topic_ref(self.uses_ids);
+            let found = view.topic(topic_ref);
+            let partition = found.and_then(|topic| partitions::partition(context, topic, entry.key.index));
             let outcome = match &partition {
-                Ok(partition) => partition.fetch(&from, place.watch.as_ref()),
+                Ok(partition) => partition.fetch(&from, entry.watch.as_ref()),
                 Err(error) => Err(error.clone()),
             };
-            if is_held(&partition, &outcome, terms) {
-                look.has_held = true;
+            if should_hold_error(&partition, &outcome, params) {
+                pass.has_held_errors = true;
             } else {
-                look.note(&outcome, from.max_bytes);
+                pass.record(&outcome, from.max_bytes);
             }
-            if watches && let Some(fetched) = place.knows(&outcome, terms.isolation) {
-                place.is_due = place.wanted.offset < fetched.readable_end(terms.isolation); // it did not fit
-                return place.is_due;
+            if watch && let Some(fetched) = entry.unchanged(&outcome, params.isolation) {
+                entry.is_due = entry.request.offset < fetched.readable_end(params.isolation); // the records did not fit
+                return entry.is_due;
             }
-            look.outcomes.push((*tag, outcome));
+            pass.outcomes.push((*tag, outcome));
             true
         });
         self.due = due;
-        look
+        pass
     }
 }
 
-impl Place {
-    /// What to ask of the partition after `bytes_read` bytes have been read of others.
-    fn from(&self, terms: &Terms, bytes_read: usize) -> FetchFrom {
-        let Wanted { offset, bytes_max, leader_epoch, last_fetched_epoch } = self.wanted;
-        let max_bytes = bytes_max.min(terms.bytes_max.saturating_sub(bytes_read));
-        let (min_one, isolation) = (bytes_read == 0, terms.isolation);
-        FetchFrom { offset, max_bytes, min_one, leader_epoch, last_fetched_epoch, isolation }
+impl SessionPartition {
+    /// Builds this partition's read parameters, given that `bytes_read` bytes were already read from other partitions.
+    fn read_params(&self, params: &FetchParams, bytes_read: usize) -> FetchSpec {
+        let PartitionRequest { offset, max_bytes: limit, leader_epoch, last_fetched_epoch } = self.request;
+        let max_bytes = limit.min(params.max_bytes.saturating_sub(bytes_read));
+        let (min_one, isolation) = (bytes_read == 0, params.isolation);
+        FetchSpec { offset, max_bytes, at_least_one: min_one, leader_epoch, last_fetched_epoch, isolation }
     }
 
-    /// The outcome, if the reader would learn nothing new from it.
-    fn knows<'a>(&self, outcome: &'a Result<Fetched, PartitionError>, isolation: Isolation) -> Option<&'a Fetched> {
+    /// Returns the fetch result if it contains nothing that is new to the consumer.
+    fn unchanged<'a>(
+        &self,
+        outcome: &'a Result<FetchResult, PartitionError>,
+        isolation: Isolation,
+    ) -> Option<&'a FetchResult> {
         let fetched = outcome.as_ref().ok().filter(|fetched| fetched.diverging.is_none())?;
-        let is_empty = fetched.records.size() == 0 && !matches!(fetched.records, Located::Cold(_));
-        (is_empty && self.told == Some((fetched.readable_end(isolation), fetched.log_start))).then_some(fetched)
+        let is_empty = fetched.records.size() == 0 && !matches!(fetched.records, ReadLocation::Cold(_));
+        (is_empty && self.last_sent == Some((fetched.readable_end(isolation), fetched.log_start))).then_some(fetched)
     }
 }
 
-impl Look {
-    fn note(&mut self, outcome: &Result<Fetched, PartitionError>, max_bytes: usize) {
+impl FetchPass {
+    fn record(&mut self, outcome: &Result<FetchResult, PartitionError>, max_bytes: usize) {
         match outcome {
             Err(error) => {
                 self.is_urgent = true;
@@ -107,7 +111,7 @@ impl Look {
                 self.is_urgent |= fetched.diverging.is_some();
                 self.is_incomplete |= fetched.is_incomplete();
                 self.bytes += fetched.records.size();
-                if matches!(fetched.records, Located::Cold(_)) {
+                if matches!(fetched.records, ReadLocation::Cold(_)) {
                     self.has_cold = true;
                     self.bytes += max_bytes.max(1); // an upper bound, and never 0: there are records
                 }
@@ -116,12 +120,12 @@ impl Look {
     }
 }
 
-/// Whether an outcome is kept back, because it would send the client to a leader that may just have died.
-fn is_held(
+/// Returns whether to delay an error because it would send the client to a leader that may have just failed.
+fn should_hold_error(
     partition: &Result<Arc<Partition>, PartitionError>,
-    outcome: &Result<Fetched, PartitionError>,
-    terms: &Terms,
+    outcome: &Result<FetchResult, PartitionError>,
+    params: &FetchParams,
 ) -> bool {
     let (Ok(partition), Err(PartitionError::NotLeader { .. })) = (partition, outcome) else { return false };
-    partition.awaits_leader() && Instant::now() < terms.held_until
+    partition.awaits_leader() && Instant::now() < params.hold_errors_until
 }

@@ -1,24 +1,22 @@
-//! Fetching: the partitions that a reader wants, for one request or for a session of many (KIP-227).
+//! Incremental fetch sessions (KIP-227), and the reading of partitions for Fetch requests.
 //!
-//! A session remembers which partitions its reader wants, so that requests and answers name only what has changed. Here
-//! it also makes idle readers cheap: a partition that had nothing new is watched, and not read again before it has
-//! news. So the cost of a request depends on what has changed, not on the number of partitions.
+//! A session remembers a consumer's partitions, so that requests and responses contain only those that changed. It also
+//! makes idle consumers cheap: a partition with no new data is watched, and is not read again until it changes. The
+//! cost of a request therefore depends on the number of changes, not on the number of partitions.
 //!
 //! ```text
-//!   wanted ─► due ──look──► something ─► answered; still due
-//!              ▲       └──► nothing ──► quiet, watched ─┐
-//!              └──────── named again, or news ◄─────────┘
+//!   requested ─► due ──read──► new data ─► returned; still due
+//!                 ▲       └──► no change ─► watched ──┐
+//!                 └─── requested again, or changed ◄──┘
 //! ```
 //!
-//! A request owns its session while it is answered: it takes it out of the cache, works on it on its own connection's
-//! reactor without any lock, and puts it back. A request without a session creates a temporary one.
-//!
-//! Reading order: what a session knows, how it looks at its partitions, where sessions are kept between requests.
+//! A request checks its session out of the cache, uses it on its connection's reactor without locking, and then returns
+//! it. A request without a session creates a temporary one.
 
 mod cache;
 mod look;
 mod session;
 
-pub use cache::{Sessions, Ticket};
-pub use look::{Look, Terms};
-pub use session::{Key, Session};
+pub use cache::{SessionCache, SessionLease};
+pub use look::{FetchParams, FetchPass};
+pub use session::{FetchSession, PartitionKey};

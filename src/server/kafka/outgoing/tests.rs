@@ -1,4 +1,4 @@
-//! Answers from a file that is in memory, is not, or was truncated.
+//! Tests of sending responses from cached, uncached and truncated files.
 
 use std::future::poll_fn;
 use std::io::IoSlice;
@@ -15,21 +15,25 @@ use crate::server::kafka::connection::tests::Pipe;
 use crate::wire::messages::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 use crate::wire::{ApiKey, RequestHeader, Writer};
 
-/// A file of bytes that tell their position, which may be out of memory, or on a file system that does not say.
-struct Shelf {
+/// A fake file whose bytes derive from their position. It can be uncached, or unable to report whether it is cached.
+struct TestFile {
     bytes: Mutex<Vec<u8>>,
     is_cold: AtomicBool,
-    tells: AtomicBool,
+    reports_cached: AtomicBool,
 }
 
-impl Shelf {
-    fn of(length: usize) -> Arc<Self> {
+impl TestFile {
+    fn new(length: usize) -> Arc<Self> {
         let bytes = (0..length).map(|at| (at / 7) as u8).collect();
-        Arc::new(Self { bytes: Mutex::new(bytes), is_cold: AtomicBool::new(false), tells: AtomicBool::new(true) })
+        Arc::new(Self {
+            bytes: Mutex::new(bytes),
+            is_cold: AtomicBool::new(false),
+            reports_cached: AtomicBool::new(true),
+        })
     }
 }
 
-impl File for Shelf {
+impl File for TestFile {
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         self.is_cold.store(false, Ordering::Relaxed);
         let bytes = self.bytes.lock().unwrap();
@@ -40,7 +44,7 @@ impl File for Shelf {
     }
 
     fn read_at_cached(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        if self.is_cold.load(Ordering::Relaxed) || !self.tells.load(Ordering::Relaxed) {
+        if self.is_cold.load(Ordering::Relaxed) || !self.reports_cached.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         self.read_at(buffer, position)
@@ -80,10 +84,11 @@ impl Worker for Loader {
     }
 }
 
-/// An answer with these records.
-fn answer(records: Vec<Records>) -> Frame {
-    let of = |records| PartitionData { records: Some(records), ..Default::default() };
-    let topic = FetchableTopicResponse { partitions: records.into_iter().map(of).collect(), ..Default::default() };
+/// Returns a fetch response with one partition for each element of `records`.
+fn fetch_response(records: Vec<Records>) -> Frame {
+    let partition = |records| PartitionData { records: Some(records), ..Default::default() };
+    let topic =
+        FetchableTopicResponse { partitions: records.into_iter().map(partition).collect(), ..Default::default() };
     let header = RequestHeader {
         api: ApiKey::Fetch,
         version: 12,
@@ -95,80 +100,80 @@ fn answer(records: Vec<Records>) -> Frame {
     Frame::response(&mut Writer::new(), &header, &response).unwrap()
 }
 
-fn range(file: &Arc<Shelf>, position: usize, length: usize) -> FileRange {
+fn range(file: &Arc<TestFile>, position: usize, length: usize) -> FileRange {
     FileRange { file: file.clone(), position: position as u64, length }
 }
 
-/// Writes all there is, to a client who reads a little at a time.
-async fn send(outgoing: &mut Outgoing, server: DuplexStream) -> io::Result<()> {
+/// Writes the entire buffer to `server`.
+async fn send(buffer: &mut WriteBuffer, server: DuplexStream) -> io::Result<()> {
     let mut stream: Connection = Box::new(Pipe(server));
-    poll_fn(|cx| match outgoing.poll_write(&mut stream, cx) {
-        Ok(_) if outgoing.bytes > 0 => Poll::Pending,
+    poll_fn(|cx| match buffer.poll_write(&mut stream, cx) {
+        Ok(_) if buffer.bytes > 0 => Poll::Pending,
         done => Poll::Ready(done.map(drop)),
     })
     .await
 }
 
-async fn sent(outgoing: &mut Outgoing) -> (io::Result<()>, Vec<u8>) {
+async fn send_and_receive(buffer: &mut WriteBuffer) -> (io::Result<()>, Vec<u8>) {
     let (mut client, server) = duplex(1000);
-    let mut came = Vec::new();
-    let (result, read) = tokio::join!(send(outgoing, server), client.read_to_end(&mut came));
+    let mut received = Vec::new();
+    let (result, read) = tokio::join!(send(buffer, server), client.read_to_end(&mut received));
     read.unwrap();
-    (result, came)
+    (result, received)
 }
 
 #[tokio::test]
-async fn what_lies_in_files_goes_out_in_its_place_and_takes_no_memory() {
-    let file = Shelf::of(700_000);
+async fn file_ranges_are_sent_in_order_without_buffering() {
+    let file = TestFile::new(700_000);
     let bytes = Bytes::from(file.bytes.lock().unwrap().clone());
-    let mut outgoing = Outgoing::new(Arc::new(Loader::default()));
-    let places = [(0, 300_000), (5, 40_000), (650_000, 50_000)];
-    let stored = answer(places.map(|(from, length)| Records::Stored(range(&file, from, length))).into());
-    outgoing.push(&stored);
-    outgoing.push(&answer(vec![bytes.slice(..10_000).into()]));
-    assert!(stored.memory() < 500 && outgoing.memory < 11_000, "{} bytes in memory", outgoing.memory);
+    let mut buffer = WriteBuffer::new(Arc::new(Loader::default()));
+    let ranges = [(0, 300_000), (5, 40_000), (650_000, 50_000)];
+    let stored = fetch_response(ranges.map(|(from, length)| Records::Stored(range(&file, from, length))).into());
+    buffer.push(&stored);
+    buffer.push(&fetch_response(vec![bytes.slice(..10_000).into()]));
+    assert!(stored.memory_bytes() < 500 && buffer.memory < 11_000, "{} bytes in memory", buffer.memory);
 
-    let (result, came) = sent(&mut outgoing).await;
+    let (result, received) = send_and_receive(&mut buffer).await;
     result.unwrap();
-    let in_memory = answer(places.map(|(from, length)| bytes.slice(from..from + length).into()).into());
-    let whole = |frame: &Frame| frame.segments().flat_map(|segment| segment.bytes().clone()).collect::<Vec<u8>>();
-    assert_eq!(came, [whole(&in_memory), whole(&answer(vec![bytes.slice(..10_000).into()]))].concat());
-    assert_eq!((outgoing.bytes, outgoing.memory), (0, 0));
+    let in_memory = fetch_response(ranges.map(|(from, length)| bytes.slice(from..from + length).into()).into());
+    let flatten = |frame: &Frame| frame.segments().flat_map(|segment| segment.bytes().clone()).collect::<Vec<u8>>();
+    assert_eq!(received, [flatten(&in_memory), flatten(&fetch_response(vec![bytes.slice(..10_000).into()]))].concat());
+    assert_eq!((buffer.bytes, buffer.memory), (0, 0));
 }
 
 #[tokio::test]
-async fn what_is_not_in_memory_is_brought_there_by_a_worker() {
-    let (file, loader) = (Shelf::of(PIECE_BYTES_MAX / 2), Arc::new(Loader::default()));
+async fn uncached_data_is_loaded_by_a_worker() {
+    let (file, loader) = (TestFile::new(MAX_CHUNK_BYTES / 2), Arc::new(Loader::default()));
     file.is_cold.store(true, Ordering::Relaxed);
-    let mut outgoing = Outgoing::new(loader.clone());
-    let stored = answer(vec![Records::Stored(range(&file, 0, PIECE_BYTES_MAX / 2))]);
-    outgoing.push(&stored);
-    let (result, came) = sent(&mut outgoing).await;
+    let mut buffer = WriteBuffer::new(loader.clone());
+    let stored = fetch_response(vec![Records::Stored(range(&file, 0, MAX_CHUNK_BYTES / 2))]);
+    buffer.push(&stored);
+    let (result, received) = send_and_receive(&mut buffer).await;
     result.unwrap();
-    assert_eq!((came.len(), *loader.0.lock().unwrap()), (stored.size(), 1));
+    assert_eq!((received.len(), *loader.0.lock().unwrap()), (stored.size(), 1));
 }
 
 #[tokio::test]
-async fn what_nobody_can_tell_to_be_in_memory_is_brought_there_once() {
-    const PIECES: usize = 3;
-    let (file, loader) = (Shelf::of(PIECES * PIECE_BYTES_MAX), Arc::new(Loader::default()));
-    file.tells.store(false, Ordering::Relaxed);
-    let mut outgoing = Outgoing::new(loader.clone());
-    let stored = answer(vec![Records::Stored(range(&file, 0, PIECES * PIECE_BYTES_MAX))]);
-    outgoing.push(&stored);
-    let (result, came) = sent(&mut outgoing).await;
+async fn data_with_unknown_cache_state_is_loaded_once() {
+    const CHUNKS: usize = 3;
+    let (file, loader) = (TestFile::new(CHUNKS * MAX_CHUNK_BYTES), Arc::new(Loader::default()));
+    file.reports_cached.store(false, Ordering::Relaxed);
+    let mut buffer = WriteBuffer::new(loader.clone());
+    let stored = fetch_response(vec![Records::Stored(range(&file, 0, CHUNKS * MAX_CHUNK_BYTES))]);
+    buffer.push(&stored);
+    let (result, received) = send_and_receive(&mut buffer).await;
     result.unwrap();
-    assert_eq!((came.len(), *loader.0.lock().unwrap()), (stored.size(), PIECES));
+    assert_eq!((received.len(), *loader.0.lock().unwrap()), (stored.size(), CHUNKS));
 }
 
 #[tokio::test]
-async fn a_file_that_was_cut_ends_the_connection() {
-    let (file, loader) = (Shelf::of(100_000), Arc::new(Loader::default()));
-    let mut outgoing = Outgoing::new(loader);
-    let stored = answer(vec![Records::Stored(range(&file, 0, 100_000))]);
-    outgoing.push(&stored);
+async fn truncated_file_closes_the_connection() {
+    let (file, loader) = (TestFile::new(100_000), Arc::new(Loader::default()));
+    let mut buffer = WriteBuffer::new(loader);
+    let stored = fetch_response(vec![Records::Stored(range(&file, 0, 100_000))]);
+    buffer.push(&stored);
     file.set_len(90_000).unwrap();
-    let (result, came) = sent(&mut outgoing).await;
+    let (result, received) = send_and_receive(&mut buffer).await;
     assert_eq!(result.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
-    assert!(came.len() < stored.size(), "nothing is made up for what is missing");
+    assert!(received.len() < stored.size(), "the missing bytes are not padded");
 }

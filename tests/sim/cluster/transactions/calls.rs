@@ -1,4 +1,4 @@
-//! Requests that are sent again until somebody answers them, as Kafka's clients do: to coordinators and to leaders.
+//! Sends requests to coordinators and partition leaders, and retries them as Kafka's clients do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,112 +11,118 @@ use tokio::time::{Instant, sleep};
 
 use super::OUTPUT;
 use crate::cluster::TOPIC;
-use crate::cluster::members::accepted;
+use crate::cluster::members::check_code;
 
-/// How long one answer may take, and how long somebody insists on one.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(8);
-const PAUSE: Duration = Duration::from_millis(40);
+/// The timeouts for a single response, and for a request including all its retries.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
+const RETRY_BACKOFF: Duration = Duration::from_millis(40);
 
-/// Kinds of coordinators, as FindCoordinator numbers them.
-pub const OF_GROUPS: i8 = 0;
-const OF_TRANSACTIONS: i8 = 1;
+/// The coordinator types (`key_type`) of a FindCoordinator request.
+pub const GROUP_KEY_TYPE: i8 = 0;
+const TXN_KEY_TYPE: i8 = 1;
 
-/// Whom a request is for.
+/// The destination of a request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Whom {
+pub enum Target {
     GroupCoordinator(Text),
     TransactionCoordinator(Text),
     Leader(TopicPartition),
 }
 
-/// A request without a good answer.
+/// The error of a request that failed after any retries.
 #[derive(Debug)]
-pub struct Failure {
+pub struct RequestError {
     pub error: ClientError,
-    /// It was sent once, and refused: nothing else has come of it.
-    pub is_refusal: bool,
+    /// Whether the request was sent only once and was rejected, so that it certainly had no effect.
+    pub is_rejected: bool,
 }
 
-impl From<Failure> for ClientError {
-    fn from(failure: Failure) -> Self {
+impl From<RequestError> for ClientError {
+    fn from(failure: RequestError) -> Self {
         failure.error
     }
 }
 
-/// Sends requests over connections of its own, one after the other.
-pub struct Caller<'a> {
+/// Sends requests one at a time, with a dedicated connection for each destination.
+pub struct Requester<'a> {
     client: &'a Client,
-    connections: BTreeMap<Whom, Connection>,
+    connections: BTreeMap<Target, Connection>,
 }
 
-impl<'a> Caller<'a> {
+impl<'a> Requester<'a> {
     pub fn new(client: &'a Client) -> Self {
         Self { client, connections: BTreeMap::new() }
     }
 
-    /// Sends a request, in no newer version than `newest`, until the answer is one that does not pass by itself.
-    /// `code` finds in an answer what was refused.
-    pub async fn insist<R: Request>(
+    /// Sends a request with a version of at most `max_version`, and retries retriable errors until the timeout. `code`
+    /// extracts the error code from a response.
+    pub async fn send_with_retry<R: Request>(
         &mut self,
-        whom: &Whom,
-        newest: i16,
+        target: &Target,
+        max_version: i16,
         request: &R,
         code: impl Fn(&R::Response) -> ErrorCode,
-    ) -> Result<R::Response, Failure> {
-        let deadline = Instant::now() + PATIENCE;
+    ) -> Result<R::Response, RequestError> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut is_first = true;
         loop {
-            let answered = self.ask(whom, newest, request).await;
-            let error = match answered.and_then(|answer| accepted(whom.name(), code(&answer)).map(|()| answer)) {
-                Ok(answer) => return Ok(answer),
+            let result = self.send_once(target, max_version, request).await;
+            let error = match result.and_then(|response| check_code(target.name(), code(&response)).map(|()| response))
+            {
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             if !error.is_retriable() || Instant::now() >= deadline {
-                let is_refusal = is_first && error.code().is_some_and(|code| !code.is_retriable());
-                return Err(Failure { error, is_refusal });
+                let is_rejected = is_first && error.code().is_some_and(|code| !code.is_retriable());
+                return Err(RequestError { error, is_rejected });
             }
             is_first = false;
-            self.connections.remove(whom);
-            sleep(PAUSE).await;
+            self.connections.remove(target);
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
     /// Sends a request once.
-    pub async fn ask<R: Request>(&mut self, whom: &Whom, newest: i16, request: &R) -> Result<R::Response, ClientError> {
-        let connection = match self.connections.get(whom).filter(|connection| connection.is_open()) {
+    pub async fn send_once<R: Request>(
+        &mut self,
+        target: &Target,
+        max_version: i16,
+        request: &R,
+    ) -> Result<R::Response, ClientError> {
+        let connection = match self.connections.get(target).filter(|connection| connection.is_open()) {
             Some(connection) => connection.clone(),
-            None => self.connect(whom).await?,
+            None => self.connect(target).await?,
         };
-        connection.send_up_to(newest, request, Instant::now() + ANSWER_PATIENCE)?.answer().await
+        connection.send_up_to(max_version, request, Instant::now() + RESPONSE_TIMEOUT)?.recv().await
     }
 
-    async fn connect(&mut self, whom: &Whom) -> Result<Connection, ClientError> {
+    async fn connect(&mut self, target: &Target) -> Result<Connection, ClientError> {
         self.client.refresh(&[Text::from_static(TOPIC), Text::from_static(OUTPUT)]).await?;
-        let node = match whom {
-            Whom::GroupCoordinator(group) => find_coordinator(self.client, OF_GROUPS, group).await?,
-            Whom::TransactionCoordinator(id) => find_coordinator(self.client, OF_TRANSACTIONS, id).await?,
-            Whom::Leader(partition) => match self.client.leader(partition) {
+        let node = match target {
+            Target::GroupCoordinator(group) => find_coordinator(self.client, GROUP_KEY_TYPE, group).await?,
+            Target::TransactionCoordinator(id) => find_coordinator(self.client, TXN_KEY_TYPE, id).await?,
+            Target::Leader(partition) => match self.client.leader(partition) {
                 Some(leader) => leader.node,
                 None => return Err(ClientError::NoLeader(partition.to_string())),
             },
         };
         let connection = self.client.dial(node).await?;
-        self.connections.insert(whom.clone(), connection.clone());
+        self.connections.insert(target.clone(), connection.clone());
         Ok(connection)
     }
 }
 
-/// The node that coordinates a group or a transactional id.
+/// Returns the node that coordinates a group or a transactional id.
 pub async fn find_coordinator(client: &Client, key_type: i8, key: &Text) -> Result<NodeId, ClientError> {
     let request = FindCoordinatorRequest { key_type, coordinator_keys: vec![key.clone()], ..Default::default() };
-    let answer = client.ask(&request, ANSWER_PATIENCE).await?;
-    let found = answer.coordinators.first().ok_or(ClientError::Unanswered)?;
-    accepted("FindCoordinator", found.error_code)?;
+    let response = client.call(&request, RESPONSE_TIMEOUT).await?;
+    let found = response.coordinators.first().ok_or(ClientError::NoResponse)?;
+    check_code("FindCoordinator", found.error_code)?;
     Ok(NodeId(found.node_id))
 }
 
-impl Whom {
+impl Target {
     fn name(&self) -> &str {
         match self {
             Self::GroupCoordinator(key) | Self::TransactionCoordinator(key) => key,

@@ -25,14 +25,14 @@ use dohle::wire::internal_topics::transaction_state::TransactionRecord;
 use dohle::wire::internal_topics::transaction_state::transaction_log::TransactionLogValue;
 
 use super::OUTPUT;
-use crate::cluster::node::Place;
-use crate::cluster::watch::place_of;
+use crate::cluster::node::NodeHost;
+use crate::cluster::watch::host_of;
 
 /// Values of `transaction_status` in Kafka's transaction log.
 const PREPARE_COMMIT: i8 = 2;
 const PREPARE_ABORT: i8 = 3;
 
-const READ_BYTES_MAX: usize = 1 << 20;
+const MAX_READ_BYTES: usize = 1 << 20;
 
 type TopicPartition = (Text, PartitionIndex);
 
@@ -74,17 +74,17 @@ pub struct CommitOrder {
 
 impl CommitOrder {
     /// Reads the records committed since the last call and returns the violations among them.
-    pub fn check(&mut self, places: &[Place], image: &Image) -> Vec<String> {
+    pub fn check(&mut self, hosts: &[NodeHost], image: &Image) -> Vec<String> {
         self.marker_recipient = None;
         let mut markers: Vec<(Decision, TopicPartition)> = Vec::new();
         for topic in [OUTPUT, CONSUMER_OFFSETS.name] {
-            let batches = self.read_committed(places, image, topic);
+            let batches = self.read_committed(hosts, image, topic);
             markers.extend(batches.into_iter().filter_map(|(partition, batch)| Some((marker_in(&batch)?, partition))));
         }
         self.markers.extend(markers.iter().cloned());
 
         let mut violations = Vec::new();
-        for (partition, batch) in self.read_committed(places, image, TRANSACTION_STATE.name) {
+        for (partition, batch) in self.read_committed(hosts, image, TRANSACTION_STATE.name) {
             for (id, value) in transactions_in(&batch) {
                 violations.extend(self.check_completion(&id));
                 self.record_decision(image, &partition, id, &value);
@@ -131,18 +131,23 @@ impl CommitOrder {
             .flat_map(|it| it.partition_ids.iter().map(|index| (it.topic.clone(), PartitionIndex(*index))))
             .collect();
         let leader = |(topic, index): &TopicPartition| image.topics().named(topic)?.partition(*index)?.state.leader;
-        self.marker_recipient = partitions.iter().filter_map(leader).find(|it| Some(*it) != leader(log)).map(place_of);
+        self.marker_recipient = partitions.iter().filter_map(leader).find(|it| Some(*it) != leader(log)).map(host_of);
         self.decisions.insert(decision);
         self.prepared.insert(id, Prepared { decision, partitions });
     }
 
     /// Returns the batches of a topic that were committed since the last call.
-    fn read_committed(&mut self, places: &[Place], image: &Image, name: &'static str) -> Vec<(TopicPartition, Batch)> {
+    fn read_committed(
+        &mut self,
+        hosts: &[NodeHost],
+        image: &Image,
+        name: &'static str,
+    ) -> Vec<(TopicPartition, Batch)> {
         let mut batches = Vec::new();
         let Some(topic) = image.topics().named(name) else { return batches };
         for (index, _) in topic.partitions() {
-            let replica = |place: &Place| place.slot().inside.as_ref()?.broker.partition(topic.id, index).ok();
-            let replicas: Vec<_> = places.iter().filter_map(replica).collect();
+            let replica = |host: &NodeHost| host.process().node.as_ref()?.broker.partition(topic.id, index).ok();
+            let replicas: Vec<_> = hosts.iter().filter_map(replica).collect();
             let partition = (Text::from_static(name), index);
             let cursor = self.cursors.entry(partition.clone()).or_default();
             batches.extend(cursor.advance(&replicas).into_iter().map(|batch| (partition.clone(), batch)));
@@ -159,7 +164,7 @@ impl Cursor {
         for replica in replicas {
             let high_watermark = replica.replay_range(None).high_watermark;
             while self.next < high_watermark {
-                let Ok(read) = replica.read_for_replay(self.next, high_watermark, READ_BYTES_MAX) else {
+                let Ok(read) = replica.read_for_replay(self.next, high_watermark, MAX_READ_BYTES) else {
                     return batches; // the disk has failed; the replica goes offline
                 };
                 self.next = read.next;
@@ -167,13 +172,14 @@ impl Cursor {
                 batches.extend(read.batches);
             }
         }
-        self.is_current = self.last_epoch.is_some() && replicas.iter().any(|it| it.led_epoch() == self.last_epoch);
+        self.is_current =
+            self.last_epoch.is_some() && replicas.iter().any(|it| it.epoch_if_leader() == self.last_epoch);
         batches
     }
 }
 
 fn marker_in(batch: &Batch) -> Option<Decision> {
-    let is_commit = EndTxnMarker::of(batch)?.outcome == TxnOutcome::Commit;
+    let is_commit = EndTxnMarker::from_batch(batch)?.outcome == TxnOutcome::Commit;
     Some(Decision { producer: batch.header().producer_id, epoch: batch.header().producer_epoch, is_commit })
 }
 
@@ -183,7 +189,8 @@ fn transactions_in(batch: &Batch) -> Vec<(Text, TransactionLogValue)> {
     for record in batch.records().expect("committed batches are valid") {
         let record = record.expect("committed records are valid");
         let decoded = TransactionRecord::decode(record.key.unwrap_or_default(), record.value);
-        if let Some(TransactionRecord::TransactionLog(key, Some(value))) = decoded.expect("coordinators encode validly")
+        if let Some(TransactionRecord::TransactionLog(key, Some(value))) =
+            decoded.expect("the coordinator wrote a valid record")
         {
             transactions.push((key.transactional_id, value));
         }

@@ -1,18 +1,17 @@
-//! Read, process, write, and count every input exactly once.
+//! The transactional workload: a consume-transform-produce loop that must process every input record exactly once.
 //!
 //! ```text
-//!   topic `t`, written to as ever          a processor for each partition          topic `out`
-//!   0: ──────────────────────────────────► processor-0 ─┬─ results ──────────────► 0: ─► readers of committed records
-//!   1: ──────────────────────────────────► processor-1 ─┤                          1: ─►
-//!   2: ──────────────────────────────────► processor-2 ─┴─ offsets of the group
+//!   input topic `t`           one processor per partition            topic `out`
+//!   0: ─────────────────────► processor-0 ─┬─ results ─────────────► 0: ─► read_committed readers
+//!   1: ─────────────────────► processor-1 ─┤                         1: ─►
+//!   2: ─────────────────────► processor-2 ─┴─ group offsets
 //! ```
 //!
-//! By seed, the processors are members of a consumer group instead, who share the input (`members`).
+//! In some seeds, the processors are instead members of a consumer group that share the input (`members.rs`).
 //!
-//! Processors (`processor`) go and come back, stand still in the middle of a transaction, and are replaced while they
-//! believe that they are alone. Others begin a transaction and are never seen again. What they are told, and what
-//! readers see (`reader`), is judged by `outcomes`.
-//! `commit_order` checks the brokers' side of the protocol.
+//! Processors (`processor.rs`) exit and restart, pause in the middle of a transaction, and are replaced while still
+//! running. Other producers begin a transaction and abandon it. `outcomes.rs` checks the responses to the processors
+//! and the records that readers see (`reader.rs`). `commit_order.rs` checks the brokers' side of the protocol.
 
 mod calls;
 mod commit_order;
@@ -33,89 +32,89 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::clients::{AFTERWARDS, FOLLOWING, client};
+use super::clients::{FINAL_READER, LIVE_READER, client};
 use super::{Cluster, PARTITIONS, Phase, members};
 use crate::world::Machine;
-use crate::world::dice::Dice;
-pub use calls::{OF_GROUPS, find_coordinator};
+use crate::world::dice::Rng;
+pub use calls::{GROUP_KEY_TYPE, find_coordinator};
 pub use commit_order::CommitOrder;
-pub use outcomes::{Outcomes, Span};
+pub use outcomes::{InputRange, TxnChecker};
 use processor::Processor;
-pub use producer::Seat;
-use producer::{Transactional, VERSION_1, VERSION_2};
-pub use rest::{ends, unsettled};
-pub use work::Work;
+pub use producer::GroupIdentity;
+use producer::{TxnProducer, VERSION_1, VERSION_2};
+pub use rest::{convergence_blocker, ends};
+pub use work::TxnWriter;
 
 pub const OUTPUT: &str = "out";
-pub const OUTPUTS: i32 = 2;
+pub const OUTPUT_PARTITIONS: i32 = 2;
 
-/// How long transactions may take; some of them are soon given up.
+/// The transaction timeouts that processors choose from. The short ones often expire.
 const TIMEOUTS_MS: [i32; 3] = [1_000, 4_000, 60_000];
-/// The same for those that nobody ends.
-const STRAY_TIMEOUT_MS: i32 = 3_000;
+/// The timeout of transactions that are deliberately abandoned.
+const ABANDONED_TIMEOUT_MS: i32 = 3_000;
 
-/// Has everything processed.
-pub async fn process(cluster: Arc<Cluster>, machine: Machine, dice: Dice) -> turmoil::Result {
+/// Runs the transactional processors until all input is processed.
+pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmoil::Result {
     let client = client(&machine, "group");
-    while cluster.phase() < Phase::Storm {
+    while cluster.phase() < Phase::Faults {
         sleep(Duration::from_millis(50)).await;
     }
     let processed = async {
-        if cluster.plan.is_shared {
-            return members::take_seats(&cluster, &client, &dice).await;
+        if cluster.plan.uses_group {
+            return members::run_group(&cluster, &client, &rng).await;
         }
         let inputs = (0..PARTITIONS).map(PartitionIndex);
-        join_all(inputs.map(|input| one_after_another(&cluster, &client, input, dice.fork()))).await;
+        join_all(inputs.map(|input| run_processors(&cluster, &client, input, rng.fork()))).await;
     };
-    tokio::join!(processed, leave_open(&cluster, &client, dice.fork()));
+    tokio::join!(processed, abandon_transactions(&cluster, &client, rng.fork()));
     Ok(())
 }
 
-/// There is always a processor; some are replaced before they have ended.
-async fn one_after_another(cluster: &Cluster, client: &Client, input: PartitionIndex, dice: Dice) {
+/// Keeps a processor running for one input partition, and sometimes starts a replacement while the old one still runs.
+async fn run_processors(cluster: &Cluster, client: &Client, input: PartitionIndex, rng: Rng) {
     let mut processors = FuturesUnordered::new();
     let mut replaced_at = Instant::now();
     while cluster.phase() <= Phase::Draining {
-        if processors.is_empty() || cluster.phase() <= Phase::Storm && replaced_at <= Instant::now() {
-            processors.push(Processor::new(cluster, client, dice.fork(), input).live());
-            replaced_at = Instant::now() + Duration::from_millis(dice.between(500, 15_000));
+        if processors.is_empty() || cluster.phase() <= Phase::Faults && replaced_at <= Instant::now() {
+            processors.push(Processor::new(cluster, client, rng.fork(), input).run());
+            replaced_at = Instant::now() + Duration::from_millis(rng.between(500, 15_000));
         }
         tokio::select! {
             biased;
             _ = processors.next() => {}
-            () = sleep_until(replaced_at), if cluster.phase() <= Phase::Storm => {}
+            () = sleep_until(replaced_at), if cluster.phase() <= Phase::Faults => {}
         }
     }
 }
 
-/// Begins transactions that nobody goes on with: only their time-out ends them.
-async fn leave_open(cluster: &Cluster, client: &Client, dice: Dice) {
+/// Periodically begins a transaction and abandons it, so that only its timeout can end it.
+async fn abandon_transactions(cluster: &Cluster, client: &Client, rng: Rng) {
     for number in 0.. {
-        sleep(Duration::from_millis(dice.between(1_000, 8_000))).await;
-        if cluster.phase() > Phase::Calm {
+        sleep(Duration::from_millis(rng.between(1_000, 8_000))).await;
+        if cluster.phase() > Phase::Recovery {
             return;
         }
-        let (processor, id) = (cluster.outcomes().on_processor(), format!("stray-{number}").as_str().into());
-        let begun = begin_and_go(client, id, &dice).await;
+        let (processor, id) = (cluster.outcomes().register_processor(), format!("stray-{number}").as_str().into());
+        let result = begin_and_abandon(client, id, &rng).await;
         cluster.outcomes().on_idle(processor);
-        cluster.trace.of("txn").event(format_args!("stray {number} is gone: {begun:?}"));
+        cluster.trace.with_source("txn").event(format_args!("abandoned transaction {number}: {result:?}"));
     }
 }
 
-async fn begin_and_go(client: &Client, id: Text, dice: &Dice) -> Result<(), ClientError> {
-    let style = *dice.pick(&[VERSION_1, VERSION_2]);
-    let mut producer = Transactional::begin(client, id, style, STRAY_TIMEOUT_MS).await?;
-    for output in (0..OUTPUTS).map(PartitionIndex) {
-        // The key of the first result there, which compaction must not give up for this.
+async fn begin_and_abandon(client: &Client, id: Text, rng: &Rng) -> Result<(), ClientError> {
+    let versions = *rng.pick(&[VERSION_1, VERSION_2]);
+    let mut producer = TxnProducer::init(client, id, versions, ABANDONED_TIMEOUT_MS).await?;
+    for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {
+        // Reuse the key of the partition's first result. Compaction must not drop that result for an aborted record.
         producer.produce(output, &[(format!("{output}:0").into(), "stray".into())]).await?;
     }
     Ok(())
 }
 
-/// Reads the output along, then, when all is calm, reads everything anew.
+/// Reads the output topic during the run, then rereads all of it at the end.
 pub async fn read(cluster: &Cluster, client: &Client) {
-    for reader in [FOLLOWING, AFTERWARDS] {
-        let outputs = (0..OUTPUTS).map(PartitionIndex);
-        join_all(outputs.map(|output| reader::read_as(cluster, client, reader, output))).await;
+    for reader in [LIVE_READER, FINAL_READER] {
+        let outputs = (0..OUTPUT_PARTITIONS).map(PartitionIndex);
+        join_all(outputs.map(|output| reader::run_reader(cluster, client, reader, output))).await;
     }
 }

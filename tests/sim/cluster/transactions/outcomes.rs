@@ -1,15 +1,13 @@
-//! What processors were told of their transactions, what readers of committed records saw, and the rules that hold for
-//! it:
+//! Checks the transaction results that processors receive, and the records that `read_committed` readers see.
 //!
-//! - a reader sees the result of every input once, in the order of the inputs, and none is left out (I17). This holds
-//!   only if transactions commit all that they have written and the offsets with it, or nothing (I11);
-//! - a reader sees nothing of a transaction that nobody has asked to commit, or that was refused that (I11);
-//! - a producer writes nothing once its successor has been told that it has the id;
-//! - a state that is written anew in each transaction is in the end what the last committed one has written, also where
-//!   its log is compacted;
-//! - what a producer was told to be committed is what readers see, and where its group is (I12, I16).
+//! - A reader sees the result of every input exactly once, in input order (I17). This holds only if each transaction
+//!   commits its records and offsets atomically (I11).
+//! - A reader sees no record of a transaction whose commit was never requested or was rejected (I11).
+//! - A producer cannot write after its successor has initialized the same transactional id.
+//! - A state record that every transaction overwrites ends up with the last committed value, even in a compacted log.
+//! - A transaction acknowledged as committed is visible to readers and in the group's offsets (I12, I16).
 //!
-//! No transaction stays open (I14): the run does not converge before all have ended.
+//! No transaction stays open (I14), because the run does not converge until all have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,106 +15,106 @@ use bytes::{Buf, Bytes};
 use dohle::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use dohle::record::Record;
 
-use super::OUTPUTS;
+use super::OUTPUT_PARTITIONS;
 use crate::cluster::groups::Positions;
 
-/// A transaction, as its processor counts it.
+/// The sequence number of a transaction in this simulation run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Attempt(u32);
+pub struct TxnNumber(u32);
 
-/// A record of the input.
+/// The partition and offset of an input record.
 type Input = (PartitionIndex, Offset);
 
-/// What its processor knows of a transaction.
+/// The status of a transaction, as far as its processor knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
-    /// Nobody has asked to commit it yet; or it was aborted.
-    Nothing,
-    /// It may be committed by now.
-    Asked,
+enum TxnStatus {
+    /// The commit has not been requested, or the transaction was aborted.
+    NotCommitted,
+    /// The commit was requested, and the outcome is unknown.
+    CommitRequested,
     Committed,
 }
 
-/// Inputs that are processed together.
+/// A range of input records that one transaction processes.
 #[derive(Clone, Copy, Debug)]
-pub struct Span {
+pub struct InputRange {
     pub input: PartitionIndex,
     pub from: Offset,
     pub next: Offset,
 }
 
 struct Transaction {
-    spans: Vec<Span>,
-    told: Told,
+    spans: Vec<InputRange>,
+    status: TxnStatus,
 }
 
 #[derive(Default)]
-pub struct Outcomes {
+pub struct TxnChecker {
     transactions: Vec<Transaction>,
-    /// How far the group is known to be.
+    /// The group offsets that are known to be committed.
     committed: Positions,
-    /// Which transaction has counted an input, as readers see it.
-    counted: BTreeMap<Input, Attempt>,
-    readers: BTreeMap<(&'static str, PartitionIndex), Reader>,
-    /// The last epoch that InitProducerId has given out.
+    /// The transaction that processed each input record, according to the readers.
+    processed_by: BTreeMap<Input, TxnNumber>,
+    readers: BTreeMap<(&'static str, PartitionIndex), ReaderProgress>,
+    /// The latest epoch that InitProducerId returned for each producer id.
     epochs: BTreeMap<ProducerId, ProducerEpoch>,
-    /// Processors that have something to do.
+    /// The processors that still have work to do.
     busy: BTreeSet<u32>,
     processors: u32,
     pub aborted: u64,
 }
 
-/// What a reader has seen of one partition of the output.
+/// A reader's progress in one partition of the output topic.
 #[derive(Default)]
-struct Reader {
+struct ReaderProgress {
     next: Offset,
-    /// The next input of each partition whose result must be there.
+    /// For each input partition, the offset whose result must come next.
     inputs: Positions,
-    /// How far each processor is, by its last state.
+    /// For each input partition, the offset in the last state record read.
     states: Positions,
 }
 
-/// What the keys of states begin with.
-pub const STATE: &str = "state ";
+/// The key prefix of state records.
+pub const STATE_PREFIX: &str = "state ";
 
-/// Where the state of a processor is written.
-pub fn output_of_state(input: PartitionIndex) -> PartitionIndex {
-    PartitionIndex(input.0 % OUTPUTS)
+/// Returns the output partition that holds the state records of an input partition.
+pub fn state_partition(input: PartitionIndex) -> PartitionIndex {
+    PartitionIndex(input.0 % OUTPUT_PARTITIONS)
 }
 
-/// The first offset from this one on whose result is written to a partition of the output.
-fn first_for(output: PartitionIndex, input: PartitionIndex, from: Offset) -> Offset {
+/// Returns the first input offset at or after `from` whose result goes to the `output` partition.
+fn next_input_for(output: PartitionIndex, input: PartitionIndex, from: Offset) -> Offset {
     let mut offset = from;
-    while output_of(input, offset) != output {
+    while result_partition(input, offset) != output {
         offset = offset.plus(1);
     }
     offset
 }
 
-/// Where the result of an input is written.
-pub fn output_of(input: PartitionIndex, offset: Offset) -> PartitionIndex {
-    PartitionIndex(((i64::from(input.0) + offset.0) % i64::from(OUTPUTS)) as i32)
+/// Returns the output partition for the result of an input record.
+pub fn result_partition(input: PartitionIndex, offset: Offset) -> PartitionIndex {
+    PartitionIndex(((i64::from(input.0) + offset.0) % i64::from(OUTPUT_PARTITIONS)) as i32)
 }
 
-/// The value of the record that counts an input.
-pub fn value_of(attempt: Attempt, (partition, offset): Input) -> Bytes {
-    let mut value = attempt.0.to_be_bytes().to_vec();
+/// Encodes the value of an output record: the transaction and the input record that it processed.
+pub fn encode_value(txn: TxnNumber, (partition, offset): Input) -> Bytes {
+    let mut value = txn.0.to_be_bytes().to_vec();
     value.extend(partition.0.to_be_bytes());
     value.extend(offset.0.to_be_bytes());
     value.into()
 }
 
-fn read_value(mut value: &[u8]) -> Option<(Attempt, Input)> {
+fn decode_value(mut value: &[u8]) -> Option<(TxnNumber, Input)> {
     if value.len() != 16 {
         return None;
     }
-    let attempt = Attempt(value.get_u32());
-    Some((attempt, (PartitionIndex(value.get_i32()), Offset(value.get_i64()))))
+    let txn = TxnNumber(value.get_u32());
+    Some((txn, (PartitionIndex(value.get_i32()), Offset(value.get_i64()))))
 }
 
-impl Outcomes {
-    /// A processor begins to work; it is busy until it has nothing left to do.
-    pub fn on_processor(&mut self) -> u32 {
+impl TxnChecker {
+    /// Registers a new processor as busy and returns its number.
+    pub fn register_processor(&mut self) -> u32 {
         self.processors += 1;
         self.busy.insert(self.processors);
         self.processors
@@ -135,134 +133,137 @@ impl Outcomes {
         *last = epoch.max(*last);
     }
 
-    /// Whether another producer has taken the id away from this one.
+    /// Returns whether a newer epoch of this producer id has been initialized.
     pub fn is_fenced(&self, (producer, epoch): (ProducerId, ProducerEpoch)) -> bool {
         self.epochs.get(&producer).is_some_and(|last| *last > epoch)
     }
 
-    /// A transaction begins that counts these inputs.
-    pub fn on_begun(&mut self, spans: Vec<Span>) -> Attempt {
-        self.transactions.push(Transaction { spans, told: Told::Nothing });
-        Attempt(self.transactions.len() as u32 - 1)
+    /// Registers a new transaction that processes these input ranges.
+    pub fn on_begin(&mut self, spans: Vec<InputRange>) -> TxnNumber {
+        self.transactions.push(Transaction { spans, status: TxnStatus::NotCommitted });
+        TxnNumber(self.transactions.len() as u32 - 1)
     }
 
-    pub fn on_asked_to_commit(&mut self, attempt: Attempt) {
-        self.transactions[attempt.0 as usize].told = Told::Asked;
+    pub fn on_commit_requested(&mut self, txn: TxnNumber) {
+        self.transactions[txn.0 as usize].status = TxnStatus::CommitRequested;
     }
 
-    pub fn on_committed(&mut self, attempt: Attempt) {
-        let transaction = &mut self.transactions[attempt.0 as usize];
-        transaction.told = Told::Committed;
+    pub fn on_committed(&mut self, txn: TxnNumber) {
+        let transaction = &mut self.transactions[txn.0 as usize];
+        transaction.status = TxnStatus::Committed;
         for span in &transaction.spans {
             let position = self.committed.entry(span.input).or_default();
             *position = span.next.max(*position);
         }
     }
 
-    /// It was aborted, or could not be committed, which comes to the same.
-    pub fn on_aborted(&mut self, attempt: Attempt) {
+    /// Records that a transaction was aborted or that its commit was rejected.
+    pub fn on_aborted(&mut self, txn: TxnNumber) {
         self.aborted += 1;
-        self.transactions[attempt.0 as usize].told = Told::Nothing;
+        self.transactions[txn.0 as usize].status = TxnStatus::NotCommitted;
     }
 
-    /// How many transactions are known to be committed.
+    /// Returns the number of transactions known to be committed.
     pub fn commits(&self) -> u64 {
-        self.transactions.iter().filter(|transaction| transaction.told == Told::Committed).count() as u64
+        self.transactions.iter().filter(|transaction| transaction.status == TxnStatus::Committed).count() as u64
     }
 
-    /// Where the group must be shown to be from now on, at least.
+    /// Returns the minimum offset that any later OffsetFetch must return for an input partition.
     pub fn committed(&self, input: PartitionIndex) -> Offset {
         self.committed.get(&input).copied().unwrap_or_default()
     }
 
-    /// A processor is shown where the group is, having asked when it was at `before`.
-    pub fn on_position(&mut self, before: Offset, input: PartitionIndex, shown: Offset) -> Result<(), String> {
-        if shown < before {
-            return Err(format!("the group is shown at {shown} of input {input}, it was at {before}"));
+    /// Checks an offset returned by OffsetFetch. `before` is the committed offset when the request was sent.
+    pub fn on_offset_fetched(&mut self, before: Offset, input: PartitionIndex, fetched: Offset) -> Result<(), String> {
+        if fetched < before {
+            return Err(format!("committed offset of input {input} went back from {before} to {fetched}"));
         }
-        let is_there = |span: &Span| span.input == input && span.next == shown;
-        let has_moved_there = |it: &Transaction| it.told != Told::Nothing && it.spans.iter().any(is_there);
-        if shown > Offset(0) && !self.transactions.iter().any(has_moved_there) {
+        let ends_here = |span: &InputRange| span.input == input && span.next == fetched;
+        let wrote_offset = |it: &Transaction| it.status != TxnStatus::NotCommitted && it.spans.iter().any(ends_here);
+        if fetched > Offset(0) && !self.transactions.iter().any(wrote_offset) {
             return Err(format!(
-                "the group is shown at {shown} of input {input}, to which nothing committed has moved it"
+                "input {input} has committed offset {fetched}, but no committed transaction wrote that offset"
             ));
         }
         Ok(())
     }
 
     pub fn on_read(&mut self, reader: &'static str, output: PartitionIndex, record: &Record) -> Result<(), String> {
-        let place = format!("{reader} of output {output}:{}", record.offset);
+        let context = format!("{reader} at output {output}:{}", record.offset);
         let value = record.value.as_deref().unwrap_or_default();
-        let Some((attempt, (input, counted))) = read_value(value) else {
-            return Err(format!("{place}: a value that nobody wrote"));
+        let Some((txn, (input, offset))) = decode_value(value) else {
+            return Err(format!("{context}: read a value that no processor produced"));
         };
-        if self.transactions.get(attempt.0 as usize).is_none_or(|it| it.told == Told::Nothing) {
-            return Err(format!("{place}: input {input}:{counted} by {attempt:?}, which was not committed"));
+        if self.transactions.get(txn.0 as usize).is_none_or(|it| it.status == TxnStatus::NotCommitted) {
+            return Err(format!("{context}: read input {input}:{offset} from uncommitted {txn:?}"));
         }
-        let seen = self.readers.entry((reader, output)).or_default();
-        if record.key.as_deref().is_some_and(|key| key.starts_with(STATE.as_bytes())) {
-            let before = seen.states.insert(input, counted).unwrap_or_default();
-            let is_next = before < counted;
+        let progress = self.readers.entry((reader, output)).or_default();
+        if record.key.as_deref().is_some_and(|key| key.starts_with(STATE_PREFIX.as_bytes())) {
+            let before = progress.states.insert(input, offset).unwrap_or_default();
+            let is_next = before < offset;
             return if is_next {
                 Ok(())
             } else {
-                Err(format!("{place}: input {input} is at {counted} after {before}"))
+                Err(format!("{context}: state of input {input} went from {before} to {offset}"))
             };
         }
-        let expected = seen.inputs.entry(input).or_insert_with(|| first_for(output, input, Offset(0)));
-        if *expected != counted {
-            return Err(format!("{place}: input {input}:{counted} by {attempt:?}, where {expected} comes next"));
+        let expected = progress.inputs.entry(input).or_insert_with(|| next_input_for(output, input, Offset(0)));
+        if *expected != offset {
+            return Err(format!("{context}: read input {input}:{offset} from {txn:?}, expected offset {expected}"));
         }
-        *expected = first_for(output, input, counted.plus(1));
-        let first = *self.counted.entry((input, counted)).or_insert(attempt);
-        if first != attempt {
-            return Err(format!("{place}: input {input}:{counted} by {attempt:?}, it was counted by {first:?}"));
+        *expected = next_input_for(output, input, offset.plus(1));
+        let first = *self.processed_by.entry((input, offset)).or_insert(txn);
+        if first != txn {
+            return Err(format!("{context}: input {input}:{offset} was processed by both {first:?} and {txn:?}"));
         }
         Ok(())
     }
 
-    /// A reader has read a partition of the output up to here.
+    /// Records the next offset that a reader will fetch from an output partition.
     pub fn on_read_to(&mut self, reader: &'static str, output: PartitionIndex, next: Offset) {
         self.readers.entry((reader, output)).or_default().next = next;
     }
 
-    /// How far a reader has read a partition of the output.
+    /// Returns the next offset that a reader will fetch from an output partition.
     pub fn next(&self, reader: &'static str, output: PartitionIndex) -> Offset {
-        self.readers.get(&(reader, output)).map_or(Offset(0), |seen| seen.next)
+        self.readers.get(&(reader, output)).map_or(Offset(0), |progress| progress.next)
     }
 
-    /// Why the processors are not done yet.
-    pub fn unsettled(&self, ends: &Positions) -> Option<String> {
+    /// Returns why the processors have not finished, or `None` if they have.
+    pub fn convergence_blocker(&self, ends: &Positions) -> Option<String> {
         let behind = ends.iter().find(|(input, end)| self.committed(**input) != **end);
-        let behind =
-            behind.map(|(input, end)| format!("input {input} is processed up to {:?} of {end}", self.committed));
-        behind.or_else(|| (!self.busy.is_empty()).then(|| format!("processors {:?} are busy", self.busy)))
+        let behind = behind.map(|(input, end)| {
+            format!("input {input} ends at {end}, but the committed offsets are {:?}", self.committed)
+        });
+        behind.or_else(|| (!self.busy.is_empty()).then(|| format!("processors {:?} are still busy", self.busy)))
     }
 
-    /// What somebody lacks who has read everything: every input, the last states, and every transaction that was said
-    /// to be committed.
+    /// Checks that a finished reader saw every result, every final state record and every committed transaction.
+    /// Describes the first one that is missing.
     pub fn missing(&self, reader: &'static str, ends: &Positions) -> Option<String> {
         for (input, end) in ends.iter().filter(|(_, end)| **end > Offset(0)) {
-            for output in (0..OUTPUTS).map(PartitionIndex) {
-                let seen = self.readers.get(&(reader, output));
-                let next = seen.and_then(|seen| seen.inputs.get(input)).copied();
-                let next_there = next.unwrap_or(first_for(output, *input, Offset(0)));
-                if next_there < first_for(output, *input, *end) {
-                    return Some(format!("{reader} of output {output} has read input {input} up to {next:?} of {end}"));
+            for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {
+                let progress = self.readers.get(&(reader, output));
+                let next = progress.and_then(|progress| progress.inputs.get(input)).copied();
+                let actual = next.unwrap_or(next_input_for(output, *input, Offset(0)));
+                if actual < next_input_for(output, *input, *end) {
+                    return Some(format!(
+                        "{reader} at output {output}: input {input} stops at {next:?}, expected {end}"
+                    ));
                 }
-                let state = seen.and_then(|seen| seen.states.get(input)).copied();
-                if output == output_of_state(*input) && state != Some(*end) {
-                    return Some(format!("{reader} finds the state of input {input} at {state:?} of {end}"));
+                let state = progress.and_then(|progress| progress.states.get(input)).copied();
+                if output == state_partition(*input) && state != Some(*end) {
+                    return Some(format!("{reader} read final state {state:?} for input {input}, expected {end}"));
                 }
             }
         }
-        let committed = self.transactions.iter().enumerate().filter(|(_, it)| it.told == Told::Committed);
-        let mut wrong = committed.filter_map(|(number, it)| {
-            let attempt = Attempt(number as u32);
-            let is_not_its = |span: &&Span| self.counted.get(&(span.input, span.from)) != Some(&attempt);
-            let span = it.spans.iter().find(is_not_its)?;
-            Some(format!("{attempt:?} was said to have counted {span:?}, which it has not"))
+        let committed = self.transactions.iter().enumerate().filter(|(_, it)| it.status == TxnStatus::Committed);
+        let mut violations = committed.filter_map(|(number, it)| {
+            let txn = TxnNumber(number as u32);
+            let is_missing = |span: &&InputRange| self.processed_by.get(&(span.input, span.from)) != Some(&txn);
+            let span = it.spans.iter().find(is_missing)?;
+            Some(format!("{txn:?} was acknowledged as committed, but readers did not see its {span:?}"))
         });
-        wrong.next()
+        violations.next()
     }
 }

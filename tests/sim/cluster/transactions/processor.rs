@@ -1,5 +1,5 @@
-//! A processor that has a partition of the input for itself, and a transactional id that goes with it: whoever comes
-//! next takes the id away from it.
+//! A standalone transactional processor for one input partition. All processors of a partition use the same
+//! transactional id, so each new one fences its predecessor.
 
 use std::time::Duration;
 
@@ -9,44 +9,45 @@ use dohle::wire::Text;
 use tokio::time::{sleep, timeout};
 
 use super::TIMEOUTS_MS;
-use super::outcomes::Span;
-use super::producer::Seat;
-use super::work::Work;
+use super::outcomes::InputRange;
+use super::producer::GroupIdentity;
+use super::work::TxnWriter;
 use crate::cluster::{Cluster, Phase, TOPIC};
-use crate::world::dice::Dice;
+use crate::world::dice::Rng;
 
 const GROUP: Text = Text::from_static("processors");
 
-/// How many inputs a transaction takes at most.
-const TOGETHER: u64 = 40;
+/// The maximum number of input records in one transaction.
+const MAX_RECORDS_PER_TXN: u64 = 40;
 
-/// One incarnation of the processor of an input partition. It knows nothing of those before it, nor of the next one.
+/// One incarnation of an input partition's processor. It shares no state with earlier or later incarnations.
 pub struct Processor<'a> {
     cluster: &'a Cluster,
     client: &'a Client,
-    dice: Dice,
+    rng: Rng,
     input: PartitionIndex,
     number: u32,
 }
 
 impl<'a> Processor<'a> {
-    pub fn new(cluster: &'a Cluster, client: &'a Client, dice: Dice, input: PartitionIndex) -> Self {
-        Self { cluster, client, dice, input, number: cluster.outcomes().on_processor() }
+    pub fn new(cluster: &'a Cluster, client: &'a Client, rng: Rng, input: PartitionIndex) -> Self {
+        Self { cluster, client, rng, input, number: cluster.outcomes().register_processor() }
     }
 
-    /// Works until there is nothing more to come, or something goes wrong that takes a new incarnation.
-    pub async fn live(self) {
-        let ended = self.work().await;
-        self.note(format_args!("ends: {ended:?}"));
+    /// Processes input until the workload ends or an error requires a new incarnation.
+    pub async fn run(self) {
+        let result = self.process_input().await;
+        self.log(format_args!("exited: {result:?}"));
         self.cluster.outcomes().on_idle(self.number);
     }
 
-    async fn work(&self) -> Result<(), ClientError> {
-        sleep(Duration::from_millis(self.dice.between(0, 200))).await;
+    async fn process_input(&self) -> Result<(), ClientError> {
+        sleep(Duration::from_millis(self.rng.between(0, 200))).await;
         let id = format!("processor-{}", self.input).as_str().into();
-        let mut work = Work::begin(self.cluster, self.client, &self.dice, id, *self.dice.pick(&TIMEOUTS_MS)).await?;
-        let mut position = work.position(&GROUP, self.input).await?;
-        self.note(format_args!("begins at {position}"));
+        let mut writer =
+            TxnWriter::init(self.cluster, self.client, &self.rng, id, *self.rng.pick(&TIMEOUTS_MS)).await?;
+        let mut position = writer.fetch_offset(&GROUP, self.input).await?;
+        self.log(format_args!("starts at offset {position}"));
         let mut consumer = self.consumer(position);
         let mut end = position;
         while self.cluster.phase() <= Phase::Draining {
@@ -56,9 +57,9 @@ impl<'a> Processor<'a> {
                 self.cluster.outcomes().on_busy(self.number);
                 end = fetched?.next;
             }
-            let next = end.min(position.plus(self.dice.between(1, TOGETHER) as i64));
-            let span = Span { input: self.input, from: position, next };
-            if work.process(&[span], &Seat::outside(GROUP)).await? {
+            let next = end.min(position.plus(self.rng.between(1, MAX_RECORDS_PER_TXN) as i64));
+            let span = InputRange { input: self.input, from: position, next };
+            if writer.process(&[span], &GroupIdentity::non_member(GROUP)).await? {
                 position = next;
             }
         }
@@ -69,7 +70,10 @@ impl<'a> Processor<'a> {
         Consumer::assign(self.client, [(TopicPartition::new(&Text::from_static(TOPIC), self.input), from)])
     }
 
-    fn note(&self, what: std::fmt::Arguments<'_>) {
-        self.cluster.trace.of("txn").event(format_args!("processor {} of input {} {what}", self.number, self.input));
+    fn log(&self, event: std::fmt::Arguments<'_>) {
+        self.cluster
+            .trace
+            .with_source("txn")
+            .event(format_args!("processor {} of input {} {event}", self.number, self.input));
     }
 }

@@ -1,9 +1,9 @@
-//! A transactional producer, as the protocol sees it, in both of its styles.
+//! A minimal transactional producer that supports both versions of the transaction protocol.
 //!
-//! | | version 1 | version 2 (KIP-890) |
+//! | | Version 1 | Version 2 (KIP-890) |
 //! |---|---|---|
-//! | a partition joins | the producer says so, before it writes there | with the first batch |
-//! | the end | changes nothing about the producer | brings the next epoch, with sequences from 0 |
+//! | Adding a partition | explicit request before the first write | implicit in the first batch |
+//! | Ending a transaction | keeps the epoch and sequences | bumps the epoch and resets sequences to 0 |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,80 +26,86 @@ use dohle::wire::messages::txn_offset_commit::{
 use dohle::wire::{ErrorCode, Text};
 
 use super::OUTPUT;
-use super::calls::{Caller, Failure, Whom};
+use super::calls::{RequestError, Requester, Target};
 use crate::cluster::TOPIC;
 use crate::world::process::SimClock;
 
 const ACKS_ALL: i16 = -1;
-/// How long a leader may wait for its followers.
-const PRODUCE_MS: i32 = 1_500;
+/// The time that a leader may wait for its followers to replicate a batch.
+const PRODUCE_TIMEOUT_MS: i32 = 1_500;
 
-/// The last version of OffsetFetch that is about one group.
-const ONE_GROUP_LAST: i16 = 7;
+/// The last OffsetFetch version that takes a single group.
+const OFFSET_FETCH_VERSION: i16 = 7;
 
-/// The newest version of each request that a producer of a style sends.
+/// The highest request versions that a producer sends under one version of the transaction protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Style {
+pub struct TxnVersions {
     produce: i16,
     commit_offsets: i16,
     end: i16,
-    /// Whether partitions are added by name.
-    adds: bool,
+    /// Whether the producer must add partitions to the transaction explicitly.
+    adds_explicitly: bool,
 }
 
-pub const VERSION_1: Style = Style { produce: 11, commit_offsets: 4, end: 4, adds: true };
-pub const VERSION_2: Style = Style { produce: 12, commit_offsets: 5, end: 5, adds: false };
+pub const VERSION_1: TxnVersions = TxnVersions { produce: 11, commit_offsets: 4, end: 4, adds_explicitly: true };
+pub const VERSION_2: TxnVersions = TxnVersions { produce: 12, commit_offsets: 5, end: 5, adds_explicitly: false };
 
 /// The last version of AddPartitionsToTxn that producers send.
-const ADD_PARTITIONS_LAST: i16 = 3;
+const ADD_PARTITIONS_VERSION: i16 = 3;
 
-/// In whose name offsets are committed.
-pub struct Seat {
+/// The group member on whose behalf offsets are committed.
+pub struct GroupIdentity {
     pub group: Text,
     pub member: Text,
     pub generation: i32,
 }
 
-impl Seat {
-    /// Of somebody who is not a member of the group.
-    pub fn outside(group: Text) -> Self {
+impl GroupIdentity {
+    /// Returns the identity for committing offsets without being a member of the group.
+    pub fn non_member(group: Text) -> Self {
         Self { group, member: Text::default(), generation: -1 }
     }
 }
 
-pub struct Transactional<'a> {
-    calls: Caller<'a>,
+pub struct TxnProducer<'a> {
+    requester: Requester<'a>,
     id: Text,
-    style: Style,
+    versions: TxnVersions,
     producer: ProducerId,
     epoch: ProducerEpoch,
-    /// Of the next record in each partition.
+    /// The sequence number of the next record in each partition.
     sequences: BTreeMap<PartitionIndex, i32>,
-    joined: BTreeSet<PartitionIndex>,
-    /// What was sent last, and to whom.
-    last_batch: Option<(Whom, ProduceRequest)>,
-    last_offsets: Option<(Whom, TxnOffsetCommitRequest)>,
+    added: BTreeSet<PartitionIndex>,
+    /// The last Produce and TxnOffsetCommit requests with their destinations, kept for sending duplicates.
+    last_batch: Option<(Target, ProduceRequest)>,
+    last_offsets: Option<(Target, TxnOffsetCommitRequest)>,
 }
 
-impl<'a> Transactional<'a> {
-    /// Takes the id away from whoever had it.
-    pub async fn begin(client: &'a Client, id: Text, style: Style, timeout_ms: i32) -> Result<Self, ClientError> {
+impl<'a> TxnProducer<'a> {
+    /// Sends InitProducerId, which fences any earlier producer with this transactional id.
+    pub async fn init(
+        client: &'a Client,
+        id: Text,
+        versions: TxnVersions,
+        timeout_ms: i32,
+    ) -> Result<Self, ClientError> {
         let request = InitProducerIdRequest {
             transactional_id: Some(id.clone()),
             transaction_timeout_ms: timeout_ms,
             ..Default::default()
         };
-        let mut calls = Caller::new(client);
-        let coordinator = Whom::TransactionCoordinator(id.clone());
-        let answer = calls.insist(&coordinator, i16::MAX, &request, |answer| answer.error_code).await?;
+        let mut requester = Requester::new(client);
+        let coordinator = Target::TransactionCoordinator(id.clone());
+        let response =
+            requester.send_with_retry(&coordinator, i16::MAX, &request, |response| response.error_code).await?;
         Ok(Self {
-            calls,
+            requester,
             id,
-            style,
-            producer: ProducerId(answer.producer_id),
-            epoch: ProducerEpoch(answer.producer_epoch),
+            versions,
+            producer: ProducerId(response.producer_id),
+            epoch: ProducerEpoch(response.producer_epoch),
             sequences: BTreeMap::new(),
-            joined: BTreeSet::new(),
+            added: BTreeSet::new(),
             last_batch: None,
             last_offsets: None,
         })
@@ -109,8 +115,8 @@ impl<'a> Transactional<'a> {
         (self.producer, self.epoch)
     }
 
-    /// How far a group is in a partition of the input, once no transaction can change that any more.
-    pub async fn position(&mut self, group: &Text, index: PartitionIndex) -> Result<Offset, ClientError> {
+    /// Fetches a group's committed offset for an input partition, after any pending transactional commit has ended.
+    pub async fn fetch_offset(&mut self, group: &Text, index: PartitionIndex) -> Result<Offset, ClientError> {
         let topic = OffsetFetchRequestTopic {
             name: Text::from_static(TOPIC),
             partition_indexes: vec![index.0],
@@ -122,24 +128,27 @@ impl<'a> Transactional<'a> {
             require_stable: true,
             ..Default::default()
         };
-        let code = |answer: &<OffsetFetchRequest as dohle::wire::Request>::Response| {
-            let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-            first_error(partitions.map(|partition| partition.error_code).chain([answer.error_code]))
+        let code = |response: &<OffsetFetchRequest as dohle::wire::Request>::Response| {
+            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            first_error(partitions.map(|partition| partition.error_code).chain([response.error_code]))
         };
-        let answer = self.calls.insist(&Whom::GroupCoordinator(group.clone()), ONE_GROUP_LAST, &request, code).await?;
-        let partition = answer.topics.first().and_then(|topic| topic.partitions.first());
-        // Where nothing is committed, which is said with -1, one begins at the start.
-        partition.map(|partition| Offset(partition.committed_offset.max(0))).ok_or(ClientError::Unanswered)
+        let response = self
+            .requester
+            .send_with_retry(&Target::GroupCoordinator(group.clone()), OFFSET_FETCH_VERSION, &request, code)
+            .await?;
+        let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+        // An offset of -1 means that nothing is committed, so start from 0.
+        partition.map(|partition| Offset(partition.committed_offset.max(0))).ok_or(ClientError::NoResponse)
     }
 
-    /// Writes records to a partition of the output, as one batch.
+    /// Writes the records to an output partition as one batch.
     pub async fn produce(&mut self, index: PartitionIndex, records: &[(Bytes, Bytes)]) -> Result<(), ClientError> {
-        if self.style.adds && self.joined.insert(index) {
+        if self.versions.adds_explicitly && self.added.insert(index) {
             self.add_partition(index).await?;
         }
         let next = self.sequences.entry(index).or_default();
         let mut batch = BatchBuilder::transactional(self.producer, self.epoch, *next);
-        let now = SimClock { set_by_ms: Arc::default() }.now();
+        let now = SimClock { offset_ms: Arc::default() }.now();
         records.iter().for_each(|(key, value)| batch.push(now, Some(key), Some(value), &[]));
         *next += batch.count();
         let records: Bytes = batch.build().parts().map(|part| part.as_ref()).concat().into();
@@ -149,16 +158,16 @@ impl<'a> Transactional<'a> {
         let request = ProduceRequest {
             transactional_id: Some(self.id.clone()),
             acks: ACKS_ALL,
-            timeout_ms: PRODUCE_MS,
+            timeout_ms: PRODUCE_TIMEOUT_MS,
             topic_data: vec![topic],
             ..Default::default()
         };
-        let leader = Whom::Leader(TopicPartition::new(&Text::from_static(OUTPUT), index));
-        let code = |answer: &<ProduceRequest as dohle::wire::Request>::Response| {
-            let partitions = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+        let leader = Target::Leader(TopicPartition::new(&Text::from_static(OUTPUT), index));
+        let code = |response: &<ProduceRequest as dohle::wire::Request>::Response| {
+            let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
             first_error(partitions.map(|partition| partition.error_code))
         };
-        self.calls.insist(&leader, self.style.produce, &request, code).await?;
+        self.requester.send_with_retry(&leader, self.versions.produce, &request, code).await?;
         self.last_batch = Some((leader, request));
         Ok(())
     }
@@ -176,24 +185,25 @@ impl<'a> Transactional<'a> {
             v3_and_below_topics: vec![topic],
             ..Default::default()
         };
-        let code = |answer: &<AddPartitionsToTxnRequest as dohle::wire::Request>::Response| {
-            let partitions = answer.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
+        let code = |response: &<AddPartitionsToTxnRequest as dohle::wire::Request>::Response| {
+            let partitions =
+                response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
             first_error(partitions.map(|partition| partition.partition_error_code))
         };
-        self.calls.insist(&self.coordinator(), ADD_PARTITIONS_LAST, &request, code).await?;
+        self.requester.send_with_retry(&self.coordinator(), ADD_PARTITIONS_VERSION, &request, code).await?;
         Ok(())
     }
 
-    /// Has a group be there, if the transaction is committed.
+    /// Adds a group's offsets to the transaction. They take effect only if the transaction commits.
     pub async fn commit_offsets(
         &mut self,
-        seat: &Seat,
+        identity: &GroupIdentity,
         positions: &[(PartitionIndex, Offset)],
     ) -> Result<(), ClientError> {
-        let coordinator = Whom::GroupCoordinator(seat.group.clone());
+        let coordinator = Target::GroupCoordinator(identity.group.clone());
         let (transactional_id, producer_id, producer_epoch) = (self.id.clone(), self.producer.0, self.epoch.0);
-        if self.style.adds {
-            let (group_id, transactional_id) = (seat.group.clone(), transactional_id.clone());
+        if self.versions.adds_explicitly {
+            let (group_id, transactional_id) = (identity.group.clone(), transactional_id.clone());
             let request = AddOffsetsToTxnRequest {
                 transactional_id,
                 producer_id,
@@ -201,7 +211,9 @@ impl<'a> Transactional<'a> {
                 group_id,
                 ..Default::default()
             };
-            self.calls.insist(&self.coordinator(), i16::MAX, &request, |answer| answer.error_code).await?;
+            self.requester
+                .send_with_retry(&self.coordinator(), i16::MAX, &request, |response| response.error_code)
+                .await?;
         }
         let position = |(index, next): &(PartitionIndex, Offset)| TxnOffsetCommitRequestPartition {
             partition_index: index.0,
@@ -215,36 +227,35 @@ impl<'a> Transactional<'a> {
         };
         let request = TxnOffsetCommitRequest {
             transactional_id,
-            group_id: seat.group.clone(),
-            generation_id: seat.generation,
-            member_id: seat.member.clone(),
+            group_id: identity.group.clone(),
+            generation_id: identity.generation,
+            member_id: identity.member.clone(),
             producer_id,
             producer_epoch,
             topics: vec![topic],
             ..Default::default()
         };
-        let code = |answer: &<TxnOffsetCommitRequest as dohle::wire::Request>::Response| {
-            let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+        let code = |response: &<TxnOffsetCommitRequest as dohle::wire::Request>::Response| {
+            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             first_error(partitions.map(|partition| partition.error_code))
         };
-        self.calls.insist(&coordinator, self.style.commit_offsets, &request, code).await?;
+        self.requester.send_with_retry(&coordinator, self.versions.commit_offsets, &request, code).await?;
         self.last_offsets = Some((coordinator, request));
         Ok(())
     }
 
-    /// What was sent last comes once more, as if a copy of it had been held up on its way. Nobody wants to know what is
-    /// said of it.
-    pub async fn repeat(&mut self) {
+    /// Resends the last Produce and TxnOffsetCommit requests, to simulate delayed duplicates. Ignores the responses.
+    pub async fn send_duplicates(&mut self) {
         if let Some((leader, request)) = self.last_batch.take() {
-            drop(self.calls.ask(&leader, self.style.produce, &request).await);
+            drop(self.requester.send_once(&leader, self.versions.produce, &request).await);
         }
         if let Some((coordinator, request)) = self.last_offsets.take() {
-            drop(self.calls.ask(&coordinator, self.style.commit_offsets, &request).await);
+            drop(self.requester.send_once(&coordinator, self.versions.commit_offsets, &request).await);
         }
     }
 
     /// Commits the transaction, or aborts it.
-    pub async fn end(&mut self, committed: bool) -> Result<(), Failure> {
+    pub async fn end(&mut self, committed: bool) -> Result<(), RequestError> {
         let request = EndTxnRequest {
             transactional_id: self.id.clone(),
             producer_id: self.producer.0,
@@ -252,22 +263,24 @@ impl<'a> Transactional<'a> {
             committed,
             ..Default::default()
         };
-        let answer =
-            self.calls.insist(&self.coordinator(), self.style.end, &request, |answer| answer.error_code).await?;
-        self.joined.clear();
-        if !self.style.adds {
-            (self.producer, self.epoch) = (ProducerId(answer.producer_id), ProducerEpoch(answer.producer_epoch));
+        let response = self
+            .requester
+            .send_with_retry(&self.coordinator(), self.versions.end, &request, |response| response.error_code)
+            .await?;
+        self.added.clear();
+        if !self.versions.adds_explicitly {
+            (self.producer, self.epoch) = (ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch));
             self.sequences.clear();
         }
         Ok(())
     }
 
-    fn coordinator(&self) -> Whom {
-        Whom::TransactionCoordinator(self.id.clone())
+    fn coordinator(&self) -> Target {
+        Target::TransactionCoordinator(self.id.clone())
     }
 }
 
-impl fmt::Display for Transactional<'_> {
+impl fmt::Display for TxnProducer<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({}, epoch {})", self.id, self.producer, self.epoch)
     }

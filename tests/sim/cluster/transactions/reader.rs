@@ -1,4 +1,4 @@
-//! A reader of committed records (`isolation.level=read_committed`): it leaves out what it is told was aborted.
+//! A consumer with `isolation.level=read_committed`, which skips the records of aborted transactions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,41 +12,42 @@ use dohle::wire::{ErrorCode, Text};
 use tokio::time::sleep;
 
 use super::OUTPUT;
-use super::calls::{Caller, Whom};
+use super::calls::{Requester, Target};
 use crate::cluster::{Cluster, Phase};
 
 const READ_COMMITTED: i8 = 1;
 const FETCH_WAIT_MS: i32 = 250;
 const FETCH_BYTES: i32 = 50_000;
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Reads a partition of the output until there is nothing more to come.
-pub async fn read_as(cluster: &Cluster, client: &Client, reader: &'static str, index: PartitionIndex) {
-    let mut calls = Caller::new(client);
-    let leader = Whom::Leader(TopicPartition::new(&Text::from_static(OUTPUT), index));
-    while !cluster.has_read_output(reader, index) && cluster.phase() != Phase::Over {
+/// Reads and checks an output partition until its final end offset, or until the run ends.
+pub async fn run_reader(cluster: &Cluster, client: &Client, reader: &'static str, index: PartitionIndex) {
+    let mut requester = Requester::new(client);
+    let leader = Target::Leader(TopicPartition::new(&Text::from_static(OUTPUT), index));
+    while !cluster.has_read_output(reader, index) && cluster.phase() != Phase::Done {
         let from = cluster.outcomes().next(reader, index);
         let Some(topic) = client.topic(OUTPUT) else {
-            let _ = client.refresh(&[Text::from_static(OUTPUT)]).await; // or the next time
-            sleep(PAUSE).await;
+            let _ = client.refresh(&[Text::from_static(OUTPUT)]).await; // retried in the next iteration
+            sleep(RETRY_BACKOFF).await;
             continue;
         };
-        match calls.insist(&leader, i16::MAX, &request(topic.id.0, index, from), code_of).await {
-            Ok(answer) => {
-                let part = part_of(&answer).expect("an answer without it is an error");
-                cluster.hold(see(cluster, reader, index, from, part));
+        match requester.send_with_retry(&leader, i16::MAX, &request(topic.id.0, index, from), error_code).await {
+            Ok(response) => {
+                let data = partition_data(&response).expect("a successful response contains the partition");
+                cluster.check(check_response(cluster, reader, index, from, data));
             }
             Err(failure) if failure.error.is_retriable() => {}
             Err(failure) => {
                 let error: ClientError = failure.into();
-                return cluster.violated(format!("{reader} cannot read output {index} on from {from}: {error}"));
+                return cluster
+                    .report_violation(format!("{reader} failed to fetch output {index} at offset {from}: {error}"));
             }
         }
     }
 }
 
-fn code_of(answer: &FetchResponse) -> ErrorCode {
-    part_of(answer).map_or(answer.error_code, |part| part.error_code)
+fn error_code(response: &FetchResponse) -> ErrorCode {
+    partition_data(response).map_or(response.error_code, |data| data.error_code)
 }
 
 fn request(topic_id: Uuid, index: PartitionIndex, from: Offset) -> FetchRequest {
@@ -68,34 +69,41 @@ fn request(topic_id: Uuid, index: PartitionIndex, from: Offset) -> FetchRequest 
     }
 }
 
-fn part_of(answer: &FetchResponse) -> Option<&PartitionData> {
-    answer.responses.iter().flat_map(|topic| &topic.partitions).next()
+fn partition_data(response: &FetchResponse) -> Option<&PartitionData> {
+    response.responses.iter().flat_map(|topic| &topic.partitions).next()
 }
 
-/// Takes in what came with one answer.
-fn see(
+/// Checks the records of one fetch response and advances the reader.
+fn check_response(
     cluster: &Cluster,
     reader: &'static str,
     index: PartitionIndex,
     from: Offset,
-    part: &PartitionData,
+    data: &PartitionData,
 ) -> Result<(), String> {
-    let (records, next) = committed(from, part).map_err(|error| format!("{reader} of output {index}: {error}"))?;
-    cluster.trace.of(reader).event(format_args!("output {index}: {} up to {next}", records.len()));
-    if next.0 > part.last_stable_offset.max(from.0) {
-        return Err(format!("{reader} is sent output {index} up to {next}, stable up to {}", part.last_stable_offset));
+    let (records, next) =
+        committed_records(from, data).map_err(|error| format!("{reader} at output {index}: {error}"))?;
+    cluster
+        .trace
+        .with_source(reader)
+        .event(format_args!("output {index}: fetched {} records, next offset {next}", records.len()));
+    if next.0 > data.last_stable_offset.max(from.0) {
+        return Err(format!(
+            "{reader} read output {index} up to {next}, past last stable offset {}",
+            data.last_stable_offset
+        ));
     }
     let mut outcomes = cluster.outcomes();
     outcomes.on_read_to(reader, index, next);
     records.iter().try_for_each(|record| outcomes.on_read(reader, index, record))
 }
 
-/// The records that count, as Kafka's consumers choose them, and where to read on.
-fn committed(from: Offset, part: &PartitionData) -> Result<(Vec<Record>, Offset), RecordError> {
-    let mut bytes: Bytes = part.records.as_ref().map(|records| records.bytes().clone()).unwrap_or_default();
-    let mut aborted: Vec<_> = part.aborted_transactions.iter().flatten().collect();
+/// Filters out aborted and control records as Kafka's consumer does. Returns the rest and the next fetch offset.
+fn committed_records(from: Offset, data: &PartitionData) -> Result<(Vec<Record>, Offset), RecordError> {
+    let mut bytes: Bytes = data.records.as_ref().map(|records| records.bytes().clone()).unwrap_or_default();
+    let mut aborted: Vec<_> = data.aborted_transactions.iter().flatten().collect();
     aborted.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
-    let (mut records, mut next, mut given_up) = (Vec::new(), from, BTreeSet::new());
+    let (mut records, mut next, mut aborting) = (Vec::new(), from, BTreeSet::new());
     loop {
         let batch = match Batch::split_from(&mut bytes) {
             Ok(batch) => batch,
@@ -104,16 +112,16 @@ fn committed(from: Offset, part: &PartitionData) -> Result<(Vec<Record>, Offset)
         };
         batch.verify()?;
         let header = batch.header();
-        while let Some(begun) = aborted.pop_if(|it| it.first_offset <= header.last_offset().0) {
-            given_up.insert(ProducerId(begun.producer_id));
+        while let Some(transaction) = aborted.pop_if(|it| it.first_offset <= header.last_offset().0) {
+            aborting.insert(ProducerId(transaction.producer_id));
         }
         if header.attributes.is_control() {
-            if EndTxnMarker::of(&batch).is_some_and(|marker| marker.outcome == TxnOutcome::Abort) {
-                given_up.remove(&header.producer_id);
+            if EndTxnMarker::from_batch(&batch).is_some_and(|marker| marker.outcome == TxnOutcome::Abort) {
+                aborting.remove(&header.producer_id);
             }
-        } else if !header.attributes.is_transactional() || !given_up.contains(&header.producer_id) {
+        } else if !header.attributes.is_transactional() || !aborting.contains(&header.producer_id) {
             for record in batch.records()? {
-                records.extend(Some(record?).filter(|record| record.offset >= from)); // a batch may begin before it
+                records.extend(Some(record?).filter(|record| record.offset >= from)); // a batch can start before `from`
             }
         }
         next = header.next_offset().max(next);

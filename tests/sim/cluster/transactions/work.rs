@@ -1,5 +1,5 @@
-//! What a processor does with inputs: it writes a result for each and how far it is, and commits how far its group is,
-//! all in one transaction.
+//! Processes input records in transactions. Each transaction writes one result per input record, writes a state record
+//! with the processor's progress, and commits the group's offsets.
 
 use std::time::Duration;
 
@@ -9,117 +9,116 @@ use dohle::client::{ClientError, Cluster as Client};
 use dohle::wire::Text;
 use tokio::time::sleep;
 
-use super::OUTPUTS;
-use super::outcomes::{Attempt, STATE, Span, output_of, output_of_state, value_of};
-use super::producer::{Seat, Transactional, VERSION_1, VERSION_2};
+use super::OUTPUT_PARTITIONS;
+use super::outcomes::{InputRange, STATE_PREFIX, TxnNumber, encode_value, result_partition, state_partition};
+use super::producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};
 use crate::cluster::{Cluster, Phase};
-use crate::world::dice::Dice;
+use crate::world::dice::Rng;
 
-/// A producer that counts inputs.
-pub struct Work<'a> {
+/// A transactional producer that writes the results of input records and reports each outcome to the checker.
+pub struct TxnWriter<'a> {
     cluster: &'a Cluster,
-    dice: &'a Dice,
-    producer: Transactional<'a>,
+    rng: &'a Rng,
+    producer: TxnProducer<'a>,
 }
 
-impl<'a> Work<'a> {
-    /// Takes a transactional id away from whoever had it.
-    pub async fn begin(
+impl<'a> TxnWriter<'a> {
+    /// Initializes a producer, which fences any earlier producer with this transactional id.
+    pub async fn init(
         cluster: &'a Cluster,
         client: &'a Client,
-        dice: &'a Dice,
+        rng: &'a Rng,
         id: Text,
         timeout_ms: i32,
     ) -> Result<Self, ClientError> {
-        let style = *dice.pick(&[VERSION_1, VERSION_2]);
-        let producer = Transactional::begin(client, id, style, timeout_ms).await?;
+        let versions = *rng.pick(&[VERSION_1, VERSION_2]);
+        let producer = TxnProducer::init(client, id, versions, timeout_ms).await?;
         cluster.outcomes().on_initialized(producer.identity());
-        let work = Self { cluster, dice, producer };
-        work.note(format_args!("begins in {style:?}"));
-        Ok(work)
+        let writer = Self { cluster, rng, producer };
+        writer.log(format_args!("initialized with {versions:?}"));
+        Ok(writer)
     }
 
-    /// How far a group is in a partition of the input, once no transaction can change that any more.
-    pub async fn position(&mut self, group: &Text, input: PartitionIndex) -> Result<Offset, ClientError> {
+    /// Fetches and checks a group's committed offset for an input partition, after any pending commit has ended.
+    pub async fn fetch_offset(&mut self, group: &Text, input: PartitionIndex) -> Result<Offset, ClientError> {
         let before = self.cluster.outcomes().committed(input);
-        let position = self.producer.position(group, input).await?;
-        self.cluster.hold(self.cluster.outcomes().on_position(before, input, position));
+        let position = self.producer.fetch_offset(group, input).await?;
+        self.cluster.check(self.cluster.outcomes().on_offset_fetched(before, input, position));
         Ok(position)
     }
 
-    /// Processes inputs in a transaction. Says whether it was committed; if not, they are still to be processed.
-    pub async fn process(&mut self, spans: &[Span], seat: &Seat) -> Result<bool, ClientError> {
-        let attempt = self.cluster.outcomes().on_begun(spans.to_vec());
-        self.note(format_args!("{attempt:?} counts {spans:?}"));
-        for output in (0..OUTPUTS).map(PartitionIndex) {
-            self.stand_still().await;
-            let records = records_for(output, attempt, spans);
+    /// Processes the input ranges in one transaction and returns whether it committed. If not, the caller must retry.
+    pub async fn process(&mut self, spans: &[InputRange], identity: &GroupIdentity) -> Result<bool, ClientError> {
+        let txn = self.cluster.outcomes().on_begin(spans.to_vec());
+        self.log(format_args!("{txn:?} processes {spans:?}"));
+        for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {
+            self.maybe_pause().await;
+            let records = records_for(output, txn, spans);
             if !records.is_empty() {
                 self.produce(output, &records).await?;
             }
         }
         let positions: Vec<_> = spans.iter().map(|span| (span.input, span.next)).collect();
-        self.producer.commit_offsets(seat, &positions).await?;
-        self.stand_still().await;
-        let is_kept = self.cluster.phase() > Phase::Storm || !self.dice.chance(10);
-        self.end(attempt, is_kept).await?;
-        // Its markers may still be on their way.
-        if let Some(span) = spans.first().filter(|_| self.dice.chance(20)) {
-            self.position(&seat.group, span.input).await?;
+        self.producer.commit_offsets(identity, &positions).await?;
+        self.maybe_pause().await;
+        let commit = self.cluster.phase() > Phase::Faults || !self.rng.chance(10);
+        self.end(txn, commit).await?;
+        // Sometimes fetch the offset right away, while the transaction markers may still be in flight.
+        if let Some(span) = spans.first().filter(|_| self.rng.chance(20)) {
+            self.fetch_offset(&identity.group, span.input).await?;
         }
-        if self.dice.chance(5) {
-            self.producer.repeat().await;
+        if self.rng.chance(5) {
+            self.producer.send_duplicates().await;
         }
-        Ok(is_kept)
+        Ok(commit)
     }
 
     async fn produce(&mut self, output: PartitionIndex, records: &[(Bytes, Bytes)]) -> Result<(), ClientError> {
         let is_fenced = self.cluster.outcomes().is_fenced(self.producer.identity());
         self.producer.produce(output, records).await?;
         if is_fenced {
-            self.cluster.violated(format!("{} has written after it was replaced", self.producer));
+            self.cluster.report_violation(format!("producer {} wrote a batch after it was fenced", self.producer));
         }
         Ok(())
     }
 
-    async fn end(&mut self, attempt: Attempt, is_kept: bool) -> Result<(), ClientError> {
-        if is_kept {
-            self.cluster.outcomes().on_asked_to_commit(attempt);
+    async fn end(&mut self, txn: TxnNumber, commit: bool) -> Result<(), ClientError> {
+        if commit {
+            self.cluster.outcomes().on_commit_requested(txn);
         }
-        let ended = self.producer.end(is_kept).await;
-        let is_refused = ended.as_ref().is_err_and(|failure| failure.is_refusal);
-        match ended.is_ok() && is_kept {
-            true => self.cluster.outcomes().on_committed(attempt),
-            false if ended.is_ok() || is_refused => self.cluster.outcomes().on_aborted(attempt),
+        let result = self.producer.end(commit).await;
+        let is_rejected = result.as_ref().is_err_and(|failure| failure.is_rejected);
+        match result.is_ok() && commit {
+            true => self.cluster.outcomes().on_committed(txn),
+            false if result.is_ok() || is_rejected => self.cluster.outcomes().on_aborted(txn),
             false => {}
         }
-        self.note(format_args!("{attempt:?} is ended: {:?}", ended.as_ref().map(|()| is_kept)));
-        Ok(ended?)
+        self.log(format_args!("{txn:?} ended, committed: {:?}", result.as_ref().map(|()| commit)));
+        Ok(result?)
     }
 
-    /// Now and then it does nothing for longer than its transaction may take, and then goes on as if nothing had
-    /// happened.
-    async fn stand_still(&self) {
-        if self.cluster.phase() <= Phase::Storm && self.dice.chance(1) {
-            self.note(format_args!("stands still"));
-            sleep(Duration::from_millis(self.dice.between(500, 6_000))).await;
+    /// Occasionally sleeps, possibly past the transaction timeout, after which the producer continues as before.
+    async fn maybe_pause(&self) {
+        if self.cluster.phase() <= Phase::Faults && self.rng.chance(1) {
+            self.log(format_args!("pauses"));
+            sleep(Duration::from_millis(self.rng.between(500, 6_000))).await;
         }
     }
 
-    fn note(&self, what: std::fmt::Arguments<'_>) {
-        self.cluster.trace.of("txn").event(format_args!("{} {what}", self.producer));
+    fn log(&self, event: std::fmt::Arguments<'_>) {
+        self.cluster.trace.with_source("txn").event(format_args!("{} {event}", self.producer));
     }
 }
 
-/// What belongs to one partition of the output: the results of inputs, and how far each input is processed. That is
-/// written under the same key each time, as a state store does.
-fn records_for(output: PartitionIndex, attempt: Attempt, spans: &[Span]) -> Vec<(Bytes, Bytes)> {
+/// Returns the result and state records for one output partition. A state record holds the progress in an input
+/// partition, and always uses the same key, as a state store does.
+fn records_for(output: PartitionIndex, txn: TxnNumber, spans: &[InputRange]) -> Vec<(Bytes, Bytes)> {
     let mut records = Vec::new();
-    for Span { input, from, next } in spans.iter().copied() {
-        let inputs = (from.0..next.0).map(Offset).filter(|offset| output_of(input, *offset) == output);
-        let result = |offset| (format!("{input}:{offset}"), value_of(attempt, (input, offset)));
-        let state =
-            (output_of_state(input) == output).then(|| (format!("{STATE}{input}"), value_of(attempt, (input, next))));
+    for InputRange { input, from, next } in spans.iter().copied() {
+        let inputs = (from.0..next.0).map(Offset).filter(|offset| result_partition(input, *offset) == output);
+        let result = |offset| (format!("{input}:{offset}"), encode_value(txn, (input, offset)));
+        let state = (state_partition(input) == output)
+            .then(|| (format!("{STATE_PREFIX}{input}"), encode_value(txn, (input, next))));
         records.extend(inputs.map(result).chain(state).map(|(key, value)| (key.into_bytes().into(), value)));
     }
     records

@@ -1,44 +1,45 @@
-//! Whatever happens: no partition has two readers, the log says what the state is, and in the end all have their share.
+//! A randomized test of a consumer group under faults. It checks that no partition has two owners, that replaying the
+//! log reproduces the state, and that the assignment ends up balanced.
 
 use super::*;
 
-/// One member fits, but not what a whole group may have to write.
-const BATCH_BYTES_MAX: usize = 450;
+/// A batch size limit that fits one member's records, but not always a whole group's.
+const MAX_BATCH_BYTES: usize = 450;
 
-/// The output function of splitmix64: one seed, one story.
-struct Dice(u64);
+/// A splitmix64 random number generator, so that each seed gives a reproducible run.
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
+impl Rng {
+    fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ z >> 31) % sides as u64) as usize
+        ((z ^ z >> 31) % bound as u64) as usize
     }
 }
 
-fn newcomer(number: usize, dice: &mut Dice) -> Consumer {
+fn random_consumer(number: usize, rng: &mut Rng) -> Consumer {
     let id = format!("member-{number}");
-    match dice.roll(6) {
-        0 => Consumer::matching(&id, "cr.*|mag.*"),
+    match rng.below(6) {
+        0 => Consumer::with_pattern(&id, "cr.*|mag.*"),
         1 => Consumer::new(&id, &["crows"]),
-        2 => Consumer::new(&id, &["crows", "magpies"]).instance(&format!("instance-{number}")),
+        2 => Consumer::new(&id, &["crows", "magpies"]).with_instance_id(&format!("instance-{number}")),
         _ => Consumer::new(&id, &["crows", "magpies"]),
     }
 }
 
-fn one_event(world: &mut World, flock: &mut Vec<Consumer>, number: usize, dice: &mut Dice) {
-    let place = dice.roll(flock.len().max(1));
-    let event = dice.roll(40);
-    if flock.is_empty() || event < 4 && flock.len() < 8 {
-        flock.push(newcomer(number, dice));
+fn apply_random_event(world: &mut World, consumers: &mut Vec<Consumer>, number: usize, rng: &mut Rng) {
+    let index = rng.below(consumers.len().max(1));
+    let event = rng.below(40);
+    if consumers.is_empty() || event < 4 && consumers.len() < 8 {
+        consumers.push(random_consumer(number, rng));
     }
-    match (event, flock.get_mut(place)) {
-        (4, Some(_)) => drop(flock.remove(place)), // crashed
+    match (event, consumers.get_mut(index)) {
+        (4, Some(_)) => drop(consumers.remove(index)), // the consumer crashes
         (5, Some(consumer)) => {
             consumer.leave(world, -1);
-            flock.remove(place);
+            consumers.remove(index);
         }
         (6, Some(consumer)) if consumer.instance_id.is_some() => {
             consumer.leave(world, -2);
@@ -48,68 +49,68 @@ fn one_event(world: &mut World, flock: &mut Vec<Consumer>, number: usize, dice: 
             let partitions = world.image.topics().named("crows").unwrap().partition_count() as i32;
             world.grow_topic("crows", partitions, 1);
         }
-        (8, _) => world.pass(dice.roll(30_000) as u64),
+        (8, _) => world.advance(rng.below(30_000) as u64),
         (9, _) => world.fail_over(),
-        (10, _) => world.log.fails = None,
+        (10, _) => world.log.error = None,
         (11, _) => {
-            world.log.fails = Some(AppendError::NotAvailable);
-            world.log.fails_after = dice.roll(4);
+            world.log.error = Some(AppendError::NotAvailable);
+            world.log.fail_after = rng.below(4);
         }
-        (12..16, Some(consumer)) => consumer.beat_unheard(world),
+        (12..16, Some(consumer)) => consumer.heartbeat_losing_response(world),
         (16, Some(consumer)) => consumer.topics.truncate(1),
-        (_, Some(consumer)) => drop(consumer.beat(world)),
+        (_, Some(consumer)) => drop(consumer.heartbeat(world)),
         (_, None) => {}
     }
 }
 
-fn assert_nobody_shares(flock: &[Consumer], seed: u64) {
-    let owned: Vec<&TopicPartition> = flock.iter().flat_map(|consumer| &consumer.owned).collect();
+fn assert_single_owners(consumers: &[Consumer], seed: u64) {
+    let owned: Vec<&TopicPartition> = consumers.iter().flat_map(|consumer| &consumer.owned).collect();
     let distinct: BTreeSet<&TopicPartition> = owned.iter().copied().collect();
-    assert_eq!(owned.len(), distinct.len(), "seed {seed}: two members have one partition: {flock:?}");
+    assert_eq!(owned.len(), distinct.len(), "seed {seed}: two members own the same partition: {consumers:?}");
 }
 
 #[test]
-fn consumers_converge_whatever_happens() {
+fn consumers_converge_after_random_faults() {
     for seed in 0..40 {
-        let mut dice = Dice(seed);
+        let mut rng = Rng(seed);
         let mut world = World::with_topics(&[("crows", 5), ("magpies", 3)]);
-        world.log.batch_bytes_max = BATCH_BYTES_MAX;
-        let mut flock = Vec::new();
+        world.log.max_batch_bytes = MAX_BATCH_BYTES;
+        let mut consumers = Vec::new();
         for number in 0..120 {
-            one_event(&mut world, &mut flock, number, &mut dice);
-            world.pass(100);
-            flock.retain(|consumer| consumer.epoch == 0 || world.group.state.members.contains_key(&consumer.id));
-            assert_nobody_shares(&flock, seed);
+            apply_random_event(&mut world, &mut consumers, number, &mut rng);
+            world.advance(100);
+            consumers.retain(|consumer| consumer.epoch == 0 || world.group.state.members.contains_key(&consumer.id));
+            assert_single_owners(&consumers, seed);
             if number % 8 == 0 {
-                assert_eq!(world.replayed(false), world.group.state, "seed {seed}: replayed");
-                assert_eq!(world.replayed(true), world.group.state, "seed {seed}: replayed after compaction");
+                assert_eq!(world.replayed(false), world.group.state, "seed {seed}: replayed state differs");
+                assert_eq!(world.replayed(true), world.group.state, "seed {seed}: compacted state differs");
             }
         }
-        calm_down(&mut world, &mut flock, seed);
+        assert_converges(&mut world, &mut consumers, seed);
     }
 }
 
-/// Crashed members are gone after their sessions, and the others have everything.
-fn calm_down(world: &mut World, flock: &mut [Consumer], seed: u64) {
-    world.log.fails = None;
-    for consumer in &mut *flock {
+/// Runs without faults, then checks that crashed members have expired and the others share all partitions evenly.
+fn assert_converges(world: &mut World, consumers: &mut [Consumer], seed: u64) {
+    world.log.error = None;
+    for consumer in &mut *consumers {
         consumer.topics = vec!["crows".into(), "magpies".into()];
         consumer.pattern = None;
     }
     for round in 0..60 {
-        world.pass(2_000);
-        for consumer in &mut *flock {
-            let error = consumer.beat(world);
-            let is_out = matches!(error, ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch);
-            assert!(round < 5 || !is_out, "seed {seed}: a member in good order is thrown out: {consumer:?}");
+        world.advance(2_000);
+        for consumer in &mut *consumers {
+            let error = consumer.heartbeat(world);
+            let was_removed = matches!(error, ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch);
+            assert!(round < 5 || !was_removed, "seed {seed}: a healthy member was removed: {consumer:?}");
         }
-        assert_nobody_shares(flock, seed);
+        assert_single_owners(consumers, seed);
     }
-    assert_eq!(world.group.state.members.len(), flock.len(), "seed {seed}: who has crashed is gone");
-    let loads: Vec<usize> = flock.iter().map(|consumer| consumer.owned.len()).collect();
+    assert_eq!(world.group.state.members.len(), consumers.len(), "seed {seed}: crashed members must expire");
+    let loads: Vec<usize> = consumers.iter().map(|consumer| consumer.owned.len()).collect();
     if let (Some(least), Some(most)) = (loads.iter().min(), loads.iter().max()) {
         let partitions: usize = world.image.topics().iter().map(|topic| topic.partition_count()).sum();
-        assert_eq!(loads.iter().sum::<usize>(), partitions, "seed {seed}: {flock:?}");
+        assert_eq!(loads.iter().sum::<usize>(), partitions, "seed {seed}: {consumers:?}");
         assert!(most - least <= 1, "seed {seed}: {loads:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! A consumer group with a log, a clock and consumers of its own.
+//! Test fixtures for consumer groups: an in-memory log, a manual clock and simulated consumers.
 
 mod convergence;
 mod failures;
@@ -9,44 +9,44 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::state::State;
-use super::values::{by_topic, partitions_of};
-use super::{Change, ConsumerGroup, check};
+use super::state::GroupState;
+use super::values::{group_by_topic, to_partitions};
+use super::{Change, ConsumerGroup, check_heartbeat};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::time::Millis;
 use crate::coordinator::group::assignor::TopicPartition;
-use crate::coordinator::group::{Client, ConsumerSettings, Env, GroupSettings, MemberBudget, Migration};
-use crate::coordinator::tests::fixtures::{Log, Logged};
+use crate::coordinator::group::{ClientInfo, ConsumerSettings, Env, GroupSettings, MemberBudget, MigrationPolicy};
+use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
 use crate::coordinator::{AppendError, Reply};
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
-use crate::metadata::{Fact, Image};
+use crate::metadata::{Image, MetadataRecord};
 use crate::wire::internal_topics::consumer_offsets::OffsetsRecord;
 use crate::wire::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use crate::wire::{ErrorCode, Text};
 
-/// The coordinator of one group, and everything around it.
+/// One consumer group with its log, clock, metadata image and settings.
 pub struct World {
     pub group: ConsumerGroup,
-    pub log: Log,
+    pub log: TestLog,
     pub now: Millis,
     pub image: Image,
     pub settings: GroupSettings,
-    ids: u8,
+    last_id: u8,
 }
 
 impl World {
-    /// Topics of these names have this many partitions.
+    /// Creates a fixture with the given topics, each specified as a name and a partition count.
     pub fn with_topics(topics: &[(&str, i32)]) -> Self {
         let mut world = Self {
             group: ConsumerGroup::new("flock".into()),
-            log: Log::default(),
+            log: TestLog::default(),
             now: Millis(1_000),
             image: Image::default(),
             settings: settings(),
-            ids: 0,
+            last_id: 0,
         };
         for (name, partitions) in topics {
             world.create_topic(name, *partitions);
@@ -56,33 +56,34 @@ impl World {
 
     pub fn create_topic(&mut self, name: &str, partitions: i32) {
         let topic = topic_id(name);
-        self.image.apply(MetadataIndex(1), &Fact::TopicCreated { topic, name: name.into() });
+        self.image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.into() });
         self.grow_topic(name, 0, partitions);
     }
 
-    pub fn grow_topic(&mut self, name: &str, first: i32, more: i32) {
+    pub fn grow_topic(&mut self, name: &str, first: i32, count: i32) {
         let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NodeId(1)), ..PartitionState::default() };
-        let partitions = vec![Partition { replicas: [NodeId(1)].into(), state }; more as usize];
+        let partitions = vec![Partition { replicas: [NodeId(1)].into(), state }; count as usize];
         let first = PartitionIndex(first);
-        self.image.apply(MetadataIndex(1), &Fact::PartitionsCreated { topic: topic_id(name), first, partitions });
-        self.group.topics_changed();
+        self.image
+            .apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic: topic_id(name), first, partitions });
+        self.group.on_topics_changed();
     }
 
     pub fn delete_topic(&mut self, name: &str) {
-        self.image.apply(MetadataIndex(1), &Fact::TopicDeleted { topic: topic_id(name) });
-        self.group.topics_changed();
+        self.image.apply(MetadataIndex(1), &MetadataRecord::TopicDeleted { topic: topic_id(name) });
+        self.group.on_topics_changed();
     }
 
-    pub fn pass(&mut self, ms: u64) {
+    pub fn advance(&mut self, ms: u64) {
         self.now = self.now.plus(ms);
-        let _ = self.step(ConsumerGroup::tick); // what cannot be written is tried again the next time
+        let _ = self.step(ConsumerGroup::tick); // a failed write is retried on the next tick
     }
 
     pub fn step<T>(&mut self, step: impl FnOnce(&mut ConsumerGroup, &mut Env<'_>) -> T) -> T {
-        let ids = &mut self.ids;
+        let last_id = &mut self.last_id;
         let mut new_id = || {
-            *ids += 1;
-            Uuid([*ids; 16])
+            *last_id += 1;
+            Uuid([*last_id; 16])
         };
         let mut env = Env {
             now: self.now,
@@ -92,37 +93,37 @@ impl World {
             member_budget: &MemberBudget::new(usize::MAX),
             log: &mut self.log,
             new_id: &mut new_id,
-            answers: &mut Vec::new(),
+            replies: &mut Vec::new(),
         };
         step(&mut self.group, &mut env)
     }
 
     pub fn heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> Reply<ConsumerGroupHeartbeatResponse> {
-        let client = Client { id: "jay", host: "/127.0.0.1" };
-        self.step(|group, env| match check(1, request, &env.settings.consumer) {
+        let client = ClientInfo { id: "jay", host: "/127.0.0.1" };
+        self.step(|group, env| match check_heartbeat(1, request, &env.settings.consumer) {
             Ok(()) => group.heartbeat(env, client, request),
-            Err(refused) => Reply::now(refused.into()),
+            Err(error) => Reply::now(error.into()),
         })
     }
 
-    /// The state of who replays the log, after it was compacted or before.
-    pub fn replayed(&self, compacted: bool) -> State {
+    /// Returns the state produced by replaying the log, optionally after compacting it.
+    pub fn replayed(&self, compacted: bool) -> GroupState {
         let mut group = ConsumerGroup::new("flock".into());
         let last: BTreeMap<&Bytes, usize> = self.log.records.iter().map(|logged| &logged.record.key).zip(0..).collect();
-        for (place, Logged { record, .. }) in self.log.records.iter().enumerate() {
-            if !compacted || last[&record.key] == place && record.value.is_some() {
+        for (index, LogEntry { record, .. }) in self.log.records.iter().enumerate() {
+            if !compacted || last[&record.key] == index && record.value.is_some() {
                 let record = OffsetsRecord::decode(record.key.clone(), record.value.clone());
-                group.replay(Offset(place as i64), Change::of_record(&record.unwrap().unwrap()).unwrap().1);
+                group.replay(Offset(index as i64), Change::from_record(&record.unwrap().unwrap()).unwrap().1);
             }
         }
         group.state
     }
 
-    /// Another node begins to lead the group.
+    /// Simulates a coordinator failover by rebuilding the group from the log.
     pub fn fail_over(&mut self) {
         let state = self.replayed(false);
         self.group = ConsumerGroup { state, ..ConsumerGroup::new("flock".into()) };
-        self.step(ConsumerGroup::take_over);
+        self.step(ConsumerGroup::activate);
     }
 }
 
@@ -141,7 +142,7 @@ fn settings() -> GroupSettings {
             assignment_interval_ms: 0,
             max_size: 100,
             assignors: vec!["uniform".into(), "range".into()],
-            migration: Migration::Bidirectional,
+            migration: MigrationPolicy::Bidirectional,
             regex_refresh_interval_ms: 600_000,
         },
     }
@@ -153,7 +154,7 @@ pub fn topic_id(name: &str) -> TopicId {
     TopicId(Uuid(id))
 }
 
-/// A consumer as Java's: it says only what has changed, and everything after a failure.
+/// A simulated consumer. Like the Java client, it sends only changed fields, and all fields after a failure.
 #[derive(Clone, Debug)]
 pub struct Consumer {
     pub id: Text,
@@ -162,12 +163,12 @@ pub struct Consumer {
     pub pattern: Option<Text>,
     pub epoch: i32,
     pub owned: BTreeSet<TopicPartition>,
-    /// What the coordinator was told; nothing if it may not know.
-    told: Option<Told>,
+    /// The fields last sent to the coordinator, or `None` if the next heartbeat must send all fields.
+    sent: Option<SentFields>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Told {
+struct SentFields {
     topics: Vec<Text>,
     pattern: Option<Text>,
     owned: BTreeSet<TopicPartition>,
@@ -182,17 +183,17 @@ impl Consumer {
             pattern: None,
             epoch: 0,
             owned: BTreeSet::new(),
-            told: None,
+            sent: None,
         };
         consumer.subscribe(topics);
         consumer
     }
 
-    pub fn matching(id: &str, pattern: &str) -> Self {
+    pub fn with_pattern(id: &str, pattern: &str) -> Self {
         Self { pattern: Some(pattern.into()), ..Self::new(id, &[]) }
     }
 
-    pub fn instance(mut self, instance_id: &str) -> Self {
+    pub fn with_instance_id(mut self, instance_id: &str) -> Self {
         self.instance_id = Some(instance_id.into());
         self
     }
@@ -202,9 +203,9 @@ impl Consumer {
     }
 
     pub fn request(&self) -> ConsumerGroupHeartbeatRequest {
-        let told = self.told.as_ref();
-        let told_pattern = told.and_then(|told| told.pattern.as_ref());
-        let topics = by_topic(self.owned.iter()).into_iter().map(|(topic_id, partitions)| TopicPartitions {
+        let sent = self.sent.as_ref();
+        let sent_pattern = sent.and_then(|sent| sent.pattern.as_ref());
+        let topics = group_by_topic(self.owned.iter()).into_iter().map(|(topic_id, partitions)| TopicPartitions {
             topic_id,
             partitions,
             ..TopicPartitions::default()
@@ -214,43 +215,43 @@ impl Consumer {
             member_id: self.id.clone(),
             member_epoch: self.epoch,
             instance_id: self.instance_id.clone(),
-            rebalance_timeout_ms: if told.is_none() { 60_000 } else { -1 },
-            subscribed_topic_names: told.is_none_or(|told| told.topics != self.topics).then(|| self.topics.clone()),
-            subscribed_topic_regex: (told_pattern != self.pattern.as_ref())
+            rebalance_timeout_ms: if sent.is_none() { 60_000 } else { -1 },
+            subscribed_topic_names: sent.is_none_or(|sent| sent.topics != self.topics).then(|| self.topics.clone()),
+            subscribed_topic_regex: (sent_pattern != self.pattern.as_ref())
                 .then(|| self.pattern.clone().unwrap_or_default()),
-            topic_partitions: told.is_none_or(|told| told.owned != self.owned).then(|| topics.collect()),
+            topic_partitions: sent.is_none_or(|sent| sent.owned != self.owned).then(|| topics.collect()),
             ..ConsumerGroupHeartbeatRequest::default()
         }
     }
 
-    /// Sends a heartbeat and does what the answer says.
-    pub fn beat(&mut self, world: &mut World) -> ErrorCode {
+    /// Sends a heartbeat and applies the response.
+    pub fn heartbeat(&mut self, world: &mut World) -> ErrorCode {
         let request = self.request();
-        self.be_told();
+        self.mark_sent();
         let response = world.heartbeat(&request).response;
         match response.error_code {
-            ErrorCode::None => self.take_in(&response),
-            ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId => self.begin_anew(),
-            _ => self.told = None,
+            ErrorCode::None => self.apply_response(&response),
+            ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId => self.reset(),
+            _ => self.sent = None,
         }
         response.error_code
     }
 
-    /// Believes that the coordinator knows everything.
-    fn be_told(&mut self) {
+    /// Marks all fields as sent, so that the next heartbeat omits those that are unchanged.
+    fn mark_sent(&mut self) {
         let Self { topics, pattern, owned, .. } = self.clone();
-        self.told = Some(Told { topics, pattern, owned });
+        self.sent = Some(SentFields { topics, pattern, owned });
     }
 
-    /// Sends a heartbeat whose answer gets lost.
-    pub fn beat_unheard(&mut self, world: &mut World) {
+    /// Sends a heartbeat and discards the response, as if it had been lost.
+    pub fn heartbeat_losing_response(&mut self, world: &mut World) {
         world.heartbeat(&self.request());
-        self.told = None;
+        self.sent = None;
     }
 
     pub fn leave(&mut self, world: &mut World, epoch: i32) -> ErrorCode {
         let request = ConsumerGroupHeartbeatRequest { member_epoch: epoch, ..self.request() };
-        self.begin_anew();
+        self.reset();
         world.heartbeat(&request).response.error_code
     }
 
@@ -259,27 +260,27 @@ impl Consumer {
         self.owned.iter().map(|it| (name(&it.topic.0), it.partition.0)).collect()
     }
 
-    fn take_in(&mut self, response: &ConsumerGroupHeartbeatResponse) {
+    fn apply_response(&mut self, response: &ConsumerGroupHeartbeatResponse) {
         self.epoch = response.member_epoch;
         if let Some(assignment) = &response.assignment {
             let topics = assignment.topic_partitions.iter();
-            self.owned = topics.flat_map(|topic| partitions_of(topic.topic_id, &topic.partitions)).collect();
+            self.owned = topics.flat_map(|topic| to_partitions(topic.topic_id, &topic.partitions)).collect();
         }
     }
 
-    fn begin_anew(&mut self) {
+    fn reset(&mut self) {
         self.epoch = 0;
         self.owned.clear();
-        self.told = None;
+        self.sent = None;
     }
 }
 
-/// Lets everybody send heartbeats until nothing changes any more.
+/// Runs 20 rounds of heartbeats from all consumers, which is enough for the group to converge.
 pub fn settle(world: &mut World, consumers: &mut [Consumer]) {
     for _ in 0..20 {
-        world.pass(200);
+        world.advance(200);
         for consumer in &mut *consumers {
-            consumer.beat(world);
+            consumer.heartbeat(world);
         }
     }
 }
