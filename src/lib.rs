@@ -8,7 +8,7 @@
 //!
 //! # Layers
 //!
-//! A module imports only modules of lower layers. `tests/tidy.rs` checks it by the table in `tests/tidy/law.rs`. Read
+//! A module imports only modules of lower layers. `tests/tidy.rs` checks it by the table in `tests/tidy/rules.rs`. Read
 //! from the bottom up, everything a page mentions has been met before.
 //!
 //! | layer | modules | what is there |
@@ -31,71 +31,83 @@
 //!
 //! - **A node starts**: `cli` reads the settings (`config`), makes the world (`host`) and starts a `node`: directory,
 //!   ports, quorum, broker, APIs, from the lowest layer up. `node` stops them in the reverse order.
-//! - **Produce, acks=all**: `server/kafka/connection.rs` reads frames → `dispatch.rs` → `api/produce.rs` checks their
-//!   batches (`record/check.rs`) → `appending.rs` puts those to one partition together → `partition/produce.rs`: under
+//! - **Produce, acks=all**: `server/kafka/transport/connection.rs` reads frames → `dispatch.rs` → `api/produce.rs`
+//!   checks their batches (`record/check.rs`) → `append.rs` puts those to one partition together →
+//!   `partition/write/produce.rs`: under
 //!   one short lock the core judges (`replica`), the log appends (`log`) → followers are told
-//!   (`replication/leading.rs`) ⇢ they append and acknowledge (`replication/following.rs`) → the high watermark moves,
+//!   (`replication/leader.rs`) ⇢ they append and acknowledge (`replication/follower.rs`) → the high watermark moves,
 //!   whoever waited is answered.
-//! - **Fetch**: `api/fetch.rs` takes the reader's session out of its cache (`fetching/cache.rs`); it looks only at the
-//!   partitions that have news (`fetching/session.rs` → `partition/fetch.rs`); the others are watched
-//!   (`partition/watch.rs`) and say so when their high watermark moves.
+//! - **Fetch**: `api/fetch.rs` takes the reader's session out of its cache (`fetch/cache.rs`); it looks only at the
+//!   partitions that have news (`fetch/session.rs` → `partition/read/fetch.rs`); the others are watched
+//!   (`partition/read/watch.rs`) and say so when their high watermark moves.
 //! - **Consumers share a topic in a group**: `api/find_coordinator.rs` names the broker that leads the group's
-//!   partition of `__consumer_offsets` (`broker/internal_topics.rs` makes it). There, `api/join_group.rs`,
-//!   `offset_commit.rs` and the others reach the group through `server/kafka/groups.rs` and
-//!   `broker/coordinators/asking.rs`; what it decides (`coordinator/group/`) is appended to that partition, and told
+//!   partition of `__consumer_offsets` (`broker/coordinators/internal_topics.rs` makes it). There, `api/join_group.rs`,
+//!   `offset_commit.rs` and the others reach the group through `server/kafka/coordinator/groups.rs` and
+//!   `broker/coordinators/requests.rs`; what it decides (`coordinator/group/`) is appended to that partition, and told
 //!   when it is committed. The brokers that follow the partition replay it all the time, so that one of them can take
 //!   over at once (`broker/coordinators/shard.rs`).
 //! - **A producer commits a transaction**: `api/init_producer_id.rs` gives it an id and an epoch, which the coordinator
 //!   of its transactional id keeps (`coordinator/transaction/`, run like that of groups). The first batch for a
-//!   partition waits until that coordinator knows of it (`broker/transactions/confirming.rs` ⇢ `membership.rs`).
+//!   partition waits until that coordinator knows of it (`broker/transactions/verification.rs` ⇢ `voter_policy.rs`).
 //!   `api/end_txn.rs` has the outcome decided; then the leaders of all its partitions append a marker
-//!   (`broker/transactions/completing.rs` ⇢ `markers.rs`), which lets `read_committed` consumers go on.
-//! - **CreateTopics**: `api/create_topics.rs` → `broker/link.rs` ⇢ `server/grpc/controller.rs` → `quorum/active.rs`
-//!   decides on a draft (`controller/topics.rs`) → facts become one Raft entry (`quorum/log.rs`, `quorum/network.rs`) →
-//!   committed → `quorum/feed.rs` ⇢ every broker's `subscription.rs` → its `partitions.rs` open logs, lead, follow.
+//!   (`broker/transactions/completion.rs` ⇢ `markers.rs`), which lets `read_committed` consumers go on.
+//! - **CreateTopics**: `api/create_topics.rs` → `broker/controller_client/link.rs` ⇢ `server/grpc/controller.rs` →
+//!   `quorum/active/decision_loop.rs` decides on a draft (`controller/topics.rs`) → facts become one Raft entry
+//!   (`quorum/raft/log.rs`, `quorum/raft/network.rs`) →
+//!   committed → `quorum/feed.rs` ⇢ every broker's `metadata_feed.rs` → its `partitions.rs` open logs, lead, follow.
 //! - **A broker dies**: its session breaks and its port refuses, or nobody gets an answer from its process
-//!   (`quorum/sessions.rs`, `broker/witness.rs`, judged by `controller/liveness.rs`) → it is fenced, new leaders are
-//!   elected (`controller/elections.rs`) in one entry → the feed tells every broker. Meanwhile clients are held rather
-//!   than sent astray (`partition/park.rs`). Was it the active controller, then the same evidence elects another one
-//!   first (`quorum/crash_election.rs`).
+//!   (`quorum/liveness/sessions.rs`, `broker/controller_client/indirect_probe.rs`, judged by `controller/liveness.rs`)
+//!   → it is fenced, new leaders are elected (`controller/elections.rs`) in one entry → the feed tells every broker.
+//!   Meanwhile clients are held rather
+//!   than sent astray (`partition/write/parking.rs`). Was it the active controller, then the same evidence elects
+//!   another one first (`quorum/raft/crash_election.rs`).
 //! - **A follower lags**: the leader judges it (`in_sync` in `replica/isr.rs`) and proposes to shrink the ISR
-//!   (`maybe_change_isr` in `replica/leader.rs` → `broker/proposals.rs`); the controller decides (`controller/isr.rs`),
-//!   and the leader logs `isr.shrunk`. A follower that is fenced, stops or loses its disk is taken out by the
+//!   (`maybe_change_isr` in `replica/leader.rs` → `broker/controller_client/isr_proposals.rs`); the controller decides
+//!   (`controller/isr.rs`), and the leader logs `isr.shrunk`. A follower that is fenced, stops or loses its disk is
+//!   taken out by the
 //!   controller
 //!   itself (`controller/nodes.rs`, `controller/offline.rs`).
 //! - **A client is refused a partition**: `partition/error.rs` has all reasons that partitions have (those for
 //!   NOT_LEADER_OR_FOLLOWER: `NotLeaderReason`); the event `partition.request_rejected`, at `--log-level debug`, says
 //!   which it was, for the first ten of a request. For what else a request is refused, its handler says.
-//! - **The log level is changed**: `server/kafka/loggers.rs` → `telemetry/logging.rs`, while the node runs.
-//! - **Partitions move**: `controller/moves.rs` plans, for `cli/admin/moves.rs` or `quorum/auto_rebalance.rs`; the
-//!   change of the ISR that brings the last new replica in completes a move (`controller/reassignments.rs`).
-//!   Until then it copies on a lane of its own (`replication/following.rs`), as fast as `partition/copy_throttle.rs`
-//!   allows.
+//! - **The log level is changed**: `server/kafka/configs/loggers.rs` → `telemetry/logging.rs`, while the node runs.
+//! - **Partitions move**: `controller/planner.rs` plans, for `cli/admin/rebalance.rs` or
+//!   `quorum/active/partition_balancer.rs`; the change of the ISR that brings the last new replica in completes a move
+//!   (`controller/reassignments.rs`).
+//!   Until then it copies on a lane of its own (`replication/follower.rs`), as fast as
+//!   `partition/replication/throttle.rs` allows.
 //! - **A setting is changed**: `controller/configs.rs` decides, `partition/settings.rs` takes it up. The few that all
-//!   nodes must read alike count only in the metadata (`config/agreed.rs`, `broker/agreed.rs`). A key that nothing
-//!   reads is declared in `config/unread.rs`, with its reason in `config/ignored.rs`; a new feature takes it from both.
-//! - **Controllers come and go**: `quorum/membership.rs` says who should vote, `quorum/voters.rs` has it become so.
+//!   nodes must read alike count only in the metadata (`config/cluster_settings.rs`,
+//!   `broker/lifecycle/cluster_settings.rs`). A key that nothing reads is declared in `config/ignored_keys.rs`, with
+//!   its reason in `config/ignore_reasons.rs`; a new feature takes it from both.
+//! - **Controllers come and go**: `quorum/membership/voter_policy.rs` says who should vote,
+//!   `quorum/membership/reconciler.rs` has it become so.
 //! - **A controller loses its data**: peers check the bootstrap id (`base/ids.rs`), so a wiped seed rejoins
-//!   (`quorum/bootstrap.rs`) or stops (`node/second_cluster.rs`). Brokers set aside replicas that the metadata does not
-//!   know (`broker/log_dirs/strays.rs`) until an operator adopts or purges them (`controller/strays.rs`).
+//!   (`quorum/bootstrap/discovery.rs`) or stops (`node/second_cluster.rs`). Brokers set aside replicas that the
+//!   metadata does not know (`broker/storage/log_dirs/strays.rs`) until an operator adopts or purges them
+//!   (`controller/strays.rs`).
 //! - **A release writes something new**: it gets a `FeatureLevel` (`metadata/record.rs`), which is put in force once
 //!   every node understands it (`controller/upgrades.rs`).
 //! - **A broker stops**: it asks the controller to move its leaderships (`broker/handle.rs`) and redirects clients to
 //!   the new leaders for a moment. Then the quorum's leader hands over, and the node stops from the top down.
-//! - **A disk fails**: its log dir is given up (`broker/log_dirs.rs`), the replicas in it go offline
-//!   (`broker/partitions.rs`), the controller is told (`broker/session.rs`) and has others lead them
+//! - **A disk fails**: its log dir is given up (`broker/storage/log_dirs.rs`), the replicas in it go offline
+//!   (`broker/partitions.rs`), the controller is told (`broker/controller_client/session.rs`) and has others lead them
 //!   (`controller/offline.rs`); the node goes on with its other dirs.
-//! - **A disk is full**: `partition/full_log_dirs.rs` notes it, the controller has others lead what they can
-//!   (`controller/nodes.rs`), and leaders wait less for a follower there (`replica/isr.rs`); with room again, it goes
+//! - **A disk is full**: `partition/maintenance/full_log_dirs.rs` notes it, the controller has others lead what they
+//!   can (`controller/nodes.rs`), and leaders wait less for a follower there (`replica/isr.rs`); with room again, it
+//!   goes
 //!   on where it was.
-//! - **A record grows old**: `broker/upkeep.rs` looks at its partition when the time has come; whole segments go
-//!   (`log/retention.rs`), or of each key the last record stays (`broker/compaction.rs`, `log/compaction/`).
+//! - **A record grows old**: `broker/storage/maintenance.rs` looks at its partition when the time has come; whole
+//!   segments go (`log/retention.rs`), or of each key the last record stays (`broker/storage/compaction.rs`,
+//!   `log/compaction/`).
 //! - **A client may do something**: each handler in `server/kafka/api/` declares in `NEEDS` what it does to what, and
-//!   has the request judge by that (`server/kafka/access.rs`). The authorizer is what `node/data.rs` gives to the Kafka
-//!   port: one that allows everything yet, and `config/refused.rs` refuses settings that promise otherwise.
+//!   has the request judge by that (`server/kafka/auth/access.rs`). The authorizer is what `node/data.rs` gives to the
+//!   Kafka port: one that allows everything yet, and `config/unsupported_security.rs` refuses settings that promise
+//!   otherwise.
 //! - **A client says who it is**: not yet. An authentication mechanism (SASL PLAIN, SCRAM, OAUTHBEARER; mTLS) belongs
-//!   - in the settings: `check_supported` (`config/start.rs`) refuses its listeners, `config/refused.rs` says that its
-//!     keys do nothing, `config/node.rs` declares them, and `config/ignored.rs` drops an image's first SCRAM users;
+//!   - in the settings: `check_supported` (`config/node_config.rs`) refuses its listeners,
+//!     `config/unsupported_security.rs` says that its keys do nothing, `config/node.rs` declares them, and
+//!     `config/ignore_reasons.rs` drops an image's first SCRAM users;
 //!   - in a new fact for credentials (`metadata/mod.rs` says how), which a new handler of AlterUserScramCredentials
 //!     sets and `api/describe_user_scram_credentials.rs` shows;
 //!   - in `Bound` (`server/kafka/listener.rs`) and `ListenerContext`, which must carry the protocol of their listener
@@ -103,8 +115,8 @@
 //!   - in two new handlers, of SaslHandshake and SaslAuthenticate, with `Permission::Nothing`, and in `NEVER_REJECTED`
 //!     (`tests/it/kafka_api/access.rs`);
 //!   - in `Dispatcher::take` (`server/kafka/dispatch.rs`), for a gate ahead of the branch that takes produce requests;
-//!   - in `Client` and `origin` (`server/kafka/request_context.rs`), for the principal, and in `ClientAccess`
-//!     (`server/kafka/access.rs`), which tells the `Authorizer` of it;
+//!   - in `Client` and `origin` (`server/kafka/request/context.rs`), for the principal, and in `ClientAccess`
+//!     (`server/kafka/auth/access.rs`), which tells the `Authorizer` of it;
 //!   - and on the peer port and the admin port (`server/grpc/admin/topics.rs`), where nobody is authenticated yet.
 //! - **Another API is to be served**: `server/kafka/api/mod.rs` lists the files to edit.
 //! - **Prometheus asks**: `server/http/metrics.rs` gathers what partitions, connections and metadata count.

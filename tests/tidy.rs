@@ -1,17 +1,17 @@
 //! Checks the project's conventions that the compiler cannot enforce.
 //!
-//! The settings are tables in `tidy/law.rs`. The checks are:
+//! The settings are tables in `tidy/rules.rs`. The checks are:
 //!
 //! - `layers.rs`: modules import only what their layer allows, pure modules stay pure, and only `host` does real I/O.
-//! - `circles.rs`: dependency cycles between files stay small.
-//! - `words.rs`: there are no unfinished-work markers, unbounded queues, or tests that sleep or are ignored. Every
+//! - `cycles.rs`: dependency cycles between files stay small.
+//! - `patterns.rs`: there are no unfinished-work markers, unbounded queues, or tests that sleep or are ignored. Every
 //!   `select!` is biased, and every log line has an event id.
-//! - `shape.rs`: files have a header and stay small, every Rust file is compiled, and every test script is used.
+//! - `files.rs`: files have a header and stay small, every Rust file is compiled, and every test script is used.
 //! - `repository.rs`: the top level has only known entries, dependencies have a reason, Markdown pages have one title,
 //!   files named in comments exist, and there are no large files or machine-specific paths.
 //!
-//! All violations are reported together, as `path:line: problem; fix`. Each rule has a test in `tidy/planted.rs` that
-//! plants a violation.
+//! All violations are reported together, as `path:line: problem; fix`. Each rule has a test in `tidy/rule_tests.rs`
+//! that plants a violation.
 //!
 //! Clippy checks function length, `unwrap()`, `todo!`, `unimplemented!` and `dbg!`; see `[lints]` in Cargo.toml.
 
@@ -24,11 +24,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-#[path = "tidy/law.rs"]
-mod law;
+#[path = "tidy/rules.rs"]
+mod rules;
 
-#[path = "tidy/source.rs"]
-mod source;
+#[path = "tidy/lexer.rs"]
+mod lexer;
 
 #[path = "tidy/paths.rs"]
 mod paths;
@@ -36,24 +36,24 @@ mod paths;
 #[path = "tidy/layers.rs"]
 mod layers;
 
-#[path = "tidy/circles.rs"]
-mod circles;
+#[path = "tidy/cycles.rs"]
+mod cycles;
 
-#[path = "tidy/words.rs"]
-mod words;
+#[path = "tidy/patterns.rs"]
+mod patterns;
 
-#[path = "tidy/shape.rs"]
-mod shape;
+#[path = "tidy/files.rs"]
+mod files;
 
 #[path = "tidy/repository.rs"]
 mod repository;
 
-#[path = "tidy/planted.rs"]
-mod planted;
+#[path = "tidy/rule_tests.rs"]
+mod rule_tests;
 
-use law::Rules;
+use lexer::Source;
 use paths::PathRef;
-use source::Source;
+use rules::Rules;
 
 #[test]
 fn project_is_tidy() {
@@ -68,7 +68,7 @@ fn check(tree: &Tree, rules: &Rules) -> Vec<Violation> {
     let mut report = Report::default();
     let sources: Vec<Source<'_>> =
         tree.texts().filter(|(path, _)| path.ends_with(".rs")).map(|(path, text)| Source::read(path, text)).collect();
-    shape::check(tree, &sources, &mut report);
+    files::check(tree, &sources, &mut report);
     let files: Vec<(Source<'_>, Vec<PathRef>)> = sources
         .into_iter()
         .map(|source| {
@@ -78,9 +78,9 @@ fn check(tree: &Tree, rules: &Rules) -> Vec<Violation> {
         .collect();
     for (source, paths) in &files {
         layers::check(source, paths, rules, &mut report);
-        words::check(source, paths, rules, &mut report);
+        patterns::check(source, paths, rules, &mut report);
     }
-    circles::check(&files, &mut report);
+    cycles::check(&files, &mut report);
     repository::check(tree, rules, &mut report);
     report.into_sorted()
 }

@@ -12,40 +12,23 @@
 //!
 //! The controller makes all cluster-wide decisions. The broker reaches it only through `rpc`, even in the same process.
 
-mod directory_queue;
-mod log_dirs;
+mod controller_client;
+mod lifecycle;
 mod partitions;
-mod recently_fenced;
-
-mod agreed;
-mod link;
-mod session;
-mod settled;
-mod subscription;
-mod witness;
-
-mod calls;
-mod compaction;
-mod coordinators;
-mod emptied;
-mod handle;
-mod internal_topics;
-mod joining;
-mod metadata_sync;
 mod peers;
-mod producer_ids;
-mod proposals;
-mod runner;
-mod running;
-mod transactions;
-mod upkeep;
-mod view;
+mod storage;
 
+mod coordinators;
+mod effects;
+mod handle;
+mod replication_view;
+mod transactions;
+
+pub use controller_client::link::{ControllerLink, SubmitError};
 pub use coordinators::{CONSUMER_OFFSETS, HostedCoordinator, InternalTopic, Shard, TRANSACTION_STATE};
 pub use handle::Broker;
-pub use joining::{EpochWriter, JoinInfo};
-pub use link::{ControllerLink, SubmitError};
-pub use log_dirs::{LogDirReport, LogDirs, MissingLogDir, check_for_missing_log_dirs};
+pub use lifecycle::registration::{EpochWriter, JoinInfo};
+pub use lifecycle::tasks::{BrokerIdentity, RunningBroker};
 pub use partitions::{OfflineReplica, Partitions};
-pub use running::{BrokerIdentity, RunningBroker};
+pub use storage::log_dirs::{LogDirReport, LogDirs, MissingLogDir, check_for_missing_log_dirs};
 pub use transactions::TransactionClaim;

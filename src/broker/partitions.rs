@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 use tracing::{error, info};
 
-use super::directory_queue::{DirectoryQueue, PartitionKey};
-use super::emptied::check_not_wiped;
-use super::log_dirs::LogDirs;
+use super::storage::directory_queue::{DirectoryQueue, PartitionKey};
+use super::storage::log_dirs::LogDirs;
+use super::storage::wiped_replicas::check_not_wiped;
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::config::ResolvedConfig;

@@ -11,7 +11,7 @@ mod bench;
 mod config;
 mod console;
 mod lab;
-mod lab_card;
+mod lab_manifest;
 mod server;
 mod table;
 

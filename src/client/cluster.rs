@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::view::{Leader, MetadataCache, TopicPartition, TopicView};
+use super::metadata::{Leader, MetadataCache, TopicPartition, TopicView};
 use super::{ClientError, ClientRuntime, Connection};
 use crate::base::ids::{LeaderEpoch, NodeId, Uuid};
 use crate::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};

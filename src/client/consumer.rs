@@ -18,8 +18,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::links::ConnectionPool;
-use super::view::is_same_topic;
+use super::metadata::is_same_topic;
+use super::pool::ConnectionPool;
 use super::{ClientError, Cluster, Connection, TopicPartition, backoff};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{NodeId, Offset};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use super::view::{address, by_topic};
+use super::metadata::{address, by_topic};
 use super::{ClientError, Cluster, Connection, GroupView, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;

@@ -26,13 +26,13 @@ pub use error::ClientError;
 mod connection;
 pub use connection::{Connection, ResponseHandle};
 
-mod view;
-pub use view::{Leader, PartitionView, TopicPartition, TopicView};
+mod metadata;
+pub use metadata::{Leader, PartitionView, TopicPartition, TopicView};
 
 mod cluster;
 pub use cluster::Cluster;
 
-mod links;
+mod pool;
 
 mod producer;
 pub use producer::{Delivery, Producer, ProducerOptions};

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::QUERY_TIMEOUT;
-use super::view::by_topic;
+use super::metadata::by_topic;
 use super::{ClientError, Cluster, TopicPartition, backoff};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};

@@ -4,7 +4,7 @@
 //! flight, and accumulate into batches otherwise. A failed batch is retried with the same sequence numbers until its
 //! delivery timeout expires.
 
-mod lane;
+mod queue;
 mod sender;
 
 use std::future::Future;

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::cluster::QUERY_TIMEOUT;
 use super::coordinator::{check_code, exists};
-use super::view::by_topic;
+use super::metadata::by_topic;
 use super::{ClientError, Cluster, Coordinator, TopicPartition};
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerId};
 use crate::wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};

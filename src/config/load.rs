@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::ignored::{self, IgnoreRule};
+use super::ignore_reasons;
+use super::ignore_reasons::IgnoreRule;
 use super::key::{Key, Value};
 use super::problem::{Origin, Problem, sort};
-use super::refused::no_effect_reason;
+use super::unsupported_security::no_effect_reason;
 use super::{properties, table, toml};
 
 /// A configuration file. It is parsed as TOML if `name` ends in `.toml`, and as Java properties otherwise.
@@ -134,7 +135,7 @@ impl Loader {
     /// Other programs use this prefix too, so an unknown key is only a warning.
     fn load_kafka_variable(&mut self, name: &str, value: &str) {
         let origin = Origin::Variable(name.to_owned());
-        if let Some(rule) = ignored::rule_for_variable(name) {
+        if let Some(rule) = ignore_reasons::rule_for_variable(name) {
             return self.ignore(name, rule, origin);
         }
         if CLUSTER_ID_VARIABLES.contains(&name) {
@@ -143,7 +144,7 @@ impl Loader {
         let Some(key) = name.strip_prefix("KAFKA_") else { return };
         let key = key.strip_prefix("CFG_").unwrap_or(key).to_ascii_lowercase(); // Bitnami's prefix
         let key = key.replace("___", "-").replace("__", "\0").replace('_', ".").replace('\0', "_");
-        if table::server_key(&key).is_none() && ignored::rule_for_key(&key).is_none() {
+        if table::server_key(&key).is_none() && ignore_reasons::rule_for_key(&key).is_none() {
             return self.problems.push(Problem::warning(origin, unknown_key_message(&key)));
         }
         self.apply(RawSetting { key, value: value.to_owned(), origin });
@@ -195,11 +196,11 @@ impl Loader {
         if raw.key == "zookeeper.connect" {
             self.resolved.zookeeper = Some(raw.origin.clone());
         }
-        let (rule, key) = (ignored::rule_for_key(&raw.key), table::server_key(&raw.key));
+        let (rule, key) = (ignore_reasons::rule_for_key(&raw.key), table::server_key(&raw.key));
         if let Some(rule) = rule {
             self.ignore(&raw.key, rule, raw.origin.clone());
         } else if let Some(reason) = key.and_then(no_effect_reason) {
-            self.ignore(&raw.key, &ignored::note(&[], reason), raw.origin.clone());
+            self.ignore(&raw.key, &ignore_reasons::note(&[], reason), raw.origin.clone());
         }
         if let Some(key) = key {
             self.set(key, raw); // ignored keys are stored too, so that their values can be shown

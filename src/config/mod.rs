@@ -11,8 +11,9 @@
 //!
 //! Loading reports every problem, not only the first. A key is either:
 //! - supported: its value is validated and used.
-//! - ignored, with a reason (`ignored.rs`). If Kafka still has the key, it is validated and shown (`unread.rs`).
-//! - rejected, if it enables a security feature that Dohle does not support yet (`refused.rs`).
+//! - ignored, with a reason (`ignore_reasons.rs`). If Kafka still has the key, it is validated and shown
+//!   (`ignored_keys.rs`).
+//! - rejected, if it enables a security feature that Dohle does not support yet (`unsupported_security.rs`).
 //! - unknown: this is an error that suggests the closest key.
 //!
 //! Names are unique within a namespace (server, topic, group), every default is valid, and passwords are never shown.
@@ -22,11 +23,11 @@ pub mod key;
 
 mod broker;
 mod group;
-mod ignored;
+mod ignore_reasons;
+mod ignored_keys;
 mod node;
-mod refused;
 mod topic;
-mod unread;
+mod unsupported_security;
 
 pub mod internal_topics;
 pub mod table;
@@ -37,19 +38,19 @@ mod toml;
 pub mod load;
 pub mod problem;
 
-mod agreed;
+mod cluster_settings;
 pub mod listener;
-pub mod start;
+pub mod node_config;
 
 pub mod report;
 
-pub use agreed::{CLUSTER_SETTING_KEYS, cluster_settings};
-pub use ignored::ignore_reason;
+pub use cluster_settings::{CLUSTER_SETTING_KEYS, cluster_settings};
+pub use ignore_reasons::ignore_reason;
 pub use key::{Key, Scope, Value, ValueType};
 pub use load::{File, RawSetting, ResolvedConfig, Setting, load};
+pub use node_config::{LOG_SUBDIR, NodeConfig, Roles, Seeds};
 pub use problem::{Level, Origin, Problem};
-pub use refused::{rejection_reason, unsupported_reason};
-pub use start::{LOG_SUBDIR, NodeConfig, Roles, Seeds};
+pub use unsupported_security::{rejection_reason, unsupported_reason};
 
 #[cfg(test)]
 mod tests;

@@ -4,9 +4,9 @@ use serde::Serialize;
 
 use super::key::{Key, Scope};
 use super::load::{File, ResolvedConfig, unknown_key_message, variable_names};
+use super::node_config::NodeConfig;
 use super::problem::{Level, Origin, Problem, has_errors};
-use super::start::NodeConfig;
-use super::{ignore_reason, ignored, table, unsupported_reason};
+use super::{ignore_reason, ignore_reasons, table, unsupported_reason};
 
 /// The output format of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -207,7 +207,7 @@ fn format_details(details: &KeyDetails, key: &Key) -> String {
 }
 
 fn explain_undeclared(name: &str) -> Report {
-    match ignored::rule_for_key(name) {
+    match ignore_reasons::rule_for_key(name) {
         Some(row) => Report { output: format!("{name} is ignored: {}\n", row.reason), has_errors: false },
         None => Report { output: format!("{}\n", unknown_key_message(name)), has_errors: true },
     }

@@ -4,7 +4,7 @@
 //! broker configs), topic keys and group keys.
 
 use super::key::Key;
-use super::{broker, group, node, topic, unread};
+use super::{broker, group, ignored_keys, node, topic};
 use crate::base::spelling;
 
 /// Returns all server keys.
@@ -24,7 +24,7 @@ pub fn server() -> impl Iterator<Item = &'static Key> {
 
 /// Returns the server keys that are accepted but have no effect.
 pub(super) fn ignored_keys() -> impl Iterator<Item = &'static Key> {
-    [unread::STATIC, unread::PER_BROKER, unread::CLUSTER_WIDE].into_iter().flatten()
+    [ignored_keys::STATIC, ignored_keys::PER_BROKER, ignored_keys::CLUSTER_WIDE].into_iter().flatten()
 }
 
 pub fn topic() -> &'static [Key] {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::key::{DefaultValue, Scope, Value, ValueType};
 use super::load::{File, RawSetting, ResolvedConfig, load};
+use super::node_config::NodeConfig;
 use super::problem::Problem;
 use super::report::{Format, check, explain, list};
-use super::start::NodeConfig;
 use super::{ignore_reason, table};
 
 mod images;

@@ -24,22 +24,22 @@
 
 mod draft;
 mod env;
-mod refusal;
+mod rejection;
 
 mod elections;
 mod isr;
 mod rebalance;
 mod recovery;
 
-mod founding;
+mod bootstrap;
 mod nodes;
 mod offline;
 
 mod configs;
 mod features;
-mod moves;
 mod partitions;
 mod placement;
+mod planner;
 mod producer_ids;
 mod reassignments;
 mod strays;
@@ -53,21 +53,21 @@ pub mod codec;
 #[cfg(test)]
 mod tests;
 
+pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
 pub use elections::{ElectLeaders, ElectionKind};
 pub use env::{ConfigValues, ControllerLevel, Defaults, Env};
 pub use features::{FeatureUpdate, UpdateFeatures};
-pub use founding::CreateCluster;
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember};
-pub use moves::{plan, plan_replication, plan_with_sizes};
 pub use nodes::{Fence, Register, ReportFull, Unfence};
 pub use offline::TakeOffline;
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
+pub use planner::{plan, plan_replication, plan_with_sizes};
 pub use producer_ids::ProducerIdBlock;
 pub use reassignments::{AlterReassignments, Reassignment};
 pub use rebalance::find_imbalanced;
 pub use recovery::awaited_brokers;
-pub use refusal::{PartitionOutcome, Rejection, RejectionCode};
+pub use rejection::{PartitionOutcome, Rejection, RejectionCode};
 pub use strays::AdoptStrays;
 pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicRef, TopicSummary};
 pub use upgrades::supported_levels;
@@ -206,7 +206,7 @@ pub fn decide(image: &Image, command: &Command, env: &Env<'_>) -> Decision<Metad
 
 fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection> {
     if let Command::CreateCluster(request) = command {
-        return founding::create_cluster(draft, request).map(|()| Reply::Done);
+        return bootstrap::create_cluster(draft, request).map(|()| Reply::Done);
     }
     if draft.image().cluster().id.is_none() {
         return Err(RejectionCode::NotController.because("the cluster has not been bootstrapped"));
@@ -214,7 +214,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
     match command {
         Command::CreateCluster(_) => unreachable!("CreateCluster is handled above"),
         Command::Activate { node } => {
-            founding::activate(draft, *node);
+            bootstrap::activate(draft, *node);
             Ok(Reply::Done)
         }
         Command::AllocateNodeId { directory } => Ok(Reply::NodeId(nodes::allocate_id(draft, *directory))),

@@ -1,9 +1,9 @@
 //! Tests the controller with scripts (`tests/scripts/controller/*.txt`), with random command sequences that check its
 //! invariants, and with checks of placement and rebalancing.
 
+mod invariants;
 mod placement;
 mod plans;
-mod promises;
+mod random;
 mod script;
-mod walk;
 mod world;

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::folder::SegmentDir;
+use super::segment::dir::SegmentDir;
 use super::{LogError, checkpoint};
 use crate::base::disk::File;
 use crate::base::ids::{LeaderEpoch, Offset};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::folder::SegmentDir;
 use super::segment::Segment;
+use super::segment::dir::SegmentDir;
 use super::{Log, LogError};
 use crate::base::disk::File;
 use crate::base::ids::Offset;

@@ -6,11 +6,14 @@
 //! The file is not copied into memory. A lookup takes only a few page cache reads, whereas a copy would permanently use
 //! 5 MB for each gigabyte of log.
 
+pub(crate) mod offset;
+pub(crate) mod time;
+
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use super::LogError;
-use super::folder::{FileKind, SegmentDir};
+use super::segment::dir::{FileKind, SegmentDir};
 use super::wait::Wait;
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::Offset;

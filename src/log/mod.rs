@@ -36,9 +36,11 @@
 //! delete and flush. Files are not memory-mapped, because a page fault would block a reactor and an I/O error would
 //! become a signal. Idle partitions hold no file descriptors, buffers or index entries.
 //!
-//! Start reading at `partition_log.rs`, then `segment.rs`, `recovery.rs` and `dirs.rs`.
+//! Start reading at `partition_log.rs`, then `segment.rs`, `recovery.rs` and `log_dir.rs`.
 
 mod error;
+#[cfg(test)]
+mod tests;
 pub use error::LogError;
 
 mod partition_log;
@@ -56,8 +58,8 @@ mod wait;
 mod flush;
 pub use flush::Flush;
 
-mod trim;
-pub use trim::DeletedFiles;
+mod truncation;
+pub use truncation::DeletedFiles;
 
 mod retention;
 pub use retention::Retention;
@@ -65,49 +67,28 @@ pub use retention::Retention;
 mod compaction;
 pub use compaction::{CleanedSegment, CleanerConfig, CleanerInput, Compaction, CompactionStep, DirtyRange, LastBatch};
 
-mod timestamps;
-pub use timestamps::{TimestampMatch, TimestampSearch};
+mod timestamp_search;
+pub use timestamp_search::{TimestampMatch, TimestampSearch};
 
 mod epochs;
 pub use epochs::{EpochEnd, EpochStart};
 
-mod aborted;
-pub use aborted::AbortedSearch;
+mod txn_index;
+pub use txn_index::AbortedSearch;
 
 mod index;
-mod offset_index;
 mod segment;
-mod tail;
-mod time_index;
+mod tail_cache;
 
 mod recovery;
 pub use recovery::{LastShutdown, ProducerVisitor, RecoveredLog, RecoveryParams, TruncatedTail};
 
-mod scan;
-
-mod snapshot;
-pub use snapshot::ProducerEntry;
+pub use recovery::snapshot::ProducerEntry;
 
 mod checkpoint;
 pub use checkpoint::PartitionOffsets;
 
-mod folder;
-mod revocable;
-
-mod dirs;
-pub use dirs::{CheckpointKind, DirMeta, LogDir, PartitionDirEntry};
+mod log_dir;
+pub use log_dir::{CheckpointKind, DirMeta, LogDir, PartitionDirEntry};
 mod strays;
 pub use strays::{StrayOffsets, StrayOrigin};
-
-#[cfg(test)]
-mod copies;
-#[cfg(test)]
-mod crashes;
-#[cfg(test)]
-mod damage;
-#[cfg(test)]
-mod memory_disk;
-#[cfg(test)]
-mod model;
-#[cfg(test)]
-mod owner;

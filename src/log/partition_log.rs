@@ -7,10 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::epochs::{EpochCache, EpochEnd, EpochStart};
-use super::folder::{self, SegmentDir};
 use super::reader::{ReadRequest, SegmentView};
+use super::segment::dir;
+use super::segment::dir::SegmentDir;
 use super::segment::{AppendSummary, Segment};
-use super::tail::TailCache;
+use super::tail_cache::TailCache;
 use super::{LogError, LogOptions};
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
@@ -106,7 +107,7 @@ impl Log {
 
     /// Reads the topic id of a partition directory. Returns `None` if a crash occurred before the id was durable.
     pub fn topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicId>, LogError> {
-        folder::read_topic_id(disk, dir)
+        dir::read_topic_id(disk, dir)
     }
 
     /// Returns the last leader epoch and the end offset, which elections use to compare replicas.

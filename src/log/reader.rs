@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::LogError;
 use super::index::IndexLookup;
-use super::offset_index::OffsetEntry;
+use super::index::offset::OffsetEntry;
 use super::wait::Wait;
 use crate::base::disk::{File, FileRange};
 use crate::base::ids::Offset;

@@ -11,15 +11,17 @@
 //!
 //! The caller rebuilds its producer state through a [`ProducerVisitor`].
 
+pub(crate) mod snapshot;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::epochs::{EpochRebuilder, EpochStart};
-use super::folder::{DirListing, FileKind, SegmentDir};
 use super::reader::ReadRequest;
-use super::scan::{BatchDefect, BatchScanner};
 use super::segment::Segment;
+use super::segment::dir::{DirListing, FileKind, SegmentDir};
+use super::segment::scan::{BatchDefect, BatchScanner};
 use super::wait::Wait;
 use super::{Log, LogError, LogOptions, ProducerEntry, checkpoint};
 use crate::base::clock::WallMillis;

@@ -3,15 +3,19 @@
 //! Only the first `size` bytes of the file belong to the log. Any bytes that a failed write left after them are
 //! truncated before the next write.
 
+pub(crate) mod dir;
+pub(crate) mod revocable_disk;
+pub(crate) mod scan;
+
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use super::folder::{FileKind, SegmentDir};
+use super::index::offset::OffsetEntry;
+use super::index::time::TimeEntry;
 use super::index::{Index, IndexEntry};
-use super::offset_index::OffsetEntry;
 use super::reader::{ReadRequest, SegmentView};
-use super::scan::{BatchDefect, BatchScanner};
-use super::time_index::TimeEntry;
+use super::segment::dir::{FileKind, SegmentDir};
+use super::segment::scan::{BatchDefect, BatchScanner};
 use super::{LogError, LogOptions};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File, OpenMode};
@@ -31,7 +35,7 @@ pub(super) struct Segment {
     file: Option<Arc<dyn File>>,
     offsets: Index<OffsetEntry>,
     times: Index<TimeEntry>,
-    /// The transaction index, which only segments with aborted transactions have. See `aborted.rs`.
+    /// The transaction index, which only segments with aborted transactions have. See `txn_index.rs`.
     pub(super) aborted: Option<Box<Index<AbortedTransaction>>>,
     /// The largest timestamp, if it is not simply the last entry of the time index.
     largest: Option<TimeEntry>,

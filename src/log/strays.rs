@@ -11,9 +11,9 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::LogError;
-use super::dirs::{LogDir, PartitionDirEntry};
-use super::folder::{EPOCHS_FILE, METADATA_FILE};
-use super::scan::BatchScanner;
+use super::log_dir::{LogDir, PartitionDirEntry};
+use super::segment::dir::{EPOCHS_FILE, METADATA_FILE};
+use super::segment::scan::BatchScanner;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 

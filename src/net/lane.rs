@@ -1,6 +1,6 @@
 //! Lanes, the kinds of connections to the peer port. The first byte of a connection selects its lane.
 //!
-//! One further byte value marks a liveness probe, to which the node replies with the same byte (`inquiry.rs`).
+//! One further byte value marks a liveness probe, to which the node replies with the same byte (`probe.rs`).
 
 use std::io;
 use std::time::Duration;

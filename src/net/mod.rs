@@ -5,12 +5,12 @@
 //! by mistake.
 
 mod channel;
-mod inquiry;
 mod lane;
+mod probe;
 mod serve;
 mod tuning;
 
 pub use channel::{Peer, PeerError, channel_over};
-pub use inquiry::{LivenessResult, Prober};
 pub use lane::Lane;
+pub use probe::{LivenessResult, Prober};
 pub use serve::{Incoming, ServerConnection};

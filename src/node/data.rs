@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::error::StartError;
 use super::health::watch_controllers;
-use super::place::Membership;
+use super::membership::Membership;
 use super::ports::Port;
 use super::session;
 use crate::base::World;

@@ -14,12 +14,12 @@ mod data;
 mod data_dir;
 mod error;
 mod health;
-mod homeward;
 mod identity;
-mod place;
+mod loopback;
+mod membership;
 mod ports;
 pub mod recovery;
-mod relocation;
+mod roster;
 mod second_cluster;
 pub mod session;
 
@@ -47,8 +47,8 @@ use data::{DataPlane, NodeHealth};
 pub use error::StartError;
 pub use identity::IdentityError;
 use identity::NodeIdentity;
-pub use place::Membership;
-use place::load_membership;
+pub use membership::Membership;
+use membership::load_membership;
 use ports::{Ports, hold_clients};
 
 const LOCK_FILE: &str = ".lock";
@@ -95,7 +95,7 @@ impl Node {
         let known = NodeIdentity::read(&*world.disk, &config.data_dir, config.node_id)?;
 
         let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
-        let world = &homeward::world(world, &peer_address, peer_bound);
+        let world = &loopback::world(world, &peer_address, peer_bound);
         let startup = Startup { world, config, health: &health, peer_address: &peer_address };
         let plane = startup.control_services(known.as_ref())?;
         let services = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
@@ -219,13 +219,13 @@ fn spawn_watchers(
 ) -> Vec<Task> {
     let ControlServices { bootstrap, quorum, .. } = services;
     let (executor, is_controller) = (&world.executor, quorum.get().is_ok());
-    let roster = relocation::persist_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
+    let roster = roster::persist_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
     let mut tasks = vec![executor.spawn_essential("node.roster", Box::pin(roster))];
     let second_cluster = second_cluster::watch(world.clone(), bootstrap.clone(), config.data_dir.clone());
     tasks.push(executor.spawn_essential("node.second_cluster", Box::pin(second_cluster)));
     if let Some(data) = data {
         let broker = data.broker().clone();
-        let follow = relocation::follow_controllers(world.clone(), bootstrap.clone(), broker, quorum.clone());
+        let follow = roster::follow_controllers(world.clone(), bootstrap.clone(), broker, quorum.clone());
         tasks.push(executor.spawn_essential("node.controllers", Box::pin(follow)));
     }
     if config.roles.controller && !is_controller {

@@ -1,12 +1,12 @@
 //! Defines [`BrokerContext`], which gives partitions access to the broker's clocks, reactors and shared state.
 
-use super::copy_throttle::ReassignmentThrottle;
 use super::effects::PartitionEffects;
-use super::full_log_dirs::FullLogDirs;
-use super::lease::Lease;
+use super::maintenance::full_log_dirs::FullLogDirs;
 use super::moment::Moment;
-use super::suspects::Suspects;
-use super::tail_memory::TailMemory;
+use super::read::tail_memory::TailMemory;
+use super::replication::lease::Lease;
+use super::replication::suspects::Suspects;
+use super::replication::throttle::ReassignmentThrottle;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Reactor;

@@ -1,4 +1,4 @@
-//! Work that a partition cannot do while holding its lock. `broker/runner.rs` executes these effects.
+//! Work that a partition cannot do while holding its lock. `broker/effects.rs` executes these effects.
 //!
 //! Effects are queued only after the lock is released. Each partition has a bounded number in flight (one ISR proposal,
 //! one flush, one open request, and so on), so the queue size is bounded by the partition count.
@@ -30,7 +30,7 @@ pub enum PartitionEffect {
     LogFailed(Arc<Partition>, Arc<str>),
     /// Marks the partition's log directory as full (`full_log_dirs.rs`).
     DiskFull(Arc<Partition>),
-    /// Schedules log maintenance, such as segment deletion, to run soon (`broker/upkeep.rs`).
+    /// Schedules log maintenance, such as segment deletion, to run soon (`broker/storage/maintenance.rs`).
     Maintenance(Arc<Partition>),
     /// Truncates a follower's log to the offset if the leader epoch is still current. Runs on a worker.
     Truncate(Arc<Partition>, Offset, LeaderEpoch),

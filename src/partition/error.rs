@@ -70,7 +70,7 @@ pub enum PartitionError {
 ///
 /// Clients only see NOT_LEADER_OR_FOLLOWER, or NOT_COORDINATOR for coordinator requests. `ByCoordinator` may carry that
 /// code too. The `partition.request_rejected` event logs the reason at `--log-level debug`; see
-/// `server/kafka/loggers.rs` for how to change the level at run time.
+/// `server/kafka/configs/loggers.rs` for how to change the level at run time.
 ///
 /// A Fetch can only get `Follower` or `NoLeader` (from `Role::leading`), `NoReplica` (from `Broker::partition`) or
 /// `Unconfirmed`.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::PartitionError;
-use super::appends::AppendResult;
 use super::effects::{PartitionEffect, PartitionEffects};
+use super::read::watch::{Watch, Watches};
 use super::state::{Partition, SendQueue};
-use super::watch::{Watch, Watches};
+use super::write::appends::AppendResult;
 use crate::replica::StreamId;
 
 /// The reply channel of a request that is waiting for replication.

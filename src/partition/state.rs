@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-use super::appends::ParkedAppends;
 use super::context::BrokerContext;
-use super::offers::ReadyQueue;
-use super::tail_memory::TailShare;
+use super::read::tail_memory::TailShare;
+use super::read::watch::Watches;
+use super::replication::send_queue::ReadyQueue;
 use super::traffic::Traffic;
-use super::watch::Watches;
+use super::write::appends::ParkedAppends;
 use super::{PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::time::Millis;

@@ -15,10 +15,10 @@ use openraft::entry::RaftEntry;
 use openraft::{EntryPayload, RaftLogReader};
 use tokio::time::timeout;
 
-use super::handle::Quorum;
 use super::image::ImageReceiver;
-use super::log::RaftLog;
-use super::types::Member;
+use super::raft::handle::Quorum;
+use super::raft::log::RaftLog;
+use super::raft::types::Member;
 use crate::base::ids::MetadataIndex;
 use crate::base::limits::{FEED_KEEPALIVE_MS, MAX_FEED_ENTRIES, MAX_FEED_REPLAY_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
 use crate::metadata::{Image, MetadataRecord, codec, snapshot};

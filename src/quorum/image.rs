@@ -10,8 +10,8 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::watch;
 
-use super::machine::{ReplicatedState, SnapshotEncoder};
-use super::types::EncodedRecords;
+use super::raft::state_machine::{ReplicatedState, SnapshotEncoder};
+use super::raft::types::EncodedRecords;
 use crate::base::ids::MetadataIndex;
 use crate::metadata::{Image, StateHash, codec, snapshot};
 use crate::rpc::controller as proto;

@@ -13,59 +13,31 @@
 //! There are no lease reads, because crash detection can start an election before a lease expires. Reads that must be
 //! current are confirmed by a quorum.
 
-mod codec;
-mod freshness;
-mod hard_state;
-mod log;
-mod machine;
-mod network;
-mod types;
-
-mod crash_election;
-mod handle;
-mod members;
-mod membership;
-mod probe;
-mod timeouts;
-mod timers;
-
 mod active;
-mod auto_rebalance;
-mod failovers;
+mod bootstrap;
 mod feed;
 mod image;
-mod inquiries;
-mod internal_topics;
-mod presence;
-mod rebalancer;
-mod sessions;
-mod settings;
-mod voters;
+mod liveness;
+mod membership;
+mod raft;
 
-mod bootstrap;
 mod controller;
-mod housekeeping;
-mod joining;
-mod recovery;
-mod relocation;
-mod roster;
-mod seeds;
 mod set_once;
 
-pub use active::{CommittedReply, ControllerConfig, SubmitError};
-pub use bootstrap::{Bootstrap, BootstrapState, Discovery, LocalNode, PersistPlan, SeedCheck};
+pub use active::decision_loop::{CommittedReply, ControllerConfig, SubmitError};
+pub use active::maintenance::spawn_maintenance;
+pub use bootstrap::controller_roster::Roster;
+pub use bootstrap::discovery::{Bootstrap, BootstrapState, Discovery, LocalNode, PersistPlan, SeedCheck};
+pub use bootstrap::join::{allocate_node_id, request_join};
+pub use bootstrap::recovery::{Backup, StoredMetadata, create_store, find_recovery};
 pub use controller::{Controller, ControllerTasks};
-pub use failovers::FailoverStats;
-pub use handle::{LeaderTerm, ProposeError, Quorum, QuorumError, RaftTuning};
-pub use hard_state::{HARD_STATE_FILE, HardState};
-pub use housekeeping::spawn_maintenance;
 pub use image::{ImageReceiver, ImageState};
-pub use joining::{allocate_node_id, request_join};
-pub use log::RaftLog;
-pub use machine::{ReplicatedState, SnapshotEncoder, StateMachine};
-pub use members::VoterSets;
-pub use recovery::{Backup, StoredMetadata, create_store, find_recovery};
-pub use relocation::follow_controllers;
-pub use roster::Roster;
+pub use liveness::failover_stats::FailoverStats;
+pub use membership::raft_members::VoterSets;
+pub use membership::rediscovery::follow_controllers;
+pub use raft::handle::{LeaderTerm, ProposeError, Quorum, QuorumError, RaftTuning};
+pub use raft::hard_state::{HARD_STATE_FILE, HardState};
+pub use raft::log::RaftLog;
+pub use raft::state_machine::{ReplicatedState, SnapshotEncoder, StateMachine};
+pub use raft::types::{EncodedRecords, Member, RaftId, Types};
 pub use set_once::SetOnce;
-pub use types::{EncodedRecords, Member, RaftId, Types};

@@ -1,5 +1,5 @@
 //! Tests of the replica state machines: a script for each rule, and a randomized test of the whole protocol.
 
-mod crowd;
+mod eviction;
 mod protocol;
 mod script;

@@ -1,7 +1,8 @@
 //! A queue of produce requests that wait for the high watermark, ordered by offset.
 //!
 //! Each waiter is a caller-defined token, returned once its records are committed or can no longer be. The queue does
-//! not allocate until first used. The API handlers apply timeouts, and fetch requests wait in `partition/watch.rs`.
+//! not allocate until first used. The API handlers apply timeouts, and fetch requests wait in
+//! `partition/read/watch.rs`.
 
 use std::collections::VecDeque;
 

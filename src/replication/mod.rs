@@ -8,13 +8,13 @@
 //!
 //! Read `frames` first, then `leader`, then `follower`.
 
+mod broker_view;
 pub mod frames;
-mod view;
 
-mod leading;
+mod leader;
 
-mod following;
+mod follower;
 
-pub use following::ReplicationFollower;
-pub use leading::ReplicationLeader;
-pub use view::BrokerView;
+pub use broker_view::BrokerView;
+pub use follower::ReplicationFollower;
+pub use leader::ReplicationLeader;

@@ -1,7 +1,7 @@
 //! Sets up logging, as human-readable text or as one JSON object per line.
 //!
-//! The log level can be changed at runtime (`server/kafka/loggers.rs`), because a restart would destroy the state being
-//! investigated. This adds no cost to disabled events.
+//! The log level can be changed at runtime (`server/kafka/configs/loggers.rs`), because a restart would destroy the
+//! state being investigated. This adds no cost to disabled events.
 
 use std::io;
 use std::sync::{PoisonError, RwLock};

@@ -22,7 +22,7 @@
 //!   or from a file.
 //! - Unknown tagged fields are preserved, in order.
 //!
-//! The record format is in `record/`, authorization in `server/kafka/access.rs`, and sockets in `server/`. Kafka's
+//! The record format is in `record/`, authorization in `server/kafka/auth/access.rs`, and sockets in `server/`. Kafka's
 //! inter-broker and controller APIs are not implemented, because Dohle's nodes use `rpc/`.
 
 pub mod api;

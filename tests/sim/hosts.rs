@@ -19,7 +19,7 @@ use dohle::node::Node;
 use turmoil::Sim;
 
 use crate::world::Machine;
-use crate::world::dice::Rng;
+use crate::world::rng::Rng;
 use crate::world::trace::Trace;
 
 pub const NAMES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];

@@ -18,10 +18,10 @@
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr, reason = "the runner does real I/O")]
 
 mod accidents;
+mod bootstrap;
 mod clock;
 mod cluster;
 mod failure;
-mod founding;
 mod hosts;
 mod quorum;
 mod runner;

@@ -32,8 +32,8 @@ use turmoil::Sim;
 
 use crate::runner::{Coverage, Report};
 use crate::world::Machine;
-use crate::world::dice::Rng;
 use crate::world::disk::DiskOp;
+use crate::world::rng::Rng;
 use crate::world::trace::Trace;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];

@@ -16,7 +16,7 @@ use crate::cluster::Workload;
 use crate::failure::{self, Failure, trace_excerpt};
 use crate::quorum::Nondeterminism;
 use crate::world::trace::Trace;
-use crate::{accidents, clock, cluster, founding, quorum};
+use crate::{accidents, bootstrap, clock, cluster, quorum};
 
 /// The default number of seeds within which a mutant must be detected.
 const MAX_MUTANT_SEEDS: u64 = 500;
@@ -76,7 +76,7 @@ impl Suite {
             Self::Cluster => cluster::run(seed, Workload::Records, trace),
             Self::Transactions => cluster::run(seed, Workload::Transactions, trace),
             Self::Quorum => quorum::run(seed, defect, trace),
-            Self::Bootstrap => founding::run(seed, trace),
+            Self::Bootstrap => bootstrap::run(seed, trace),
             Self::Accidents => accidents::run(seed, trace),
         });
         catch_unwind(run)
@@ -88,7 +88,7 @@ impl Suite {
             Self::Cluster => cluster::COVERAGE,
             Self::Transactions => cluster::TXN_COVERAGE,
             Self::Quorum => quorum::COVERAGE,
-            Self::Bootstrap => founding::COVERAGE,
+            Self::Bootstrap => bootstrap::COVERAGE,
             Self::Accidents => accidents::COVERAGE,
         }
     }
@@ -383,7 +383,7 @@ fn run_default_sets() -> Vec<Failure> {
         SeedSet::first(Suite::Cluster, 24, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
         SeedSet::first(Suite::Quorum, 2, 2),
-        SeedSet::first(Suite::Bootstrap, founding::COUNT, 1),
+        SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
         SeedSet::first(Suite::Accidents, 2 * accidents::COUNT, 1),
     ];
     let mut failures: Vec<_> = sets.into_iter().flat_map(SeedSet::run).collect();

@@ -1,9 +1,9 @@
 //! Checks the module layering: imports follow the layer table, pure modules stay pure, and only `host` does real I/O.
 
 use super::Report;
-use super::law::{ALLOWED_VALUE_TYPES, HOST_ONLY_PATHS, IMPURE_CRATES, Module, ModuleKind, Rules};
+use super::lexer::Source;
 use super::paths::PathRef;
-use super::source::Source;
+use super::rules::{ALLOWED_VALUE_TYPES, HOST_ONLY_PATHS, IMPURE_CRATES, Module, ModuleKind, Rules};
 
 pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut Report) {
     check_super(source, paths, report);
@@ -13,7 +13,7 @@ pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut
             source.path,
             1,
             format!("module `{name}` is missing from the layer table"),
-            "add it to MODULES in tests/tidy/law.rs",
+            "add it to MODULES in tests/tidy/rules.rs",
         );
         return;
     };
@@ -51,7 +51,9 @@ fn check_import(source: &Source<'_>, path_ref: &PathRef, module: &Module, rules:
         let problem = format!("{} may not import {imported}", module.name);
         let fix = match module.imports.is_empty() {
             true => "this module may not import any other module".to_owned(),
-            false => format!("the allowed imports are {}; see MODULES in tests/tidy/law.rs", module.imports.join(", ")),
+            false => {
+                format!("the allowed imports are {}; see MODULES in tests/tidy/rules.rs", module.imports.join(", "))
+            }
         };
         report.add(source.path, line, problem, fix);
     }

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use super::source::{Source, is_word};
+use super::lexer::{Source, is_word};
 
 /// One occurrence of a path in a file.
 pub struct PathRef {

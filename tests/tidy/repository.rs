@@ -1,6 +1,6 @@
 //! Checks the repository's contents: top-level entries, dependencies, file sizes, titles, and references to paths.
 
-use super::law::{MAX_FILE_BYTES, Rules, TOP_LEVEL};
+use super::rules::{MAX_FILE_BYTES, Rules, TOP_LEVEL};
 use super::{Report, Tree};
 
 pub fn check(tree: &Tree, rules: &Rules, report: &mut Report) {

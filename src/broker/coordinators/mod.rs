@@ -12,16 +12,17 @@
 //!
 //! Requests run on the reactor that received them, under the shard's lock. Only replay and timers use a task.
 //!
-//! Start with `cores.rs` (the state machine trait), then read `shard.rs` (a state machine and its partition),
-//! `asking.rs` (request handling), `driver.rs` (loading and timers) and `finding.rs` (coordinator lookup).
+//! Start with `state_machine.rs` (the state machine trait), then read `shard.rs` (a state machine and its partition),
+//! `requests.rs` (request handling), `driver.rs` (loading and timers) and `lookup.rs` (coordinator lookup).
 
 mod alarm;
-mod asking;
-mod cores;
 mod driver;
-mod finding;
+pub(crate) mod internal_topics;
+mod lookup;
+mod requests;
 mod settings;
 mod shard;
+mod state_machine;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -36,10 +37,10 @@ use alarm::{Alarm, locked};
 
 pub use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 pub(super) use alarm::ChangedTopics;
-pub use cores::{GroupContext, StateMachine, StepContext};
 pub(super) use driver::run;
-pub use finding::HostedCoordinator;
+pub use lookup::HostedCoordinator;
 pub use shard::Shard;
+pub use state_machine::{GroupContext, StateMachine, StepContext};
 
 /// All of this broker's shards for one kind of coordinator.
 pub struct Coordinators<C: StateMachine> {

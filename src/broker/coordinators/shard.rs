@@ -8,8 +8,8 @@ use tokio::sync::{oneshot, watch};
 use tracing::{debug, warn};
 
 use super::alarm::{Alarm, ChangedTopics};
-use super::asking::{PendingResponse, QueuedRequest};
-use super::cores::{StateMachine, StepContext};
+use super::requests::{PendingResponse, QueuedRequest};
+use super::state_machine::{StateMachine, StepContext};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::{COORDINATOR_LOAD_TIMEOUT_MS, COORDINATOR_REPLAY_BYTES, MAX_UNCOMMITTED_RECORDS};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::asking::PeerRequest;
+use super::peer_requests::PeerRequest;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId};
 use crate::base::limits::COORDINATOR_COMMIT_TIMEOUT_MS;
 use crate::base::mutants::Mutant;

@@ -8,18 +8,18 @@
 //!   leader receives a transaction's first batch ─► verification ─► AddPartitionsToTxn at the coordinator
 //! ```
 //!
-//! Brokers use Kafka requests for both flows (`asking.rs`), even to themselves. An administrator who writes a marker,
-//! or a client that adds a partition, therefore takes the same code path.
+//! Brokers use Kafka requests for both flows (`peer_requests.rs`), even to themselves. An administrator who writes a
+//! marker, or a client that adds a partition, therefore takes the same code path.
 
-mod asking;
-mod completing;
-mod confirming;
-mod core;
-mod endings;
+mod add_partitions;
+mod completion;
+mod completion_queue;
 mod markers;
-mod membership;
+mod peer_requests;
+mod state_machine;
+mod verification;
 
-pub(super) use self::core::{TransactionContext, transaction_settings};
-pub(super) use completing::{refill_producer_ids, run};
-pub use confirming::TransactionClaim;
-pub(super) use endings::CompletionQueue;
+pub(super) use completion::{refill_producer_ids, run};
+pub(super) use completion_queue::CompletionQueue;
+pub(super) use state_machine::{TransactionContext, transaction_settings};
+pub use verification::TransactionClaim;

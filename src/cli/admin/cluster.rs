@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use super::nodes::format_nodes;
 use super::target::{AdminClient, CliError, Target};
-use super::{quorum, render, restart, upgrade, whole};
+use super::{quorum, readiness, render, restart, upgrade};
 use crate::base::World;
 use crate::cli::Console;
 use crate::cli::table::Table;
@@ -65,10 +65,10 @@ pub(super) async fn run(
             let node = AdminClient::connect(address(), world).await?;
             return upgrade::run(command, &node, target.output).await.map(|text| console.print(&text));
         }
-        ClusterCommand::Status { wait: false, .. } => whole::fetch_status(&address(), world).await?,
+        ClusterCommand::Status { wait: false, .. } => readiness::fetch_status(&address(), world).await?,
         ClusterCommand::Status { wait: true, timeout, brokers } => {
-            let broker_check = |status: &ClusterStatus| whole::check_broker_count(status, brokers);
-            whole::wait(&address(), world, Duration::from_secs(timeout), broker_check).await?
+            let broker_check = |status: &ClusterStatus| readiness::check_broker_count(status, brokers);
+            readiness::wait(&address(), world, Duration::from_secs(timeout), broker_check).await?
         }
     };
     console.print(&render(&status, target.output, format_status));

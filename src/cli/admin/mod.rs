@@ -12,17 +12,17 @@ mod cluster;
 mod events;
 mod groups;
 mod health;
-mod moves;
 mod nodes;
 mod operator;
 mod quorum;
+mod readiness;
+mod rebalance;
 mod recovery;
 mod restart;
 mod strays;
 mod topics;
 mod transactions;
 mod upgrade;
-mod whole;
 
 #[cfg(test)]
 mod tests;
@@ -51,7 +51,7 @@ pub(super) enum AdminCommand {
     /// List, drain and remove nodes
     Node(WithTarget<nodes::NodeCommand>),
     /// Balance partition replicas across brokers
-    Rebalance(WithTarget<moves::RebalanceCommand>),
+    Rebalance(WithTarget<rebalance::RebalanceCommand>),
     /// Create, list, describe and delete topics
     Topic(WithTarget<topics::TopicCommand>),
     /// Adopt or purge replicas whose topic is missing from the metadata
@@ -116,7 +116,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Cluster(_) | AdminCommand::Metadata(_) => unreachable!("these commands were handled above"),
         AdminCommand::Quorum(args) => quorum::run(args.command, &admin, output, console).await?,
         AdminCommand::Node(args) => nodes::run(args.command, &admin, output, console).await?,
-        AdminCommand::Rebalance(args) => moves::run(args.command, &admin, world, output, console).await?,
+        AdminCommand::Rebalance(args) => rebalance::run(args.command, &admin, world, output, console).await?,
         AdminCommand::Topic(args) => topics::run(args.command, &admin, output).await?,
         AdminCommand::Stray(args) => strays::run(args.command, &admin, output).await?,
         AdminCommand::Group(args) => groups::run(args.command, &admin, world, output).await?,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
 
-use super::moves::{MoveLimit, Progress, reassign};
+use super::rebalance::{MoveLimit, Progress, reassign};
 use super::target::{AdminClient, CliError};
 use super::{quorum, render};
 use crate::cli::table::Table;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::moves::{MoveLimit, Progress, reassign};
 use super::nodes;
+use super::readiness;
+use super::rebalance::{MoveLimit, Progress, reassign};
 use super::target::{AdminClient, CliError};
-use super::whole;
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::cli::Exit;
@@ -35,7 +35,7 @@ impl Operator {
         &self,
         extra_check: impl Fn(&ClusterStatus) -> Option<String>,
     ) -> Result<ClusterStatus, CliError> {
-        whole::wait(&self.address, &self.world, self.timeout, extra_check).await
+        readiness::wait(&self.address, &self.world, self.timeout, extra_check).await
     }
 
     /// Waits for a newly started node to join the cluster, then rebalances like `dohle rebalance apply`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use tokio::time::sleep;
 
-use super::moves::Progress;
+use super::rebalance::Progress;
 use super::recovery::RecoverArgs;
 use super::target::{AdminClient, CliError};
 use super::{id_or_none, join_ids, render};

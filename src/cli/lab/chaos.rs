@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::dice::Rng;
 use super::report::Fault;
+use super::rng::Rng;
 use crate::base::ids::NodeId;
 
 /// An action that the schedule applies to a node.

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::interval;
 
 use super::LabError;
-use super::blows::{inject_fault, restart};
+use super::faults::{inject_fault, restart};
 use super::load::{Load, REPLICAS};
 use super::processes::LabNodes;
 use super::report::Fault;

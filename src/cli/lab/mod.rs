@@ -12,18 +12,18 @@
 //! The lab needs no root privileges, Docker or cleanup: however it exits, its processes exit with it. Network faults
 //! are tested in the simulator instead, and the lab does not run other Kafka implementations.
 
-mod blows;
 mod busy;
 mod chaos;
 mod check;
-mod dice;
 mod error;
+mod faults;
+mod fresh_client;
 mod live;
 mod load;
-mod newcomer;
 mod phases;
 mod processes;
 mod report;
+mod rng;
 mod scale;
 mod scenario;
 mod view;

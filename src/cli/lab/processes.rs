@@ -18,7 +18,7 @@ use crate::base::World;
 use crate::base::disk::Disk;
 use crate::base::ids::NodeId;
 use crate::cli::admin::Operator;
-use crate::cli::lab_card::{LAB_DIR_PREFIX, LabManifest, ManifestNode};
+use crate::cli::lab_manifest::{LAB_DIR_PREFIX, LabManifest, ManifestNode};
 use crate::host::{self, Child, ChildExit};
 
 /// The initial number of nodes.

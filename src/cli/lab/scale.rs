@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::LabError;
-use super::blows::{inject_fault, restart};
-use super::dice::Rng;
+use super::faults::{inject_fault, restart};
 use super::load::Load;
 use super::phases::FailoverPhases;
 use super::processes::LabNodes;
 use super::report::{ClusterChange, Fault, LabEvent, ScenarioPlan};
+use super::rng::Rng;
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::client::Cluster;

@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::blows::{apply_fault, find_controller, inject_fault, restart};
 use super::busy::saturate_cpus;
 use super::chaos::{ChaosAction, ChaosStep, build_schedule};
-use super::dice::Rng;
+use super::faults::{apply_fault, find_controller, inject_fault, restart};
+use super::fresh_client;
+use super::fresh_client::FreshClient;
 use super::load::{Load, MIN_ISR, PARTITIONS, REPLICAS, read_back, topic_spec};
-use super::newcomer::{self, FreshClient};
 use super::phases::FailoverPhases;
 use super::processes::LabNodes;
 use super::report::{Fault, LabEvent, LabReport, ScenarioPlan, Verdict};
+use super::rng::Rng;
 use super::scale::ScaleScenario;
 use super::{LabArguments, LabError, Scenario, TOPIC_TIMEOUT};
 use crate::base::World;
@@ -45,7 +46,7 @@ pub(super) async fn run_headless(
 ) -> Result<Exit, LabError> {
     let plan = build_plan(scenario, arguments, world);
     if scenario == Scenario::PauseLeader {
-        cluster.create_topic(&topic_spec(newcomer::TOPIC), TOPIC_TIMEOUT).await?;
+        cluster.create_topic(&topic_spec(fresh_client::TOPIC), TOPIC_TIMEOUT).await?;
     }
     let load = Load::start(world, cluster, plan.producers, plan.rate_per_second);
     let mut runner = ScenarioRunner { scenario, world, cluster, nodes: &mut nodes, load: &load };

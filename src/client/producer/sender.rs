@@ -12,13 +12,13 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::lane::{PartitionQueue, ProducerIdentity, Sequence};
+use super::queue::{PartitionQueue, ProducerIdentity, Sequence};
 use super::{PendingRecord, ProducerOptions};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
 use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
-use crate::client::links::ConnectionPool;
-use crate::client::view::is_same_topic;
+use crate::client::metadata::is_same_topic;
+use crate::client::pool::ConnectionPool;
 use crate::client::{ClientError, Cluster, Connection, TopicPartition};
 use crate::wire::Text;
 use crate::wire::messages::init_producer_id::InitProducerIdRequest;

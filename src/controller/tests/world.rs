@@ -1,6 +1,6 @@
 //! A test harness that runs controller commands against an in-memory image, without Raft or brokers.
 
-use super::promises::InvariantChecker;
+use super::invariants::InvariantChecker;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId,

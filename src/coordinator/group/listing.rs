@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::groups::GroupCoordinatorShard;
 use super::kind::{Group, GroupKind};
 use super::records::OffsetCommitKey;
+use super::shard::GroupCoordinatorShard;
 use crate::coordinator::Reply;
 use crate::wire::consumer_protocol::PROTOCOL_TYPE;
 use crate::wire::messages::describe_groups::DescribedGroup;

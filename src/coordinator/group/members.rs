@@ -2,8 +2,8 @@
 
 use super::classic::{JoinContext, leave_result};
 use super::env::{ClientInfo, DelayedReply, Env, GroupSettings, Response};
-use super::groups::GroupCoordinatorShard;
 use super::kind::{Group, GroupKind};
+use super::shard::GroupCoordinatorShard;
 use crate::base::ids::Offset;
 use crate::base::limits::{MAX_GROUP_MEMBER_BYTES, MAX_GROUP_PROTOCOLS};
 use crate::coordinator::{AppendError, Reply, RequestId};

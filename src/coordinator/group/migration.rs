@@ -6,9 +6,9 @@
 use super::classic::ClassicGroup;
 use super::consumer::{self, ConsumerGroup};
 use super::env::{ClientInfo, Env, MigrationPolicy};
-use super::groups::GroupCoordinatorShard;
 use super::kind::{Group, GroupKind};
 use super::records::{GroupMetadataKey, OffsetsRecord};
+use super::shard::GroupCoordinatorShard;
 use crate::coordinator::{AppendError, Reply};
 use crate::wire::messages::consumer_group_describe::DescribedGroup;
 use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};

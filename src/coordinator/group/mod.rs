@@ -4,7 +4,6 @@ mod assignor;
 mod classic;
 mod consumer;
 mod env;
-mod groups;
 mod kind;
 mod listing;
 mod members;
@@ -12,12 +11,13 @@ mod memory;
 mod migration;
 mod offsets;
 mod records;
+mod shard;
 
 #[cfg(test)]
 mod tests;
 
 pub use env::{ClientInfo, ConsumerSettings, DelayedReply, Env, GroupSettings, MigrationPolicy, Response};
-pub use groups::GroupCoordinatorShard;
 pub use memory::MemberBudget;
+pub use shard::GroupCoordinatorShard;
 
 pub use super::{RequestId, partition_for};

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use super::env::Env;
-use super::lifecycle::TXN_VERSION_2;
+use super::metadata::TXN_VERSION_2;
 use super::producer::ProducerIdAndEpoch;
 use super::request::build_result;
+use super::shard::TxnCoordinatorShard;
 use super::state::TxnState;
-use super::transactions::TxnCoordinatorShard;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId};
 use crate::coordinator::{AppendError, partition_for};
 use crate::metadata::Image;

@@ -2,9 +2,9 @@
 
 use super::env::Env;
 use super::init::allocate_id;
-use super::lifecycle::{EndAttempt, TxnMetadata};
+use super::metadata::{EndAttempt, TxnMetadata};
 use super::producer::ProducerIdAndEpoch;
-use super::transactions::TxnCoordinatorShard;
+use super::shard::TxnCoordinatorShard;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
 use crate::record::TxnOutcome;

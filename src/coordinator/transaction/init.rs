@@ -1,10 +1,10 @@
 //! Handles InitProducerId, which assigns a producer ID and epoch and fences the transactional ID's previous producer.
 
 use super::env::Env;
-use super::lifecycle::TxnMetadata;
+use super::metadata::TxnMetadata;
 use super::producer::ProducerIdAndEpoch;
+use super::shard::TxnCoordinatorShard;
 use super::state::TxnState;
-use super::transactions::TxnCoordinatorShard;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use regex::bytes::Regex;
 
-use super::lifecycle::TxnMetadata;
+use super::metadata::TxnMetadata;
+use super::shard::TxnCoordinatorShard;
 use super::state::TxnState;
-use super::transactions::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
 use crate::coordinator::Reply;
 use crate::coordinator::pattern::compile;

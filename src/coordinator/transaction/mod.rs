@@ -20,17 +20,17 @@
 //! the next one. The request version shows whether a client supports this. Aborts by the coordinator always bump it.
 
 mod add;
+mod dispatch;
 mod end;
 mod env;
 mod init;
-mod lifecycle;
 mod listing;
+mod metadata;
 mod producer;
 mod records;
 mod request;
+mod shard;
 mod state;
-mod transactions;
-mod waiting;
 
 #[cfg(test)]
 mod tests;
@@ -38,4 +38,4 @@ mod tests;
 pub use env::{DelayedReply, Env, MarkerRequest, Response, TransactionSettings};
 pub use listing::TransactionFilter;
 pub use request::build_result;
-pub use transactions::TxnCoordinatorShard;
+pub use shard::TxnCoordinatorShard;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::lifecycle::TxnMetadata;
+use super::metadata::TxnMetadata;
 use super::producer::ProducerIdAndEpoch;
 use super::state::TxnState;
 use crate::base::clock::WallMillis;

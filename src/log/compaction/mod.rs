@@ -11,8 +11,8 @@
 //!
 //! A pass has three stages. Each runs in small steps, so that a worker can be throttled and is never busy for long.
 //!
-//! 1. `keys.rs` finds the latest offset of every key in the dirty range, in bounded memory. If the map fills up, the
-//!    pass covers a shorter range and another pass follows.
+//! 1. `key_scan.rs` finds the latest offset of every key in the dirty range, in bounded memory. If the map fills up,
+//!    the pass covers a shorter range and another pass follows.
 //! 2. `rewrite.rs` merges the retained records of small segments into one `.cleaned` file, with its indexes.
 //! 3. `swap.rs` replaces the source segments with that file, through a `.swap` file that recovery can complete after a
 //!    crash. If the source segments have changed, the pass ends and records no progress.
@@ -30,7 +30,7 @@
 //! renames, and readers notice nothing except the removed records. It uses no memory maps and at most one thread per
 //! log. The broker decides when to compact.
 
-mod keys;
+mod key_scan;
 mod offset_map;
 mod pass;
 mod rewrite;

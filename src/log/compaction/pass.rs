@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use super::keys::KeyScan;
+use super::key_scan::KeyScan;
 use super::rewrite::Rewrite;
 use super::{CleanedSegment, CleanerInput, DirtyRange};
 use crate::base::disk::{File, OpenMode};
 use crate::base::ids::Offset;
-use crate::log::folder::{FileKind, SegmentDir};
 use crate::log::index::Index;
-use crate::log::scan::BatchScanner;
+use crate::log::segment::dir::{FileKind, SegmentDir};
+use crate::log::segment::scan::BatchScanner;
 use crate::log::{Log, LogError, LogOptions};
 use crate::record::{AbortedTransaction, Batch, BatchHeader};
 

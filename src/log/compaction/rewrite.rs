@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use super::keys::KeyScan;
+use super::key_scan::KeyScan;
 use super::pass::{CompactionStep, STEP_BYTES, ScanCursor, SourceReader, SourceSegment};
 use super::{CleanedSegment, CleanerInput};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::mutants::Mutant;
-use crate::log::folder::{CLEANED, FileKind};
 use crate::log::segment::Segment;
+use crate::log::segment::dir::{CLEANED, FileKind};
 use crate::log::{LogError, LogOptions};
 use crate::record::check::MAX_STORED_EXPANDED_BYTES;
 use crate::record::{Batch, BatchHeader, DecodedBatch, RecordError};

@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::Offset;
-use crate::log::folder::{CLEANED, FileKind, SWAP, SegmentDir};
-use crate::log::scan::BatchScanner;
 use crate::log::segment::Segment;
+use crate::log::segment::dir::{CLEANED, FileKind, SWAP, SegmentDir};
+use crate::log::segment::scan::BatchScanner;
 use crate::log::{DeletedFiles, Log, LogError};
 
 /// A compacted segment that is ready to replace its source segments.

@@ -6,8 +6,8 @@ use std::slice;
 use super::*;
 use crate::base::disk::{File, OpenMode};
 use crate::base::ids::{ProducerEpoch, ProducerId, Uuid};
-use crate::log::memory_disk::{MemoryDisk, TestRng};
 use crate::log::segment::Segment;
+use crate::log::tests::memory_disk::{MemoryDisk, TestRng};
 use crate::log::{
     LastShutdown, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadOutcome, ReadRequest, RecoveredLog,
     RecoveryParams, TimestampSearch, TruncatedTail,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::*;
 use crate::base::ids::{LeaderEpoch, TopicId, Uuid};
 use crate::log::LogOptions;
-use crate::log::memory_disk::MemoryDisk;
+use crate::log::tests::memory_disk::MemoryDisk;
 use crate::record::{Batch, BatchBuilder};
 
 const DAY: i64 = 24 * 3_600_000;

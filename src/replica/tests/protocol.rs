@@ -3,7 +3,7 @@
 //!
 //! `REPLICA_SEED=17 cargo test protocol` replays one seed; `REPLICA_SEEDS=5000` runs more of them.
 
-mod acts;
+mod actions;
 mod broker;
 mod client;
 mod controller;

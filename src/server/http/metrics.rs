@@ -2,7 +2,7 @@
 //!
 //! Each component keeps its own counters, and this module reads them only during a scrape. The counters are in:
 //! - each partition, for produce and fetch traffic (`partition/traffic.rs`);
-//! - `PortMetrics`, for client requests and connections (`server/kafka/port_figures.rs`);
+//! - `PortMetrics`, for client requests and connections (`server/kafka/metrics/port.rs`);
 //! - `ChangeCounts`, for metadata changes (`server/grpc/admin/change_counts.rs`);
 //! - the quorum, for failovers;
 //! - the coordinators, which `CoordinatorSnapshot::collect` queries before the other metrics are gathered.

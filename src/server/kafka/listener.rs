@@ -13,18 +13,20 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
-use super::access::Authorizer;
-use super::connection::{ConnectionConfig, serve};
-use super::connection_quotas::{ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota, MAX_PER_IP};
-use super::disconnect::DisconnectReason;
+use super::auth::access::Authorizer;
+use super::configs::lookup::ConfigLookup;
 use super::dispatch::Dispatcher;
 use super::listener_context::ListenerContext;
+use super::metrics::port::PortMetrics;
+use super::metrics::request_errors::RequestErrors;
+use super::metrics::request_times::{ReactorTimes, RequestTimes};
 use super::peer_requests::PeerRequestHandler;
-use super::port_figures::PortMetrics;
-use super::request_context::Client;
-use super::request_errors::RequestErrors;
-use super::request_times::{ReactorTimes, RequestTimes};
-use super::values::ConfigLookup;
+use super::request::context::Client;
+use super::transport::connection::{ConnectionConfig, serve};
+use super::transport::connection_quotas::{
+    ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota, MAX_PER_IP,
+};
+use super::transport::disconnect::DisconnectReason;
 use crate::base::executor::{LocalFuture, Reactor, Task};
 use crate::base::limits::{ACCEPT_RETRY_MS, MAX_REQUEST_MEMORY_BYTES, MAX_STARTUP_HOLD_MS, SHUTDOWN_DRAIN_TIMEOUT_MS};
 use crate::base::network::{Connection, DetachedStream, Listener};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::access::Authorizer;
-use super::batch_openers::DecompressionPool;
-use super::fetching::SessionCache;
-use super::memory::MemoryBudget;
-use super::port_figures::PortMetrics;
+use super::auth::access::Authorizer;
+use super::fetch::SessionCache;
+use super::metrics::port::PortMetrics;
+use super::produce::decompression::DecompressionPool;
+use super::transport::memory::MemoryBudget;
 use crate::base::World;
 use crate::base::executor::Worker;
 use crate::base::ids::NodeId;

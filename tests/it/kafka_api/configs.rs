@@ -155,5 +155,5 @@ fn every_key_is_read_or_documented_as_ignored() {
     };
     let has_effect = |key: &&Key| ignore_reason(key.name).or_else(|| unsupported_reason(key)).is_none();
     let unread = table::server().filter(has_effect).filter(|key| !is_read(key)).map(|key| key.name);
-    assert_eq!(unread.collect::<Vec<_>>(), [""; 0], "add these keys to src/config/unread.rs");
+    assert_eq!(unread.collect::<Vec<_>>(), [""; 0], "add these keys to src/config/ignored_keys.rs");
 }

@@ -1,27 +1,28 @@
 //! Tests of the Kafka API at the protocol level, using the raw client in `wire.rs`.
 //!
-//! - `golden.rs`, `sentences.rs`: responses and error messages, compared with those of Apache Kafka.
+//! - `golden.rs`, `error_messages.rs`: responses and error messages, compared with those of Apache Kafka.
 //! - `admin.rs`, `configs.rs`, `listeners.rs`, `sessions.rs`, `metrics.rs`: behaviour that no recording covers.
-//! - `first.rs`, `coordinators.rs`, `bursts.rs`: requests at startup, during coordinator failover, and pipelined.
-//! - `limits.rs`, `amplification.rs`, `places.rs`, `access.rs`: abusive clients, connection limits and authorization.
-//! - `damage.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
+//! - `startup.rs`, `coordinators.rs`, `pipelining.rs`: requests at startup, during coordinator failover, and pipelined.
+//! - `limits.rs`, `amplification.rs`, `connection_limits.rs`, `access.rs`: abusive clients, connection limits and
+//!   authorization.
+//! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
 
 mod access;
 mod admin;
 mod amplification;
-mod bursts;
 mod configs;
+mod connection_limits;
 pub mod coordinators;
-mod damage;
-mod first;
+mod disk_failures;
+mod error_messages;
 mod golden;
 mod limits;
 mod listeners;
 mod metrics;
-mod places;
-mod sentences;
+mod pipelining;
 mod sessions;
 mod stale_metadata;
+mod startup;
 mod wire;
 
 pub use admin::{create, topic, topic_on};

@@ -3,10 +3,10 @@
 //! The submodules test coordinator appends, log directories, partition removal, grouped appends and transactions.
 
 mod cluster;
-mod coordinated;
-mod folders;
+mod coordinator_log;
+mod grouped_appends;
+mod log_dirs;
 mod removal;
-mod together;
 mod transactions;
 
 use std::path::Path;

@@ -25,10 +25,10 @@ use dohle::replica::leader::Acks;
 use futures_util::FutureExt;
 
 use super::cluster::settings;
-use super::folders::sole_replica;
+use super::log_dirs::sole_replica;
 use crate::world::Machine;
-use crate::world::dice::Rng;
 use crate::world::disk::DiskOp;
+use crate::world::rng::Rng;
 use crate::world::trace::Trace;
 
 const NAME: &str = "orders";

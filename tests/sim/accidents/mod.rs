@@ -22,8 +22,8 @@ use tokio::time::sleep;
 
 use crate::hosts::{Host, NAMES};
 use crate::runner::{Coverage, Report};
-use crate::world::dice::Rng;
 use crate::world::logs;
+use crate::world::rng::Rng;
 use crate::world::trace::Trace;
 use test_cluster::{Outcome, TestCluster, VOTERS, node_at, partitions};
 

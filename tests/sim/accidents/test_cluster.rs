@@ -25,7 +25,7 @@ use futures_util::future::try_join_all;
 
 use crate::hosts::{Hosts, NAMES, are_serving};
 use crate::world::Machine;
-use crate::world::dice::Rng;
+use crate::world::rng::Rng;
 use crate::world::trace::Trace;
 
 pub const VOTERS: usize = 3;

@@ -15,9 +15,9 @@ use tokio::time::sleep;
 use super::history::RecordId;
 use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
-use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, namesakes};
+use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, recreated_topic};
 use crate::world::Machine;
-use crate::world::dice::Rng;
+use crate::world::rng::Rng;
 
 /// The names of two readers. The first consumes during the faults, the second rereads everything at the end.
 pub const LIVE_READER: &str = "live-reader";
@@ -56,7 +56,7 @@ pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmoil
     }
     tokio::join!(
         writers,
-        namesakes::create_and_delete(&cluster, &client, rng.fork()),
+        recreated_topic::create_and_delete(&cluster, &client, rng.fork()),
         write_unclean_topic(&cluster, &client, rng.fork())
     );
     Ok(())

@@ -20,12 +20,12 @@ use dohle::metadata::configs::{ConfigScope, QUORUM_MEMBER};
 use dohle::metadata::partitions::Partition;
 use turmoil::Sim;
 
-use super::drills;
+use super::fault_scripts;
+use super::monitor::{Monitor, host_of};
 use super::node::{AdminOp, NAMES};
-use super::watch::{Monitor, host_of};
 use super::{CLIENTS, Cluster, MIN_INSYNC, PARTITIONS};
-use crate::world::dice::Rng;
 use crate::world::disk::DiskOp;
+use crate::world::rng::Rng;
 use crate::world::trace::Trace;
 
 /// A directed network link, as the host names `(from, to)`.
@@ -346,14 +346,14 @@ impl FaultInjector {
             FaultKind::PowerFailure => {
                 on_all_hosts(Action::Kill, 0).chain(on_all_hosts(Action::Start, duration_ms)).collect()
             }
-            FaultKind::LateProposal => drills::late_proposal(&self.rng, monitor),
-            FaultKind::LateAcks => drills::late_acks(&self.rng, monitor),
-            FaultKind::UncleanElection => drills::unclean_election(&self.rng, monitor),
-            FaultKind::SwappedReplica => drills::swapped_replica(&self.rng, host, other),
+            FaultKind::LateProposal => fault_scripts::late_proposal(&self.rng, monitor),
+            FaultKind::LateAcks => fault_scripts::late_acks(&self.rng, monitor),
+            FaultKind::UncleanElection => fault_scripts::unclean_election(&self.rng, monitor),
+            FaultKind::SwappedReplica => fault_scripts::swapped_replica(&self.rng, host, other),
             FaultKind::Freeze => vec![(0, Action::Pause(host)), (duration_ms + 4_000, Action::Resume(host))],
-            FaultKind::SlowDisks => drills::slow_disks(&self.rng, host, duration_ms),
-            FaultKind::SlowNetwork => drills::slow_network(&self.rng, duration_ms),
-            FaultKind::LostLeader => drills::lost_leader(&self.rng, monitor),
+            FaultKind::SlowDisks => fault_scripts::slow_disks(&self.rng, host, duration_ms),
+            FaultKind::SlowNetwork => fault_scripts::slow_network(&self.rng, duration_ms),
+            FaultKind::LostLeader => fault_scripts::lost_leader(&self.rng, monitor),
         }
     }
 

@@ -26,7 +26,7 @@ use super::groups::{Positions, SESSION_TIMEOUT};
 use super::transactions::{GROUP_KEY_TYPE, GroupIdentity, InputRange, TxnWriter, find_coordinator};
 use super::{Cluster, GroupProtocol, Phase, TOPIC, Workload};
 use crate::world::Machine;
-use crate::world::dice::Rng;
+use crate::world::rng::Rng;
 
 pub(super) const GROUP: Text = Text::from_static("group");
 

@@ -6,25 +6,25 @@
 //! ```
 //!
 //! Each node is the real `dohle::node::Node`, running on a simulated disk, network and clock. Clients connect to the
-//! Kafka port. The checks inspect the clients' history (`history.rs`), the nodes' in-memory state (`watch.rs`) and the
-//! logs on disk (`replicas.rs`). A consumer group (`members.rs`) also reads the topic, and `groups.rs` checks its
-//! coordinator's responses. Another topic is repeatedly created and deleted (`namesakes.rs`).
+//! Kafka port. The checks inspect the clients' history (`history.rs`), the nodes' in-memory state (`monitor.rs`) and
+//! the logs on disk (`replicas.rs`). A consumer group (`members.rs`) also reads the topic, and `groups.rs` checks its
+//! coordinator's responses. Another topic is repeatedly created and deleted (`recreated_topic.rs`).
 
 mod classic_member;
 mod clients;
 mod consumer_member;
-mod drills;
+mod fault_scripts;
 mod faults;
 mod groups;
 mod history;
 mod members;
-mod namesakes;
-mod news;
+mod monitor;
 mod node;
 mod plan;
+mod propagation;
+mod recreated_topic;
 mod replicas;
 mod transactions;
-mod watch;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -36,19 +36,19 @@ use turmoil::Sim;
 
 use crate::runner::{Coverage, Report, Stats, find_shortfall};
 use crate::world::Machine;
-use crate::world::dice::Rng;
 use crate::world::logs::{self, CapturedErrors};
+use crate::world::rng::Rng;
 use crate::world::trace::Trace;
 use faults::FaultInjector;
 use groups::{GroupChecker, Positions};
 use history::{History, RecordId};
-use namesakes::RecreatedTopic;
-use news::PropagationChecker;
+use monitor::Monitor;
 use node::{NAMES, NodeHost};
 pub use plan::{GroupProtocol, Plan, Workload};
+use propagation::PropagationChecker;
+use recreated_topic::RecreatedTopic;
 use replicas::LogChecker;
 use transactions::{CommitOrder, TxnChecker};
-use watch::Monitor;
 
 const TOPIC: &str = "t";
 const PARTITIONS: i32 = 3;
@@ -472,7 +472,7 @@ impl Driver {
             }
             let replicas: Vec<_> = (0..NAMES.len()).map(|host| self.monitor.replica(host, index)).collect();
             let end = replicas[0].map(|replica| replica.end);
-            let is_caught_up = |replica: &Option<watch::ReplicaState>| {
+            let is_caught_up = |replica: &Option<monitor::ReplicaState>| {
                 replica.is_some_and(|replica| Some(replica.end) == end && Some(replica.high_watermark) == end)
             };
             if !replicas.iter().all(is_caught_up) {
@@ -490,7 +490,7 @@ impl Driver {
             }
         };
         // Brokers remove directories in the background.
-        let strays = || namesakes::find_strays(&self.cluster.hosts, &self.monitor).pop();
+        let strays = || recreated_topic::find_strays(&self.cluster.hosts, &self.monitor).pop();
         output().or_else(group).or_else(strays)
     }
 
@@ -520,7 +520,7 @@ impl Driver {
         if let Err(reason) = replicas::check_identical(&self.cluster.hosts) {
             self.report_violation(sim, reason);
         }
-        namesakes::find_strays(&self.cluster.hosts, &self.monitor)
+        recreated_topic::find_strays(&self.cluster.hosts, &self.monitor)
             .into_iter()
             .for_each(|reason| self.report_violation(sim, reason));
         *self.cluster.ends.lock().expect("lock poisoned") = self.ends();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::MIN_INSYNC;
-use crate::world::dice::Rng;
+use crate::world::rng::Rng;
 
 /// The work that the simulated clients do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use dohle::base::ids::PartitionIndex;
 
+use super::monitor::{Monitor, host_of};
 use super::node::{NAMES, NodeHost};
-use super::watch::{Monitor, host_of};
 use super::{Cluster, PARTITIONS, TOPIC, UNCLEAN};
 use crate::world::disk::SimDisk;
 

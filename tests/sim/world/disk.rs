@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use dohle::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 use dohle::base::ids::Uuid;
 
-use super::dice::Rng;
+use super::rng::Rng;
 use super::trace::Trace;
 
 const PAGE_BYTES: usize = 4096;

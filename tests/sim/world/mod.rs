@@ -3,12 +3,12 @@
 //! A [`Machine`] outlives the processes that run on it. Its disk keeps their writes, and the kind of crash determines
 //! how many of those the next process sees. [`Machine::boot_process`] creates the `World` for each process.
 
-pub mod dice;
 pub mod disk;
 pub mod logs;
 pub mod network;
 pub mod pause;
 pub mod process;
+pub mod rng;
 pub mod store;
 pub mod trace;
 
@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use dohle::base::World;
 use dohle::base::executor::FailureSignal;
 
-use dice::Rng;
 use disk::SimDisk;
 use pause::Gate;
+use rng::Rng;
 use trace::Trace;
 
 /// A simulated host, with its own disk, clock and random number generator.

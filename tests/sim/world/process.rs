@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::dice::Rng;
 use super::pause::Gate;
+use super::rng::Rng;
 
 /// An executor that runs tasks on the simulated host.
 ///

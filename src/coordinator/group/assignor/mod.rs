@@ -7,7 +7,7 @@
 
 mod pool;
 mod range;
-mod subscribers;
+mod spec;
 mod uniform;
 
 #[cfg(test)]
@@ -16,7 +16,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use pool::TopicPool;
-pub use subscribers::{GroupSpec, MemberSpec, TopicPartition};
+pub use spec::{GroupSpec, MemberSpec, TopicPartition};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Assignor {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::base::ids::{PartitionIndex, TopicId};
 
-use super::subscribers::{GroupSpec, TopicPartition};
+use super::spec::{GroupSpec, TopicPartition};
 
 /// A set of topics that all have the same subscribers.
 pub struct TopicPool {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::pool::{TopicPool, partition_range};
-use super::subscribers::{GroupSpec, TopicPartition};
+use super::spec::{GroupSpec, TopicPartition};
 
 pub fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<TopicPartition>> {
     let mut assigned = vec![BTreeSet::new(); spec.members.len()];

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::pool::TopicPool;
-use super::subscribers::{GroupSpec, TopicPartition};
+use super::spec::{GroupSpec, TopicPartition};
 
 /// The maximum number of balancing passes over all pools. One pass is enough if the pools share no members; otherwise
 /// each pass roughly halves the remaining imbalance.

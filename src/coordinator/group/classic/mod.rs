@@ -19,9 +19,9 @@
 mod describe;
 mod join;
 mod leave;
-mod log;
 mod member;
 mod migration;
+mod persistence;
 mod rebalance;
 mod sync;
 mod timeouts;

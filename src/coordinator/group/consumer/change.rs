@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::codec::{decode_target, encode_target};
 use super::member::{CurrentAssignment, MemberInfo};
-use super::values::{decode_target, encode_target};
 use crate::base::clock::WallMillis;
 use crate::coordinator::group::assignor::TopicPartition;
 use crate::wire::Text;

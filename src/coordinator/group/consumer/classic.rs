@@ -14,9 +14,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ConsumerGroup;
+use super::codec::{group_by_topic, to_partitions};
+use super::error::GroupError;
 use super::member::{ClassicMetadata, ConsumerMember, MemberInfo, MemberState, Subscription};
-use super::refused::GroupError;
-use super::values::{group_by_topic, to_partitions};
 use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
 use crate::coordinator::group::assignor::TopicPartition;

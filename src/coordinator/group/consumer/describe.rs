@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::ConsumerGroup;
+use super::codec::group_by_topic;
 use super::member::ConsumerMember;
-use super::values::group_by_topic;
 use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
 use crate::coordinator::group::Env;

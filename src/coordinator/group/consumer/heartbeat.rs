@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use super::ConsumerGroup;
 use super::change::Change;
+use super::codec::{group_by_topic, to_partitions};
+use super::error::GroupError;
 use super::member::{CurrentAssignment, MemberInfo, STATIC_LEAVE_EPOCH, Subscription};
 use super::membership::OwnedPartitions;
-use super::refused::GroupError;
-use super::request::{JOIN_EPOCH, LEAVE_EPOCH};
-use super::values::{group_by_topic, to_partitions};
+use super::validation::{JOIN_EPOCH, LEAVE_EPOCH};
 use crate::coordinator::group::assignor::TopicPartition;
 use crate::coordinator::group::{ClientInfo, Env};
 use crate::coordinator::{AppendError, Reply};

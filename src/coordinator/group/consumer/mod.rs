@@ -11,9 +11,9 @@
 //! Start reading with `member`, `change` and `state`, then continue with `heartbeat`, the entry point.
 
 mod change;
+mod codec;
 mod member;
 mod state;
-mod values;
 
 mod group;
 mod sessions;
@@ -22,20 +22,20 @@ mod settings;
 mod classic;
 mod commits;
 mod describe;
+mod error;
 mod heartbeat;
 mod membership;
 mod migration;
 mod reconcile;
-mod refused;
-mod request;
 mod target;
 mod topics;
+mod validation;
 
 #[cfg(test)]
 mod tests;
 
 pub use change::Change;
 pub use commits::CommitPermission;
+pub use error::GroupError;
 pub use group::ConsumerGroup;
-pub use refused::GroupError;
-pub use request::{JOIN_EPOCH, check_heartbeat};
+pub use validation::{JOIN_EPOCH, check_heartbeat};

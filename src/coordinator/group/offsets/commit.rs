@@ -6,9 +6,9 @@ use crate::base::time::Millis;
 use crate::coordinator::Reply;
 use crate::coordinator::group::consumer::CommitPermission;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::GroupCoordinatorShard;
 use crate::coordinator::group::kind::GroupKind;
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord, commit_error};
+use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::metadata::topics::Topic;
 use crate::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::{TopicsInUse, has_stale_topic_id};
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::GroupCoordinatorShard;
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
+use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::log::write_in_chunks;
 use crate::coordinator::{AppendError, Reply};
 use crate::wire::messages::offset_delete::{

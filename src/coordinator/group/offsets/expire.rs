@@ -3,9 +3,9 @@
 use crate::base::clock::WallMillis;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::GroupCoordinatorShard;
 use crate::coordinator::group::kind::Group;
 use crate::coordinator::group::records::OffsetCommitValue;
+use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::wire::Text;
 
 impl GroupCoordinatorShard {

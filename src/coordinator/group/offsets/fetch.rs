@@ -7,9 +7,9 @@ use crate::base::ids::{TopicId, Uuid};
 use crate::base::mutants::Mutant;
 use crate::coordinator::Reply;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::GroupCoordinatorShard;
 use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::OffsetCommitValue;
+use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::metadata::topics::{Topic, Topics};
 use crate::wire::messages::offset_fetch::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponseGroup, OffsetFetchResponsePartitions,

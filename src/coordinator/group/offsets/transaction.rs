@@ -8,9 +8,9 @@ use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::coordinator::group::consumer::CommitPermission;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::groups::GroupCoordinatorShard;
 use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::{self, OffsetCommitValue, OffsetsRecord, commit_error};
+use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::{AppendError, Reply};
 use crate::record::TransactionMarker;
 use crate::wire::messages::txn_offset_commit::{

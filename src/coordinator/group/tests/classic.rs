@@ -1,6 +1,6 @@
 //! Tests of classic groups: joining, rebalancing, leaving and the removal of unresponsive members.
 
-use super::shard::*;
+use super::harness::*;
 use crate::base::limits::{MAX_GROUP_PROTOCOLS, MAX_KAFKA_STRING_BYTES};
 use crate::coordinator::AppendError;
 use crate::wire::ErrorCode;

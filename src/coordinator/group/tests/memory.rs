@@ -1,6 +1,6 @@
 //! Tests of the memory budget for group members.
 
-use super::shard::*;
+use super::harness::*;
 use crate::coordinator::group::MemberBudget;
 use crate::wire::ErrorCode;
 use crate::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::shard::*;
+use super::harness::*;
 use crate::base::limits::MAX_GROUP_PROTOCOLS;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::kind::GroupKind;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::shard::*;
+use super::harness::*;
 use crate::coordinator::group::Response;
 use crate::coordinator::tests::fixtures::for_seeds;
 use crate::coordinator::{AppendError, RequestId};

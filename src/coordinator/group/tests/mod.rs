@@ -3,10 +3,10 @@
 //! `GROUP_SEED=17 cargo test coordinator` replays one seed of the randomized tests. `GROUP_SEEDS=5000` runs more seeds.
 
 mod classic;
+mod harness;
 mod memory;
 mod migration;
 mod mixed;
 mod offsets;
 mod random;
-mod shard;
 mod transactions;

@@ -1,6 +1,6 @@
 //! Tests of committing, fetching, expiring and deleting offsets.
 
-use super::shard::*;
+use super::harness::*;
 use crate::base::ids::{TopicId, Uuid};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::records::{self, OffsetCommitKey, OffsetCommitValue, OffsetsRecord};

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::shard::*;
+use super::harness::*;
 use crate::base::ids::ProducerId;
-use crate::coordinator::group::groups::GroupCoordinatorShard;
 use crate::coordinator::group::kind::{Group, GroupKind};
+use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::tests::fixtures::{Rng, compact, for_seeds};
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::join_group::JoinGroupResponse;

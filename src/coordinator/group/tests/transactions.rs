@@ -1,6 +1,6 @@
 //! Tests of transactional offset commits: validation, visibility, expiry and deletion.
 
-use super::shard::*;
+use super::harness::*;
 use crate::base::ids::ProducerId;
 use crate::coordinator::AppendError;
 use crate::wire::messages::join_group::JoinGroupResponse;

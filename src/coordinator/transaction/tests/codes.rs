@@ -1,10 +1,10 @@
 //! Tests of the error codes returned for each transaction state and request version.
 
-use super::shard::*;
+use super::harness::*;
 use crate::base::clock::WallMillis;
 use crate::base::ids::ProducerId;
 use crate::coordinator::AppendError;
-use crate::coordinator::transaction::lifecycle::{EndAttempt, TxnMetadata};
+use crate::coordinator::transaction::metadata::{EndAttempt, TxnMetadata};
 use crate::coordinator::transaction::state::TxnState;
 use crate::record::TxnOutcome::{self, Abort, Commit};
 use crate::wire::ErrorCode;

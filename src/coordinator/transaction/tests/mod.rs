@@ -1,8 +1,8 @@
 //! Scenario tests and randomized tests of the transaction coordinator.
 
 mod codes;
+mod harness;
+mod listing;
 mod log;
 mod random;
-mod shard;
-mod stories;
-mod tools;
+mod scenarios;

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use super::shard::*;
+use super::harness::*;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
 use crate::coordinator::log::collect_batch;
 use crate::coordinator::tests::fixtures::{Rng, compact, for_seeds};
-use crate::coordinator::transaction::lifecycle::TxnMetadata;
+use crate::coordinator::transaction::metadata::TxnMetadata;
 use crate::coordinator::transaction::producer::ProducerIdAndEpoch;
 use crate::coordinator::transaction::records::to_record;
 use crate::coordinator::transaction::{MarkerRequest, TxnCoordinatorShard};

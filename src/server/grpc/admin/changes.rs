@@ -2,7 +2,7 @@
 //!
 //! Partitions that are created or deleted with their topic get no events of their own.
 
-use super::show::node_state;
+use super::convert::node_state;
 use crate::base::ids::{NodeId, TopicId};
 use crate::metadata::delta::TopicDelta;
 use crate::metadata::nodes::{Node, NodeState};

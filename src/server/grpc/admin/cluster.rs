@@ -3,7 +3,7 @@
 use tonic::{Request, Response, Status};
 
 use super::topics::origin;
-use super::{AdminServices, show};
+use super::{AdminServices, convert};
 use crate::broker::Broker;
 use crate::controller::{Command, FeatureUpdate, UpdateFeatures};
 use crate::metadata::features::DOHLE_VERSION;
@@ -20,7 +20,7 @@ impl Cluster for AdminServices {
             (broker.map(Broker::node), broker.map(Broker::offline_replicas).unwrap_or_default());
         let quorum = self.quorum_status().await?;
         let image = self.image()?;
-        Ok(Response::new(show::cluster(&image, quorum, responder_id, offline)))
+        Ok(Response::new(convert::cluster(&image, quorum, responder_id, offline)))
     }
 
     async fn describe_upgrade(&self, _: Request<DescribeUpgradeRequest>) -> Result<Response<UpgradeStatus>, Status> {
@@ -52,6 +52,6 @@ impl AdminServices {
         let unknown =
             || Status::unavailable("cannot determine the controllers' feature levels because no controller is active");
         let quorum = (self.state()?.services.quorum)().await.ok_or_else(unknown)?;
-        Ok(show::upgrade(&*self.image()?, &quorum))
+        Ok(convert::upgrade(&*self.image()?, &quorum))
     }
 }

@@ -14,7 +14,7 @@
 
 mod change_counts;
 mod changes;
-mod show;
+mod convert;
 
 mod cluster;
 mod events;
@@ -159,7 +159,7 @@ impl AdminServices {
     async fn quorum_status(&self) -> Result<proto::QuorumStatus, Status> {
         let AdminState { services, network, .. } = self.state()?;
         if let Some(state) = (services.quorum)().await {
-            return Ok(show::quorum(&*self.image()?, &state));
+            return Ok(convert::quorum(&*self.image()?, &state));
         }
         let voters = services.voters();
         let image = self.image()?;
@@ -172,7 +172,7 @@ impl AdminServices {
             let (node, outcome) = probes.next().await;
             unreachable.extend((outcome != LivenessResult::Alive).then_some(node.0));
         }
-        Ok(show::leaderless_quorum(&image, voters, unreachable))
+        Ok(convert::leaderless_quorum(&image, voters, unreachable))
     }
 }
 

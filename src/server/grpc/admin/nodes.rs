@@ -3,7 +3,7 @@
 use tonic::{Request, Response, Status};
 
 use super::topics::origin;
-use super::{AdminServices, show};
+use super::{AdminServices, convert};
 use crate::base::ids::NodeId;
 use crate::controller::Command;
 use crate::metadata::Image;
@@ -18,13 +18,13 @@ use crate::rpc::admin::{
 impl Nodes for AdminServices {
     async fn list(&self, _: Request<ListNodesRequest>) -> Result<Response<ListNodesReply>, Status> {
         let image = self.image()?;
-        Ok(Response::new(ListNodesReply { nodes: show::nodes(&image) }))
+        Ok(Response::new(ListNodesReply { nodes: convert::nodes(&image) }))
     }
 
     async fn describe(&self, request: Request<DescribeNodeRequest>) -> Result<Response<Node>, Status> {
         let image = self.image()?;
         let node = find_node(&image, request.into_inner().node_id)?;
-        Ok(Response::new(show::node(&image, node)))
+        Ok(Response::new(convert::node(&image, node)))
     }
 
     async fn remove(&self, request: Request<RemoveNodeRequest>) -> Result<Response<RemovedNode>, Status> {
@@ -38,7 +38,7 @@ impl Nodes for AdminServices {
         if !validate_only {
             self.submit(&Command::Remove { node: node.id }, &origin).await?;
         }
-        Ok(Response::new(show::removal_impact(&image, node.id)))
+        Ok(Response::new(convert::removal_impact(&image, node.id)))
     }
 
     async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<Node>, Status> {
@@ -47,14 +47,14 @@ impl Nodes for AdminServices {
         find_node(&*self.image()?, node_id)?;
         self.submit(&Command::Drain { node: NodeId(node_id), draining }, &origin).await?;
         let image = self.image()?;
-        Ok(Response::new(show::node(&image, find_node(&image, node_id)?)))
+        Ok(Response::new(convert::node(&image, find_node(&image, node_id)?)))
     }
 
     async fn can_stop(&self, request: Request<CanStopRequest>) -> Result<Response<CanStopReply>, Status> {
         let quorum = self.quorum_status().await?;
         let image = self.image()?;
         let node = find_node(&image, request.into_inner().node_id)?;
-        Ok(Response::new(show::stop_impact(&image, node.id, &quorum)))
+        Ok(Response::new(convert::stop_impact(&image, node.id, &quorum)))
     }
 }
 

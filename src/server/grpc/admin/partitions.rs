@@ -6,7 +6,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::topics::{origin, unexpected_reply};
-use super::{AdminServices, show, topics};
+use super::{AdminServices, convert, topics};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_REBALANCE_SIZES;
 use crate::controller::{self, AlterReassignments, Command, PartitionOutcome, Reply};
@@ -31,7 +31,7 @@ impl Partitions for AdminServices {
         // Topics are converted to messages one at a time, as the client reads them.
         let partitions = topic_ids.into_iter().flat_map(move |id| {
             let image = Arc::clone(&image);
-            image.topics().get(id).map_or_else(Vec::new, |topic| show::matching_partitions(&image, topic, condition))
+            image.topics().get(id).map_or_else(Vec::new, |topic| convert::matching_partitions(&image, topic, condition))
         });
         Ok(Response::new(stream::iter(partitions.map(Ok)).boxed()))
     }

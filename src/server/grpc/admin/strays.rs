@@ -3,7 +3,7 @@
 use tonic::{Request, Response, Status};
 
 use super::topics::origin;
-use super::{AdminServices, show};
+use super::{AdminServices, convert};
 use crate::base::ids::{InvalidUuid, TopicId};
 use crate::controller::{AdoptStrays, Command};
 use crate::rpc::admin::strays_server::Strays;
@@ -18,7 +18,7 @@ impl Strays for AdminServices {
         self.submit(&Command::AdoptStrays(AdoptStrays { topic, name, configs }), &origin).await?;
         let image = self.image()?;
         let still_recovering = || Status::unknown("the topic was adopted, but this node is still recovering its logs");
-        Ok(Response::new(show::topic(&image, image.topics().get(topic).ok_or_else(still_recovering)?)))
+        Ok(Response::new(convert::topic(&image, image.topics().get(topic).ok_or_else(still_recovering)?)))
     }
 
     async fn purge(&self, request: Request<PurgeStraysRequest>) -> Result<Response<PurgeStraysReply>, Status> {

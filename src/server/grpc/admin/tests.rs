@@ -1,6 +1,6 @@
 //! Tests the admin API's messages and events against the metadata of a three-node cluster with one topic.
 
-use super::{changes, show, topics};
+use super::{changes, convert, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch,
@@ -105,7 +105,7 @@ fn events(old: &Image, new: &Image) -> Vec<Kind> {
 #[test]
 fn cluster_status_counts_partitions_by_health() {
     let quorum = proto::QuorumStatus { leader: Some(1), ..Default::default() };
-    let status = show::cluster(&degraded_image(), quorum.clone(), Some(NodeId(2)), Vec::new());
+    let status = convert::cluster(&degraded_image(), quorum.clone(), Some(NodeId(2)), Vec::new());
     assert_eq!(status.quorum, Some(quorum));
     assert_eq!(status.cluster_id, CLUSTER.to_string());
     assert_eq!((status.responder_id, status.feature_level, status.topics), (Some(2), 1, 1));
@@ -117,16 +117,16 @@ fn cluster_status_counts_partitions_by_health() {
     let (active, fenced) = (proto::NodeState::Active, proto::NodeState::Fenced);
     assert_eq!(nodes, [(1, active, 3, 1), (2, active, 3, 1), (3, fenced, 3, 0)]);
 
-    let leaderless = show::cluster(&degraded_image(), proto::QuorumStatus::default(), Some(NodeId(2)), Vec::new());
+    let leaderless = convert::cluster(&degraded_image(), proto::QuorumStatus::default(), Some(NodeId(2)), Vec::new());
     assert_eq!(leaderless.controller, None, "the last controller should not be reported as active");
 }
 
 #[test]
 fn removal_impact_counts_the_partitions_on_the_node() {
     let removed = proto::RemovedNode { node_id: 3, replicas: 3, under_min_isr: 2, offline: 1 };
-    assert_eq!(show::removal_impact(&degraded_image(), NodeId(3)), removed);
+    assert_eq!(convert::removal_impact(&degraded_image(), NodeId(3)), removed);
     assert_eq!(
-        show::removal_impact(&degraded_image(), NodeId(4)),
+        convert::removal_impact(&degraded_image(), NodeId(4)),
         proto::RemovedNode { node_id: 4, ..Default::default() }
     );
 }
@@ -134,7 +134,7 @@ fn removal_impact_counts_the_partitions_on_the_node() {
 #[test]
 fn node_includes_its_registration() {
     let image = healthy_image();
-    let node = show::node(&image, image.nodes().get(NodeId(2)).expect("node 2 should be registered"));
+    let node = convert::node(&image, image.nodes().get(NodeId(2)).expect("node 2 should be registered"));
     let expected = proto::Node {
         node_id: 2,
         broker_epoch: 20,
@@ -158,7 +158,7 @@ fn node_includes_its_registration() {
 #[test]
 fn topic_includes_its_partitions_and_config_overrides() {
     let image = degraded_image();
-    let topic = show::topic(&image, topics::find_topic(&image, "orders").expect("the topic should exist"));
+    let topic = convert::topic(&image, topics::find_topic(&image, "orders").expect("the topic should exist"));
     assert_eq!(topic.configs.into_iter().collect::<Vec<_>>(), [("retention.ms".to_owned(), "1000".to_owned())]);
     let summary = topic.summary.expect("the topic should have a summary");
     assert_eq!((summary.replication_factor, summary.is_internal), (3, false));
@@ -185,7 +185,7 @@ fn partitions_are_filtered_by_condition() {
     let image = degraded_image();
     let topic = topics::find_topic(&image, "orders").expect("the topic should exist");
     let indexes = |condition| -> Vec<i32> {
-        show::matching_partitions(&image, topic, condition).iter().map(|partition| partition.partition).collect()
+        convert::matching_partitions(&image, topic, condition).iter().map(|partition| partition.partition).collect()
     };
     assert_eq!(indexes(proto::Condition::Any), [0, 1, 2]);
     assert_eq!(indexes(proto::Condition::UnderReplicated), [0, 1, 2]);
@@ -212,7 +212,7 @@ fn quorum_state(voters: &[(i32, Option<u64>, i32, &str)]) -> QuorumState {
 #[test]
 fn quorum_status_has_sorted_voters_and_failure_tolerance() {
     let all = [(3, Some(20), 3, "node-3:9093"), (1, Some(0), 1, "node-1:9093"), (2, Some(1_000), 2, "node-2:9093")];
-    let status = show::quorum(&healthy_image(), &quorum_state(&all));
+    let status = convert::quorum(&healthy_image(), &quorum_state(&all));
     let voter = |node| proto::Voter {
         node_id: node,
         directory_id: directory(node).to_string(),
@@ -224,9 +224,9 @@ fn quorum_status_has_sorted_voters_and_failure_tolerance() {
         status,
         proto::QuorumStatus { leader: Some(1), term: 7, voters, failure_tolerance: 1, ..Default::default() }
     );
-    let changing = show::quorum(&healthy_image(), &QuorumState { is_reconfiguring: true, ..quorum_state(&all) });
+    let changing = convert::quorum(&healthy_image(), &QuorumState { is_reconfiguring: true, ..quorum_state(&all) });
     assert_eq!(
-        (changing.failure_tolerance, show::stop_impact(&healthy_image(), NodeId(4), &changing).keeps_quorum),
+        (changing.failure_tolerance, convert::stop_impact(&healthy_image(), NodeId(4), &changing).keeps_quorum),
         (0, false)
     );
 }
@@ -235,15 +235,15 @@ fn quorum_status_has_sorted_voters_and_failure_tolerance() {
 fn old_disk_of_a_voter_is_not_listed_as_a_learner() {
     let mut state = quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(0), 3, ""), (3, None, 9, "")]);
     state.learners.extend(state.voters.pop());
-    assert_eq!(show::quorum(&healthy_image(), &state).learners, []);
+    assert_eq!(convert::quorum(&healthy_image(), &state).learners, []);
     state.voters.pop();
-    assert_eq!(show::quorum(&healthy_image(), &state).learners.len(), 1);
+    assert_eq!(convert::quorum(&healthy_image(), &state).learners.len(), 1);
 }
 
 #[test]
 fn unavailable_voter_is_reported_with_a_reason() {
     let problem = |image: &Image, voter| {
-        let status = show::quorum(image, &quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), voter]));
+        let status = convert::quorum(image, &quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), voter]));
         assert_eq!(status.failure_tolerance, 0);
         status.voters[2].problem.clone().expect("the voter should have a problem")
     };

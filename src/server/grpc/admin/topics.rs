@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use super::{AdminServices, show};
+use super::{AdminServices, convert};
 use crate::base::ids::TopicId;
 use crate::base::limits::COMMAND_TIMEOUT_MS;
 use crate::broker::SubmitError;
@@ -30,14 +30,15 @@ impl Topics for AdminServices {
         let image = self.image()?;
         let selected = image.topics().iter_by_name().filter(|topic| with_internal || !topic.is_internal());
         let selected: Vec<TopicId> = selected.map(|topic| topic.id).collect();
-        let summaries = selected.into_iter().filter_map(move |id| Some(show::summary(&image, image.topics().get(id)?)));
+        let summaries =
+            selected.into_iter().filter_map(move |id| Some(convert::summary(&image, image.topics().get(id)?)));
         Ok(Response::new(stream::iter(summaries.map(Ok)).boxed()))
     }
 
     async fn describe(&self, request: Request<DescribeTopicRequest>) -> Result<Response<Topic>, Status> {
         let image = self.image()?;
         let topic = find_topic(&image, &request.into_inner().name)?;
-        Ok(Response::new(show::topic(&image, topic)))
+        Ok(Response::new(convert::topic(&image, topic)))
     }
 
     async fn create(&self, request: Request<CreateTopicRequest>) -> Result<Response<CreatedTopic>, Status> {

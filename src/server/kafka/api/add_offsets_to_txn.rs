@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use crate::broker::CONSUMER_OFFSETS;
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 

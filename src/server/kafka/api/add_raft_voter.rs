@@ -10,10 +10,10 @@
 use std::rc::Rc;
 
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::declined::{ApiError, error_fields};
-use crate::server::kafka::raft_voters::RaftVoter;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::{ApiError, error_fields};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::raft_voters::RaftVoter;
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 

@@ -7,10 +7,10 @@
 use std::rc::Rc;
 
 use crate::controller::ConfigOperation;
-use crate::server::kafka::access::{Operation, Permission};
-use crate::server::kafka::alterations::{Alteration, alter, null_value_error};
-use crate::server::kafka::declined::ApiError;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission};
+use crate::server::kafka::configs::alterations::{Alteration, alter, null_value_error};
+use crate::server::kafka::request::api_error::ApiError;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse, AlterableConfig,
 };

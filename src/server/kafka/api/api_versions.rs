@@ -10,9 +10,9 @@
 use crate::metadata::cluster::Cluster;
 use crate::metadata::features::{DOHLE_VERSION, FEATURES, Feature};
 use crate::metadata::record::FeatureLevel;
-use crate::server::kafka::access::Permission;
+use crate::server::kafka::auth::access::Permission;
 use crate::server::kafka::dispatch::SERVED;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };

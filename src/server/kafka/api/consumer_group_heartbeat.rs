@@ -16,8 +16,8 @@ use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
 use crate::coordinator::group::{ClientInfo, Env, GroupCoordinatorShard};
 use crate::metadata::features::Feature;
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use crate::wire::{ErrorCode, Text};
 

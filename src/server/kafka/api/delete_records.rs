@@ -16,10 +16,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::base::ids::Offset;
 use crate::partition::{DeleteResult, NotLeaderReason, Partition, PartitionError};
-use crate::server::kafka::access::{Operation, Permission, TopicRef};
-use crate::server::kafka::partitions;
-use crate::server::kafka::repeated::find_duplicates;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::duplicates::find_duplicates;
+use crate::server::kafka::request::partitions;
 use crate::wire::ErrorCode;
 use crate::wire::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,

@@ -9,10 +9,10 @@ use std::rc::Rc;
 
 use crate::base::ids::TopicId;
 use crate::controller::{Command, DeleteTopics, DeletedTopic, Reply, TopicRef};
-use crate::server::kafka::access::{Authorized, Operation, Permission, Resource};
-use crate::server::kafka::declined::{ApiError, error_fields, merge_results};
-use crate::server::kafka::repeated::find_duplicates;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Authorized, Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::duplicates::find_duplicates;
 use crate::wire::ErrorCode;
 use crate::wire::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,

@@ -1,8 +1,8 @@
 //! DescribeClientQuotas (48), versions 0-1. Returns an empty result, because Dohle has no client quotas.
 
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::declined::ApiError;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::ApiError;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
 
 pub const NEEDS: Permission = Permission::cluster(Operation::DescribeConfigs);

@@ -8,9 +8,9 @@
 //! - UNSUPPORTED_ENDPOINT_TYPE for an unknown endpoint type.
 
 use crate::metadata::nodes::Node;
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::operations;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::operations;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_cluster::{DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse};
 use crate::wire::{ErrorCode, Text};
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use crate::broker::LogDirReport;
 use crate::partition::Partition;
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,

@@ -16,9 +16,9 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
 use crate::base::limits::KAFKA_QUORUM_TIMEOUT_MS;
 use crate::rpc::controller::{MemberState, QuorumState};
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::declined::ApiError;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::ApiError;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionResult, ReplicaState, TopicResult,
 };

@@ -11,9 +11,9 @@ use crate::base::ids::PartitionIndex;
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::partition::PartitionError;
-use crate::server::kafka::access::{MetadataView, Operation, Permission, Resource, TopicRef};
-use crate::server::kafka::partitions;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::partitions;
 use crate::wire::messages::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,

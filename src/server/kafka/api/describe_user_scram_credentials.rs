@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::declined::ApiError;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::ApiError;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_user_scram_credentials::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, DescribeUserScramCredentialsResult,
 };

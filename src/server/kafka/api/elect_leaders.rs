@@ -11,9 +11,9 @@ use std::rc::Rc;
 
 use crate::base::ids::PartitionIndex;
 use crate::controller::{Command, ElectLeaders, ElectionKind, PartitionOutcome, Reply};
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::declined::{ApiError, check_topic_lengths, group_by_topic};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::{ApiError, check_topic_lengths, group_by_topic};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,

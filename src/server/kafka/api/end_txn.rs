@@ -8,9 +8,9 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::access::Permission;
-use crate::server::kafka::request_context::RequestContext;
-use crate::server::kafka::transactions::TXN_WRITE;
+use crate::server::kafka::auth::access::Permission;
+use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
 pub const NEEDS: Permission = TXN_WRITE;

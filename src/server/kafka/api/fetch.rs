@@ -11,8 +11,8 @@
 //! Errors:
 //! - FETCH_SESSION_ID_NOT_FOUND; INVALID_FETCH_SESSION_EPOCH, also for two concurrent requests in one session.
 //! - FETCH_SESSION_TOPIC_ID_ERROR if a session switches between topic names and topic ids.
-//! - OFFSET_OUT_OF_RANGE, but only after the controller has confirmed the leadership (`broker/metadata_sync.rs`).
-//!   Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
+//! - OFFSET_OUT_OF_RANGE, but only after the controller has confirmed the leadership
+//!   (`broker/controller_client/metadata_sync.rs`). Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
 //! - NOT_LEADER_OR_FOLLOWER, with the leader (v12+) and its address (v16+). Briefly delayed if that leader may be dead.
 //! - FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, a diverging epoch (v12+), UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID.
 //! - CLUSTER_AUTHORIZATION_FAILED if the request has a replica id, because Dohle does not replicate with Fetch.
@@ -28,14 +28,14 @@ use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_PARKED_MS;
 use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
-use crate::server::kafka::access::{MetadataView, Operation, Permission};
-use crate::server::kafka::answers::ApiResponse;
-use crate::server::kafka::disconnect::DisconnectReason;
-use crate::server::kafka::fetching::{FetchParams, FetchPass, FetchSession, PartitionKey, SessionLease};
-use crate::server::kafka::hints::LeaderHints;
-use crate::server::kafka::numbers;
-use crate::server::kafka::partitions;
-use crate::server::kafka::request_context::{Endpoint, RequestContext};
+use crate::server::kafka::auth::access::{MetadataView, Operation, Permission};
+use crate::server::kafka::fetch::{FetchParams, FetchPass, FetchSession, PartitionKey, SessionLease};
+use crate::server::kafka::request::context::{Endpoint, RequestContext};
+use crate::server::kafka::request::fields;
+use crate::server::kafka::request::leader_hints::LeaderHints;
+use crate::server::kafka::request::partitions;
+use crate::server::kafka::transport::disconnect::DisconnectReason;
+use crate::server::kafka::transport::response_queue::ApiResponse;
 use crate::wire::messages::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
     NodeEndpoint, PartitionData,
@@ -107,7 +107,7 @@ impl PendingFetch {
             session,
             mode,
             params: FetchParams {
-                isolation: numbers::parse_isolation(request.isolation_level),
+                isolation: fields::parse_isolation(request.isolation_level),
                 max_bytes: bytes(request.max_bytes)
                     .min(listener_context.max_fetch_bytes)
                     .min(listener_context.memory.response_bytes_left()),

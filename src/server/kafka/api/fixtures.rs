@@ -5,7 +5,7 @@ use crate::base::ids::{BrokerEpoch, DirectoryId, LeaderEpoch, MetadataIndex, Nod
 use crate::metadata::nodes::Registration;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::{Image, MetadataRecord};
-use crate::server::kafka::access::{AllowAll, ClientAccess, MetadataView, Operation, Permission};
+use crate::server::kafka::auth::access::{AllowAll, ClientAccess, MetadataView, Operation, Permission};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -6,8 +6,8 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::server::kafka::access::{Operation, Permission};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
 pub const NEEDS: Permission = Permission::group(Operation::Read);

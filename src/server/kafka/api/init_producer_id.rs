@@ -12,9 +12,9 @@
 use std::rc::Rc;
 
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::request_context::RequestContext;
-use crate::server::kafka::transactions::TXN_WRITE;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::wire::{ErrorCode, Text};
 

@@ -8,8 +8,8 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::group::{ClientInfo, Response};
-use crate::server::kafka::access::{Operation, Permission};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 
 pub const NEEDS: Permission = Permission::group(Operation::Read);

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use crate::broker::Shard;
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 
 pub const NEEDS: Permission = Permission::group(Operation::Describe);

@@ -6,7 +6,8 @@
 //! -2). -5 (v9+) and -6 (v11+) refer to tiered storage and never match.
 //!
 //! Some clients reset their position if it is beyond the reported end. The broker therefore first checks whether it has
-//! been replaced as leader (`broker/metadata_sync.rs`), and an isolated leader reports only the log start.
+//! been replaced as leader (`broker/controller_client/metadata_sync.rs`), and an isolated leader reports only the log
+//! start.
 //!
 //! Errors:
 //! - UNSUPPORTED_VERSION for a special position that the request version does not support.
@@ -21,11 +22,11 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::TimestampMatch;
 use crate::partition::{Isolation, Partition, PartitionError};
-use crate::server::kafka::access::{Operation, Permission, TopicRef};
-use crate::server::kafka::numbers;
-use crate::server::kafka::partitions;
-use crate::server::kafka::repeated::find_duplicates;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, TopicRef};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::duplicates::find_duplicates;
+use crate::server::kafka::request::fields;
+use crate::server::kafka::request::partitions;
 use crate::wire::ErrorCode;
 use crate::wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -50,7 +51,7 @@ pub fn handle(context: Rc<RequestContext>, request: ListOffsetsRequest) -> impl 
 }
 
 async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let isolation = numbers::parse_isolation(request.isolation_level);
+    let isolation = fields::parse_isolation(request.isolation_level);
     let duplicates = find_duplicates(
         request
             .topics
@@ -122,7 +123,7 @@ async fn find_offset(
     query: &ListOffsetsPartition,
     isolation: Isolation,
 ) -> Result<Option<TimestampMatch>, PartitionError> {
-    partitions::check_epoch(partition, numbers::parse_epoch(query.current_leader_epoch))?;
+    partitions::check_epoch(partition, fields::parse_epoch(query.current_leader_epoch))?;
     let to_found = |(offset, leader_epoch): (Offset, LeaderEpoch)| {
         Some(TimestampMatch { offset, timestamp: WallMillis(-1), leader_epoch })
     };

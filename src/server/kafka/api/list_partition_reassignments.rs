@@ -4,9 +4,9 @@
 use crate::base::ids::PartitionIndex;
 use crate::metadata::partitions::{Partition, ReplicaSet};
 use crate::metadata::topics::Topic;
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::declined::ApiError;
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::ApiError;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, OngoingPartitionReassignment,
     OngoingTopicReassignment,

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use crate::broker::Shard;
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{TransactionFilter, TxnCoordinatorShard};
-use crate::server::kafka::access::{Operation, Permission, Resource, ResourceType};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource, ResourceType};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 
 pub const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);

@@ -5,8 +5,8 @@
 //! and retries. If a broker may have just died, the response is briefly delayed, as stale metadata causes a backoff.
 //!
 //! Endpoints are for the listener that the client connected to. Fenced brokers stay listed only briefly
-//! (`broker/recently_fenced.rs`). The controller id is the active controller if clients can reach it, and otherwise
-//! this broker, since any broker forwards requests.
+//! (`broker/peers/recently_fenced.rs`). The controller id is the active controller if clients can reach it, and
+//! otherwise this broker, since any broker forwards requests.
 //!
 //! Errors:
 //! - Per topic: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_TOPIC_EXCEPTION, or an error from auto-creation.
@@ -21,11 +21,11 @@ use crate::broker::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
-use crate::server::kafka::access::{MetadataView, Operation, Permission, Resource, TopicRef};
-use crate::server::kafka::operations;
-use crate::server::kafka::partitions;
-use crate::server::kafka::repeated::dedup;
-use crate::server::kafka::request_context::{Endpoint, RequestContext};
+use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::auth::operations;
+use crate::server::kafka::request::context::{Endpoint, RequestContext};
+use crate::server::kafka::request::duplicates::dedup;
+use crate::server::kafka::request::partitions;
 use crate::wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,

@@ -2,7 +2,8 @@
 //!
 //! To add an API:
 //! 1. Define its messages in a `.wire` file in `proto/kafka/`. Most APIs already have one.
-//! 2. Add a module here with a `handle` function that checks the permission in its `NEEDS` (`server/kafka/access.rs`).
+//! 2. Add a module here with a `handle` function that checks the permission in its `NEEDS`
+//!    (`server/kafka/auth/access.rs`).
 //! 3. Add it to the table in `dispatch.rs`, in API key order. Only the APIs in that table are served and advertised.
 //! 4. Test it in `tests/it/kafka_api/`. There, `golden.rs` compares responses with Kafka's in `tests/frames/`, and
 //!    `access.rs` fails until a recorded or hand-written request is denied. Test Kafka's tools in
@@ -13,8 +14,9 @@
 //! script in `tests/scripts/controller/` (the verbs are in `controller/tests/script.rs`) and its encoding in
 //! `controller/codec/tests.rs`. `metadata/mod.rs` explains how to add a new metadata record.
 //!
-//! If the API only queries the active controller, follow `describe_quorum.rs`. `broker/handle.rs` and `broker/link.rs`
-//! send the `Describe` RPC (`proto/controller.proto`), and `server/grpc/controller.rs` handles it.
+//! If the API only queries the active controller, follow `describe_quorum.rs`. `broker/handle.rs` and
+//! `broker/controller_client/link.rs` send the `Describe` RPC (`proto/controller.proto`), and
+//! `server/grpc/controller.rs` handles it.
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;

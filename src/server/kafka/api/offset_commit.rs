@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use futures_util::TryFutureExt;
 
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetCommitResponsePartition,

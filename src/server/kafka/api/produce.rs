@@ -1,8 +1,8 @@
 //! Produce (0), versions 3-13. Appends one batch to each requested partition that this broker leads.
 //!
-//! Batches are appended in arrival order, and requests that arrive together are appended as a group (`appending.rs`).
+//! Batches are appended in arrival order, and requests that arrive together are appended as a group (`append.rs`).
 //! Before that, workers decompress large batches and coordinators verify transactions that are new to a partition
-//! (`verifying.rs`). Topics are identified by name up to v12 and by id in v13+. As in Kafka, v0-2 are advertised
+//! (`verification.rs`). Topics are identified by name up to v12 and by id in v13+. As in Kafka, v0-2 are advertised
 //! because old clients check for them, but using them closes the connection.
 //!
 //! With acks=all the response waits until the batches are committed. With acks=0 there is no response, so an error
@@ -12,7 +12,7 @@
 //! - INVALID_REQUIRED_ACKS, UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; INVALID_TOPIC_EXCEPTION for internal topics.
 //! - REQUEST_TIMED_OUT if a batch is not committed within `timeout_ms`. It may still be committed later.
 //! - NOT_LEADER_OR_FOLLOWER for a `NotLeaderReason`, with the current leader (v10+). The response is briefly delayed if
-//!   that leader may have just died (`partition/park.rs`).
+//!   that leader may have just died (`partition/write/parking.rs`).
 //! - Validation errors (`record/check.rs`), with the invalid records (v8+); sequence errors; NOT_ENOUGH_REPLICAS.
 //! - The transaction coordinator's errors, mapped to codes that the request version supports.
 //! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch in a request without a transactional id.
@@ -29,17 +29,18 @@ use crate::partition::{AppendResult, Partition, PartitionError, TrafficKind};
 use crate::record::check::{self, Validation};
 use crate::record::{BatchHeader, RecordError};
 use crate::replica::leader::Acks;
-use crate::server::kafka::access::{MetadataView, Operation, Permission, Resource, TopicRef};
-use crate::server::kafka::answers::{ApiResponse, ResponseQueue};
-use crate::server::kafka::appending::{
+use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::produce::append::{
     AppendError, AppendOutcome, Appends, PendingAppend, ProduceDeadlines, append_all,
 };
-use crate::server::kafka::disconnect::DisconnectReason;
-use crate::server::kafka::hints::LeaderHints;
-use crate::server::kafka::partitions;
-use crate::server::kafka::request_context::{Endpoint, RequestContext};
-use crate::server::kafka::transactions::TXN_WRITE;
-use crate::server::kafka::verifying::{self, UnverifiedAppends};
+use crate::server::kafka::produce::verification;
+use crate::server::kafka::produce::verification::UnverifiedAppends;
+use crate::server::kafka::request::context::{Endpoint, RequestContext};
+use crate::server::kafka::request::leader_hints::LeaderHints;
+use crate::server::kafka::request::partitions;
+use crate::server::kafka::transport::disconnect::DisconnectReason;
+use crate::server::kafka::transport::response_queue::{ApiResponse, ResponseQueue};
 use crate::wire::messages::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
@@ -275,7 +276,7 @@ fn error_entry(
     let leader = hints.leader(topic, index, &error);
     let record_errors = list_record_errors(&error, &format!("{name}-{index}"));
     let error_code = match partitions::report_error(context, name, index.0, &error) {
-        _ if error == PartitionError::UnknownTransaction => verifying::unknown_transaction(context.version()),
+        _ if error == PartitionError::UnknownTransaction => verification::unknown_transaction(context.version()),
         code => code,
     };
     PartitionProduceResponse {

@@ -7,8 +7,8 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::group::Response;
-use crate::server::kafka::access::{Operation, Permission};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 pub const NEEDS: Permission = Permission::group(Operation::Read);

@@ -1,7 +1,7 @@
 //! TxnOffsetCommit (28), versions 0-5. Commits a group's offsets as part of a producer's transaction.
 //!
 //! The group's `__consumer_offsets` partition must be in the transaction. Up to v4 the producer adds it, and in v5+ the
-//! partition's leader does (`broker/transactions/confirming.rs`).
+//! partition's leader does (`broker/transactions/verification.rs`).
 //!
 //! Errors (per partition; a fenced producer gets INVALID_PRODUCER_EPOCH in every version):
 //! - Errors from the group coordinator (`coordinator/group/offsets/transaction.rs`) or the transaction coordinator.
@@ -9,9 +9,9 @@
 
 use std::rc::Rc;
 
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::request_context::RequestContext;
-use crate::server::kafka::transactions::TXN_WRITE;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,

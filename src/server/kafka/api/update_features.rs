@@ -6,9 +6,9 @@
 use std::rc::Rc;
 
 use crate::controller::{Command, FeatureUpdate, UpdateFeatures};
-use crate::server::kafka::access::{Operation, Permission, Resource};
-use crate::server::kafka::declined::{ApiError, error_fields};
-use crate::server::kafka::request_context::RequestContext;
+use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::request::api_error::{ApiError, error_fields};
+use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::update_features::{
     FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,

@@ -25,8 +25,8 @@ use dohle::wire::internal_topics::transaction_state::TransactionRecord;
 use dohle::wire::internal_topics::transaction_state::transaction_log::TransactionLogValue;
 
 use super::OUTPUT;
+use crate::cluster::monitor::host_of;
 use crate::cluster::node::NodeHost;
-use crate::cluster::watch::host_of;
 
 /// Values of `transaction_status` in Kafka's transaction log.
 const PREPARE_COMMIT: i8 = 2;

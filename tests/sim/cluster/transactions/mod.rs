@@ -13,14 +13,14 @@
 //! running. Other producers begin a transaction and abandon it. `outcomes.rs` checks the responses to the processors
 //! and the records that readers see (`reader.rs`). `commit_order.rs` checks the brokers' side of the protocol.
 
-mod calls;
 mod commit_order;
+mod convergence;
 mod outcomes;
 mod processor;
 mod producer;
 mod reader;
-mod rest;
-mod work;
+mod requests;
+mod writer;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,15 +35,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::clients::{FINAL_READER, LIVE_READER, client};
 use super::{Cluster, PARTITIONS, Phase, members};
 use crate::world::Machine;
-use crate::world::dice::Rng;
-pub use calls::{GROUP_KEY_TYPE, find_coordinator};
+use crate::world::rng::Rng;
 pub use commit_order::CommitOrder;
+pub use convergence::{convergence_blocker, ends};
 pub use outcomes::{InputRange, TxnChecker};
 use processor::Processor;
 pub use producer::GroupIdentity;
 use producer::{TxnProducer, VERSION_1, VERSION_2};
-pub use rest::{convergence_blocker, ends};
-pub use work::TxnWriter;
+pub use requests::{GROUP_KEY_TYPE, find_coordinator};
+pub use writer::TxnWriter;
 
 pub const OUTPUT: &str = "out";
 pub const OUTPUT_PARTITIONS: i32 = 2;

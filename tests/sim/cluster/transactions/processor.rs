@@ -11,9 +11,9 @@ use tokio::time::{sleep, timeout};
 use super::TIMEOUTS_MS;
 use super::outcomes::InputRange;
 use super::producer::GroupIdentity;
-use super::work::TxnWriter;
+use super::writer::TxnWriter;
 use crate::cluster::{Cluster, Phase, TOPIC};
-use crate::world::dice::Rng;
+use crate::world::rng::Rng;
 
 const GROUP: Text = Text::from_static("processors");
 

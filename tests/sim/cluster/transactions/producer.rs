@@ -26,7 +26,7 @@ use dohle::wire::messages::txn_offset_commit::{
 use dohle::wire::{ErrorCode, Text};
 
 use super::OUTPUT;
-use super::calls::{RequestError, Requester, Target};
+use super::requests::{RequestError, Requester, Target};
 use crate::cluster::TOPIC;
 use crate::world::process::SimClock;
 

@@ -12,7 +12,7 @@ use dohle::wire::{ErrorCode, Text};
 use tokio::time::sleep;
 
 use super::OUTPUT;
-use super::calls::{Requester, Target};
+use super::requests::{Requester, Target};
 use crate::cluster::{Cluster, Phase};
 
 const READ_COMMITTED: i8 = 1;

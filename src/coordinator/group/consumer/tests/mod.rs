@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::codec::{group_by_topic, to_partitions};
 use super::state::GroupState;
-use super::values::{group_by_topic, to_partitions};
 use super::{Change, ConsumerGroup, check_heartbeat};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};

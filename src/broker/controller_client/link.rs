@@ -1,0 +1,440 @@
+//! Finds the active controller and sends commands to it.
+//!
+//! A controller that stops responding to heartbeats becomes a suspect, and its pending calls are retried elsewhere. A
+//! frozen process keeps its connections open, so those calls would otherwise run until they time out.
+//!
+//! A command is retried only if it certainly had no effect, or if it is idempotent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use crate::base::World;
+use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
+use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT_MS, CONTROLLER_RETRY_MS, MAX_PEER_MESSAGE_BYTES};
+use crate::controller::codec::{decode_reply, encode_command};
+use crate::controller::{Command, DeleteTopics, Rejection, Reply, TopicRef};
+use crate::metadata::Image;
+use crate::metadata::nodes::Node;
+use crate::metadata::record::RecordOrigin;
+use crate::net::{Lane, Peer};
+use crate::rpc::controller as proto;
+use crate::rpc::controller::controller_client::ControllerClient;
+
+/// The broker's client for the controller quorum. It tracks the known controllers and which one is active.
+pub struct ControllerLink {
+    world: World,
+    cluster: ClusterIdentity,
+    state: Mutex<LinkState>,
+    /// The addresses of the controllers that are not responding to heartbeats.
+    suspects: watch::Sender<BTreeSet<String>>,
+    /// Notified when the quorum membership changes.
+    membership: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct LinkState {
+    /// The quorum members, as last reported by a controller.
+    controllers: Vec<proto::Member>,
+    /// The controller addresses, in the order in which they are tried while the active controller is unknown.
+    addresses: Vec<String>,
+    active: Option<String>,
+    /// Connections for commands and the metadata feed. A suspected controller's connection is closed, failing its
+    /// calls.
+    peers: BTreeMap<String, Arc<Peer>>,
+    /// Connections for sessions. These stay open to a suspected controller, to detect when it responds again.
+    sessions: BTreeMap<String, Arc<Peer>>,
+    cursor: usize,
+}
+
+/// The reason that a controller command failed or has an unknown outcome.
+#[derive(Debug, thiserror::Error)]
+pub enum SubmitError {
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error("the outcome of the request is unknown: {0}")]
+    Unknown(String),
+    #[error("timed out waiting for the cluster to be ready: {0}")]
+    NotReady(String),
+}
+
+impl ControllerLink {
+    pub fn new(world: World, cluster: ClusterIdentity, addresses: Vec<String>) -> Self {
+        let state = Mutex::new(LinkState { addresses, ..LinkState::default() });
+        Self { world, cluster, state, suspects: watch::Sender::default(), membership: watch::Sender::default() }
+    }
+
+    /// Submits a command and waits for it to commit. Retries for up to `timeout` while there is no active controller or
+    /// the error is transient.
+    pub async fn submit(
+        &self,
+        command: &Command,
+        origin: &RecordOrigin,
+        timeout: Duration,
+    ) -> Result<(Reply, MetadataIndex), SubmitError> {
+        match command {
+            Command::DeleteTopics(request) => self.delete_topics(request, origin, timeout).await,
+            _ => self.submit_with_retries(command, origin, timeout).await,
+        }
+    }
+
+    /// Resolves topic names to ids and deletes by id, because a retry could otherwise delete a new topic of the same
+    /// name.
+    async fn delete_topics(
+        &self,
+        request: &DeleteTopics,
+        origin: &RecordOrigin,
+        timeout: Duration,
+    ) -> Result<(Reply, MetadataIndex), SubmitError> {
+        let started = Instant::now();
+        let find = Command::DeleteTopics(DeleteTopics { validate_only: true, ..request.clone() });
+        let (reply, _) = self.submit_with_retries(&find, origin, timeout).await?;
+        let Reply::DeletedTopics(found) = &reply else { unreachable!("unexpected DeleteTopics reply: {reply:?}") };
+        let ids = found.iter().filter(|topic| topic.outcome.is_ok()).filter_map(|topic| topic.id);
+        let delete = DeleteTopics { topics: ids.map(TopicRef::Id).collect(), validate_only: request.validate_only };
+        let remaining = timeout.saturating_sub(started.elapsed());
+        let (_, index) = self.submit_with_retries(&Command::DeleteTopics(delete), origin, remaining).await?;
+        // Report success even for topics that were already gone: an attempt whose reply was lost may have deleted them.
+        Ok((reply, index))
+    }
+
+    async fn submit_with_retries(
+        &self,
+        command: &Command,
+        origin: &RecordOrigin,
+        timeout: Duration,
+    ) -> Result<(Reply, MetadataIndex), SubmitError> {
+        let request = proto::SubmitRequest {
+            cluster_id: self.cluster.encode(),
+            origin: Some(encode_origin(origin)),
+            command: Some(encode_command(command).expect("brokers only send encodable commands")),
+        };
+        let (mut retries, mut is_retry) = (Retries::new(timeout), false);
+        loop {
+            match self.try_submit(&request, retries.next_timeout()?).await {
+                // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
+                // them.
+                Ok(Ok((Reply::AlteredPartitions(all), _))) if is_retry && all.iter().any(|it| it.outcome.is_err()) => {
+                    return Err(SubmitError::Unknown("rejected, but an earlier attempt may still apply".to_owned()));
+                }
+                Ok(done) => return done,
+                Err(reason) => retries.back_off(reason).await,
+            }
+            is_retry = true;
+        }
+    }
+
+    /// Returns the state of the quorum, waiting up to `timeout` for an active controller.
+    pub async fn describe_quorum(&self, timeout: Duration) -> Result<proto::QuorumState, SubmitError> {
+        let request = proto::DescribeRequest { cluster_id: self.cluster.encode() };
+        let mut retries = Retries::new(timeout);
+        loop {
+            match self.try_describe(&request, retries.next_timeout()?).await {
+                Ok(state) => return Ok(state),
+                Err(reason) => retries.back_off(reason).await,
+            }
+        }
+    }
+
+    async fn try_describe(
+        &self,
+        request: &proto::DescribeRequest,
+        timeout: Duration,
+    ) -> Result<proto::QuorumState, String> {
+        use proto::describe_reply::Result as Described;
+        let call = |channel| async move { client(channel).describe(request.clone()).await };
+        let (address, reply) = self.call_controller(timeout, call).await?;
+        match reply.result {
+            Some(Described::State(state)) => Ok(state),
+            Some(Described::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),
+            None => Err(format!("{address} sent an empty reply")),
+        }
+    }
+
+    /// Sends a command once. The outer error means that it should be retried.
+    async fn try_submit(
+        &self,
+        request: &proto::SubmitRequest,
+        timeout: Duration,
+    ) -> Result<Result<(Reply, MetadataIndex), SubmitError>, String> {
+        use proto::submit_reply::Result as Kind;
+        let call = |channel| async move { client(channel).submit(request.clone()).await };
+        // Retrying is safe, because every command is either guarded by an epoch or detects that it was already applied.
+        let (address, reply) = self.call_controller(timeout, call).await?;
+        let index = MetadataIndex(reply.index);
+        match reply.result {
+            Some(Kind::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),
+            Some(Kind::UnknownOutcome(unknown)) => Ok(Err(SubmitError::Unknown(unknown.message))),
+            other => match decode_reply(other) {
+                Ok(Ok(reply)) => Ok(Ok((reply, index))),
+                Ok(Err(error)) if error.code.is_transient() => Err(error.message),
+                Ok(Err(error)) => Ok(Err(error.into())),
+                Err(malformed) => Ok(Err(SubmitError::Unknown(format!("invalid reply from {address}: {malformed}")))),
+            },
+        }
+    }
+
+    /// Calls the controller that `pick` chooses, and returns its address and response.
+    async fn call_controller<T, F>(
+        &self,
+        timeout: Duration,
+        call: impl FnOnce(Channel) -> F,
+    ) -> Result<(String, T), String>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let (address, peer) = self.pick();
+        let response = self.unless_suspected(&address, peer.call(timeout, call)).await;
+        match response.and_then(|response| response.map_err(|error| error.to_string())) {
+            Ok(response) => Ok((address, response)),
+            Err(reason) => {
+                self.clear_active(&address);
+                Err(reason)
+            }
+        }
+    }
+
+    /// Records the active controller named in a redirect, and returns the reason for the retry.
+    fn follow_redirect(&self, address: &str, redirect: proto::NotActive) -> String {
+        self.set_active(Some(redirect.leader_address).filter(|leader| !leader.is_empty()));
+        format!("{address} is not the active controller")
+    }
+
+    /// Picks the active controller if it is known, or else the next one round-robin. Suspects are the last resort.
+    fn pick(&self) -> (String, Arc<Peer>) {
+        self.pick_excluding(&[])
+    }
+
+    /// Like `pick`, but also avoids the `excluded` addresses unless there are no others.
+    pub(crate) fn pick_excluding(&self, excluded: &[String]) -> (String, Arc<Peer>) {
+        let mut suspects = self.suspects.borrow().clone();
+        suspects.extend(excluded.iter().cloned());
+        let mut state = self.state();
+        let active = state.active.clone().filter(|active| !suspects.contains(active));
+        let address = active.unwrap_or_else(|| state.next_address(&suspects));
+        let peer = peer(&mut state.peers, &address, &self.world);
+        (address, peer)
+    }
+
+    /// Returns whether any controller is neither suspected nor in `excluded`.
+    pub(crate) fn has_healthy_except(&self, excluded: &[String]) -> bool {
+        self.addresses().iter().any(|address| !excluded.contains(address) && !self.suspects.borrow().contains(address))
+    }
+
+    /// Awaits a call to a controller. Fails early if that controller becomes a suspect and another one is available.
+    pub(crate) async fn unless_suspected<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, String> {
+        let mut suspects = self.suspects.subscribe();
+        // The old address of a controller that has moved stays suspected forever, so only check current addresses.
+        let has_others = |suspects: &BTreeSet<String>| self.addresses().iter().any(|other| !suspects.contains(other));
+        let should_skip = |suspects: &BTreeSet<String>| suspects.contains(address) && has_others(suspects);
+        tokio::select! {
+            biased;
+            response = call => Ok(response),
+            Ok(_) = suspects.wait_for(should_skip) => Err(format!("{address} is not responding to heartbeats")),
+        }
+    }
+
+    /// Marks a controller as a suspect because it is not responding to heartbeats or to a new session.
+    pub(crate) fn suspect(&self, address: &str) {
+        let is_new = self.suspects.send_if_modified(|suspects| suspects.insert(address.to_owned()));
+        if is_new && let Some(peer) = self.state().peers.get(address) {
+            peer.disconnect();
+        }
+    }
+
+    /// Clears the suspicion of a controller that has responded.
+    pub(crate) fn clear_suspicion(&self, address: &str) {
+        self.suspects.send_if_modified(|suspects| suspects.remove(address));
+    }
+
+    /// Returns the session connection to a controller.
+    pub(crate) fn session(&self, address: &str) -> Arc<Peer> {
+        peer(&mut self.state().sessions, address, &self.world)
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.state().addresses.clone()
+    }
+
+    /// Adds a controller address that was learned from a source other than the controllers.
+    pub fn add_address(&self, address: String) {
+        let mut state = self.state();
+        if !state.addresses.contains(&address) {
+            state.addresses.push(address);
+        }
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterIdentity {
+        self.cluster
+    }
+
+    pub(crate) fn set_active(&self, address: Option<String>) {
+        self.state().active = address;
+    }
+
+    pub(crate) fn clear_active(&self, address: &str) {
+        let mut state = self.state();
+        if state.active.as_deref() == Some(address) {
+            state.active = None;
+        }
+    }
+
+    /// Stores the quorum membership that a controller reported. An empty list means that nothing changed.
+    pub(crate) fn set_controllers(&self, controllers: Vec<proto::Member>, image: &Image) {
+        if !controllers.is_empty() {
+            let mut state = self.state();
+            state.controllers = controllers;
+            state.update_addresses(image);
+            self.membership.send_replace(());
+        }
+    }
+
+    /// Subscribes to changes in the quorum membership.
+    pub(crate) fn watch_membership(&self) -> watch::Receiver<()> {
+        self.membership.subscribe()
+    }
+
+    /// Updates the addresses of controllers that have moved.
+    pub(crate) fn update_addresses(&self, image: &Image) {
+        self.state().update_addresses(image);
+    }
+
+    /// Returns the quorum members as last reported by a controller. The list is empty before the first report.
+    pub(crate) fn controllers(&self) -> Vec<proto::Member> {
+        self.state().controllers.clone()
+    }
+
+    fn state(&self) -> MutexGuard<'_, LinkState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The retry state of one request to the active controller.
+struct Retries {
+    deadline: Instant,
+    /// The reason that the last attempt failed.
+    last_error: String,
+}
+
+impl Retries {
+    fn new(timeout: Duration) -> Self {
+        Self { deadline: Instant::now() + timeout, last_error: "no controller is reachable".to_owned() }
+    }
+
+    /// Returns the timeout for the next attempt, or an error if the deadline has passed.
+    fn next_timeout(&self) -> Result<Duration, SubmitError> {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            return Err(SubmitError::NotReady(self.last_error.clone()));
+        }
+        Ok(remaining.min(Duration::from_millis(COMMAND_ATTEMPT_TIMEOUT_MS)))
+    }
+
+    async fn back_off(&mut self, reason: String) {
+        self.last_error = reason;
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        sleep(Duration::from_millis(CONTROLLER_RETRY_MS).min(remaining)).await;
+    }
+}
+
+fn encode_origin(origin: &RecordOrigin) -> crate::rpc::metadata::Origin {
+    crate::rpc::metadata::Origin {
+        principal: origin.principal.clone(),
+        api: origin.api.clone(),
+        client_id: origin.client_id.clone(),
+        records: 0, // filled in by the controller
+    }
+}
+
+impl LinkState {
+    /// Rebuilds the address list from the quorum members, preferring the address that each node last registered. The
+    /// startup addresses remain in use until a controller has reported the membership.
+    fn update_addresses(&mut self, image: &Image) {
+        let address_of = |member: &proto::Member| match image.nodes().get(NodeId(member.node_id)) {
+            Some(node) if has_disk_of(node, member) => Some(node.registration.peer_address.clone()),
+            Some(_) => None, // the controller's disk was replaced, so it is no longer a quorum member
+            None => Some(member.address.clone()),
+        };
+        let mut addresses: Vec<String> = self.controllers.iter().filter_map(address_of).collect();
+        addresses.dedup();
+        if !addresses.is_empty() {
+            self.addresses = addresses;
+        }
+    }
+
+    /// Returns the next address round-robin. Suspects are used only if there are no others.
+    fn next_address(&mut self, suspects: &BTreeSet<String>) -> String {
+        let healthy: Vec<&String> = self.addresses.iter().filter(|address| !suspects.contains(*address)).collect();
+        let candidates = if healthy.is_empty() { self.addresses.iter().collect() } else { healthy };
+        self.cursor += 1;
+        candidates[self.cursor % candidates.len()].clone()
+    }
+}
+
+/// Returns whether the node still has the directory with which it joined the quorum.
+fn has_disk_of(node: &Node, member: &proto::Member) -> bool {
+    node.registration.directories.iter().any(|directory| directory.0.0 == *member.directory_id)
+}
+
+fn peer(peers: &mut BTreeMap<String, Arc<Peer>>, address: &str, world: &World) -> Arc<Peer> {
+    let new = || Arc::new(Peer::new(Arc::clone(&world.network), address, Lane::Control));
+    Arc::clone(peers.entry(address.to_owned()).or_insert_with(new))
+}
+
+pub(crate) fn client(channel: Channel) -> ControllerClient<Channel> {
+    ControllerClient::new(channel)
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
+}
+
+/// Returns the `Origin` for a command that the broker sends on its own behalf.
+pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
+    RecordOrigin { principal: "broker".to_owned(), api: api.to_owned(), ..RecordOrigin::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::ids::{BrokerEpoch, DirectoryId, Uuid};
+    use crate::metadata::MetadataRecord;
+    use crate::metadata::nodes::Registration;
+
+    fn member(number: u8, address: &str) -> proto::Member {
+        proto::Member { node_id: number.into(), directory_id: vec![number; 16].into(), address: address.to_owned() }
+    }
+
+    /// Registers node `number` with the directory id derived from `disk`.
+    fn register(image: &mut Image, number: u8, disk: u8, address: &str) {
+        let (node, directory) = (NodeId(number.into()), DirectoryId(Uuid([disk; 16])));
+        let registration = Registration {
+            directories: vec![directory],
+            peer_address: address.to_owned(),
+            ..Registration::example(number)
+        };
+        if image.nodes().get(node).is_none() {
+            image.apply(MetadataIndex(1), &MetadataRecord::NodeIdAllocated { node, directory });
+        }
+        let (epoch, registration) = (BrokerEpoch(2), Box::new(registration));
+        image.apply(MetadataIndex(2), &MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration });
+    }
+
+    #[test]
+    fn addresses_follow_node_registrations() {
+        let mut image = Image::default();
+        let mut state = LinkState { addresses: vec!["seed:9093".to_owned()], ..LinkState::default() };
+        state.update_addresses(&image);
+        assert_eq!(state.addresses, ["seed:9093"], "no controller has reported the membership yet");
+        state.controllers = vec![member(1, "a:9093"), member(2, "b:9093"), member(3, "c:9093")];
+        register(&mut image, 1, 1, "d:9093");
+        register(&mut image, 2, 9, "b:9093");
+        state.update_addresses(&image);
+        assert_eq!(state.addresses, ["d:9093", "c:9093"], "node 1 has moved, and node 2 lost its disk");
+    }
+}

@@ -1,0 +1,228 @@
+//! Follows the metadata log: applies committed entries to the broker, then publishes the new image.
+//!
+//! Any controller can serve the feed, as long as it is up to date. A controller that has lost its quorum keeps its feed
+//! open but stale, so the broker switches to another one. The invariants are:
+//!
+//! - Entries are applied in order, exactly once, and an image is published only after the broker has applied it.
+//! - Partitions get no roles before the image contains this process's registration. A restarted leader that resumed its
+//!   old leadership would make followers truncate records that were committed without it.
+//! - All chunks of a snapshot come from the same feed.
+//! - The node stops if metadata cannot be decoded, or was rolled back without a recovery.
+
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, error};
+
+use super::link::{ControllerLink, client};
+use crate::base::ids::MetadataIndex;
+use crate::base::limits::{CONTROLLER_RETRY_MS, FEED_TIMEOUT_MS, MIN_SUBSCRIPTION_MS};
+use crate::base::mutants::Mutant;
+use crate::broker::Broker;
+use crate::metadata::codec::{MetadataError, decode, decode_chunk};
+use crate::metadata::{Delta, Image, MetadataRecord, StateHash, snapshot};
+use crate::net::Peer;
+use crate::rpc::controller as proto;
+
+/// Follows the metadata feed for as long as the broker runs, switching controllers when a feed ends.
+pub(crate) async fn follow(broker: Broker) {
+    let (image, snapshot_records, tried) = Default::default();
+    let unverified = broker.0.log_dirs.metadata_position();
+    let mut subscriber = MetadataSubscriber { broker, image, snapshot_records, tried, may_wait: true, unverified };
+    loop {
+        match subscriber.follow_next().await {
+            FeedEnd::Interrupted(_) if Mutant::FeedNotResumed.is_enabled() => return pending().await,
+            FeedEnd::Interrupted(reason) => {
+                debug!(event = "feed.interrupted", reason, "the metadata feed ended, reconnecting")
+            }
+            FeedEnd::RolledBack(index) => {
+                subscriber.broker.abort(&format!(
+                    "the controllers' metadata lacks changes that this broker has applied (up to index {index}), \
+                     probably because their data directories were restored from an old copy. No log was changed\n\
+                     hint: stop all voters, and run `dohle quorum recover` on one of them. See docs/recovery.md"
+                ));
+                return pending().await;
+            }
+            FeedEnd::Undecodable(reason) => {
+                error!(event = "feed.apply_failed", %reason, "failed to decode the metadata log; stopping");
+                subscriber.broker.world().executor.failure().report(reason.to_string());
+                return pending().await;
+            }
+        }
+        sleep(Duration::from_millis(CONTROLLER_RETRY_MS)).await;
+    }
+}
+
+/// The reason that a metadata feed ended.
+enum FeedEnd {
+    Interrupted(String),
+    /// The metadata is corrupt or from a newer version. Skipping it would make this broker's state diverge.
+    Undecodable(MetadataError),
+    /// The metadata log does not contain the entry that the previous process applied at this index.
+    RolledBack(MetadataIndex),
+}
+
+impl From<String> for FeedEnd {
+    fn from(reason: String) -> Self {
+        Self::Interrupted(reason)
+    }
+}
+
+impl From<MetadataError> for FeedEnd {
+    fn from(reason: MetadataError) -> Self {
+        Self::Undecodable(reason)
+    }
+}
+
+struct MetadataSubscriber {
+    broker: Broker,
+    /// All metadata applied so far. The published image may be one step behind.
+    image: Image,
+    /// The records received so far of a snapshot on the current feed.
+    snapshot_records: Vec<MetadataRecord>,
+    /// The controllers tried since the last up-to-date feed, oldest first. None is retried before all others were
+    /// tried.
+    tried: Vec<String>,
+    /// Whether the next change may wait for partition directories. It is set only when the feed has nothing more to
+    /// read, so that the waits of many changes cannot add up and delay a failover.
+    may_wait: bool,
+    /// The metadata position that the previous process reached, kept until the log is verified to continue from it.
+    unverified: Option<(MetadataIndex, StateHash)>,
+}
+
+impl MetadataSubscriber {
+    /// Follows the feed of one controller until it ends or fails.
+    async fn follow_next(&mut self) -> FeedEnd {
+        self.snapshot_records.clear();
+        let broker = self.broker.clone();
+        let link = &broker.0.link;
+        while !self.tried.is_empty() && !link.has_healthy_except(&self.tried) {
+            self.tried.remove(0);
+        }
+        let (address, peer) = link.pick_excluding(&self.tried);
+        let Err(end) = self.follow_controller(link, &address, &peer).await;
+        peer.disconnect(); // the connection may still carry the rest of this feed
+        self.tried.push(address);
+        end
+    }
+
+    async fn follow_controller(
+        &mut self,
+        link: &ControllerLink,
+        address: &str,
+        peer: &Peer,
+    ) -> Result<Infallible, FeedEnd> {
+        let max_silence = Duration::from_millis(FEED_TIMEOUT_MS);
+        let request =
+            proto::FeedRequest { cluster_id: link.cluster().encode(), next_index: self.image.applied().0 + 1 };
+        let call = |channel| async move { client(channel).feed(request).await };
+        let mut frames = link.unless_suspected(address, peer.call(max_silence, call)).await?.map_err(|error| {
+            link.set_active(None);
+            error.to_string()
+        })?;
+        let started = Instant::now();
+        loop {
+            let next = poll_fn(|context| {
+                let next = frames.poll_next_unpin(context);
+                self.may_wait |= next.is_pending();
+                next.map(Option::transpose)
+            });
+            let frame = link.unless_suspected(address, timeout(max_silence, next)).await?;
+            let frame = frame.map_err(|_| format!("{address} stopped sending metadata"))?;
+            match frame.map_err(|status| status.to_string())?.and_then(|frame| frame.frame) {
+                Some(frame)
+                    if is_stale_feed(&frame) && started.elapsed() >= Duration::from_millis(MIN_SUBSCRIPTION_MS) =>
+                {
+                    link.clear_active(address);
+                    return Err(format!("{address} has lost the quorum").into());
+                }
+                Some(frame) => self.handle_frame(frame, peer).await?,
+                None => return Err(format!("{address} ended the feed").into()),
+            }
+        }
+    }
+
+    async fn handle_frame(&mut self, frame: proto::feed_frame::Frame, peer: &Peer) -> Result<(), FeedEnd> {
+        use proto::feed_frame::Frame;
+        match frame {
+            Frame::Progress(progress) => {
+                if !progress.is_stale {
+                    self.tried.clear();
+                    self.broker.0.link.set_active(progress.active.map(|active| active.address));
+                    self.broker.set_controllers(progress.controllers);
+                }
+                self.broker.retry_no_space_opens();
+                Ok(())
+            }
+            Frame::Batches(batches) => {
+                for entry in batches.entries {
+                    self.apply(MetadataIndex(entry.index), entry.batch, peer).await?;
+                }
+                Ok(())
+            }
+            Frame::Snapshot(part) => self.handle_snapshot(part, peer).await,
+        }
+    }
+
+    async fn apply(&mut self, index: MetadataIndex, bytes: bytes::Bytes, peer: &Peer) -> Result<(), FeedEnd> {
+        if index <= self.image.applied() {
+            return Ok(());
+        }
+        let mut image = self.image.clone();
+        let delta = image.apply_batch(index, &decode(index, bytes)?)?;
+        self.advance(image, delta, peer).await
+    }
+
+    async fn handle_snapshot(&mut self, part: proto::Snapshot, peer: &Peer) -> Result<(), FeedEnd> {
+        let index = MetadataIndex(part.index);
+        self.snapshot_records.extend(decode_chunk(index, part.chunk)?);
+        if part.is_last {
+            let image =
+                snapshot::rebuild(index, StateHash(part.state_hash), std::mem::take(&mut self.snapshot_records))?;
+            let delta = Delta::between(&self.image, &image);
+            self.advance(image, delta, peer).await?;
+        }
+        Ok(())
+    }
+
+    async fn advance(&mut self, image: Image, delta: Delta, peer: &Peer) -> Result<(), FeedEnd> {
+        // The broker opens and deletes logs as soon as it sees its registration.
+        if let Some(((index, hash), me)) = self.unverified.zip(self.broker.registration_in(&image)) {
+            // A broker epoch is the index of the registration, so it must exceed every index the previous process saw.
+            if me.epoch.0 as u64 <= index.0 || self.hash_at(index, peer).await?.is_some_and(|found| found != hash) {
+                return Err(FeedEnd::RolledBack(index));
+            }
+            self.unverified = None;
+        }
+        self.image = image;
+        self.broker.apply_metadata(self.image.clone(), delta, &mut self.may_wait).await;
+        Ok(())
+    }
+
+    /// Reads the hash of the metadata at `index` from the next entry. Returns `None` if that entry is too old.
+    async fn hash_at(&self, index: MetadataIndex, peer: &Peer) -> Result<Option<StateHash>, FeedEnd> {
+        let request = proto::FeedRequest { cluster_id: self.broker.0.link.cluster().encode(), next_index: index.0 + 1 };
+        let first_frame = |channel| async move {
+            let mut frames = client(channel).feed(request).await?.into_inner();
+            frames.message().await.map(tonic::Response::new)
+        };
+        let frame = peer.call(Duration::from_millis(FEED_TIMEOUT_MS), first_frame).await;
+        match frame.map_err(|error| error.to_string())?.and_then(|frame| frame.frame) {
+            Some(proto::feed_frame::Frame::Batches(proto::Batches { mut entries })) if !entries.is_empty() => {
+                let next = entries.swap_remove(0);
+                Ok(Some(decode(MetadataIndex(next.index), next.batch)?.header.state_hash))
+            }
+            Some(proto::feed_frame::Frame::Snapshot(_)) => Ok(None),
+            _ => Err(format!("the controller did not send the entry after index {index}").into()),
+        }
+    }
+}
+
+/// Returns whether the controller reports that its metadata may be out of date.
+fn is_stale_feed(frame: &proto::feed_frame::Frame) -> bool {
+    let is_stale = matches!(frame, proto::feed_frame::Frame::Progress(progress) if progress.is_stale);
+    is_stale && !Mutant::StaleFeedKept.is_enabled()
+}

@@ -1,0 +1,392 @@
+//! Registers the broker, keeps a heartbeat session with every controller, and requests unfencing.
+//!
+//! All messages in a session belong to one broker epoch. `Goodbye` is sent only when the broker stops.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tracing::{debug, info, warn};
+
+use super::indirect_probe::IndirectProber;
+use super::link::{ControllerLink, SubmitError, broker_origin, client};
+use crate::base::executor::Task;
+use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, TopicId};
+use crate::base::limits::{
+    COMMAND_TIMEOUT_MS, CONTROLLER_RETRY_MS, FEED_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, HEARTBEAT_TIMEOUT_MS,
+    MAX_QUEUED_SESSION_MESSAGES,
+};
+use crate::broker::Broker;
+use crate::broker::lifecycle::cluster_settings::sync_cluster_settings;
+use crate::broker::lifecycle::registration::JoinInfo;
+use crate::controller::{Command, Register, Rejection, RejectionCode, Reply, ReportFull, TakeOffline, Unfence};
+use crate::metadata::Image;
+use crate::metadata::nodes::Node;
+use crate::metadata::record::FeatureLevel;
+use crate::rpc::controller as proto;
+use proto::session_request::Message;
+
+/// Registers the broker and keeps it unfenced until it stops. Returns once every controller has received `Goodbye`.
+pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
+    let epoch = register(&broker, &join_info).await;
+    let (save_epoch, recorder) = (Arc::clone(&join_info.save_epoch), broker.clone());
+    let save_epoch = move || {
+        // Update the log directories first, or a crash in between would make them look outdated.
+        recorder.record_run(epoch, false);
+        save_epoch(epoch)
+    };
+    if let Err(error) = broker.0.openers[0].call(save_epoch).await {
+        // The next run will report an older epoch, so the controller will not count its replicas as complete.
+        warn!(event = "broker.session_write_failed", %error, "failed to save the broker epoch to disk");
+    }
+    broker.0.epoch.send_replace(Some(epoch));
+    if broker.0.log_dirs.any_failed() {
+        let broker = broker.clone();
+        broker.0.openers[0].clone().call(move || broker.mark_untrusted()).await;
+    }
+    info!(event = "broker.registered", node = %broker.node(), %epoch, "registered with the controller");
+    let mut strays = broker.0.log_dirs.watch_strays();
+    let mut sessions: BTreeMap<String, Task> = BTreeMap::new();
+    let (mut images, mut was_unfenced) = (broker.0.image.subscribe(), false);
+    let (mut offline, mut full) = (broker.0.partitions.watch_offline(), broker.0.context.full_log_dirs.watch());
+    let mut stopping = broker.0.stopping.subscribe();
+    let mut membership = broker.0.link.watch_membership();
+    loop {
+        let controllers = broker.0.link.addresses();
+        sessions.retain(|address, _| controllers.contains(address));
+        for address in controllers {
+            let session =
+                maintain_session(broker.clone(), address.clone(), epoch, join_info.registration.peer_address.clone());
+            let start = || broker.0.context.world.executor.spawn("session", Box::pin(session));
+            sessions.entry(address).or_insert_with(start);
+        }
+        let update = async {
+            // Use one image, so that the broker has reported its disks as of the image with which it requests
+            // unfencing.
+            let image = broker.image();
+            match report_and_unfence(&broker, &image, epoch, &mut was_unfenced).await {
+                Ok(()) => tokio::select! {
+                    biased;
+                    changed = offline.changed() => changed,
+                    changed = full.changed() => changed,
+                    changed = strays.changed() => changed,
+                    changed = images.changed() => changed,
+                    changed = membership.changed() => changed,
+                },
+                Err(error) => {
+                    info!(event = "broker.join_delayed", %error, "failed to update the broker's state, retrying");
+                    sleep(Duration::from_millis(CONTROLLER_RETRY_MS)).await;
+                    Ok(())
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = wait_for_stop(&mut stopping) => break,
+            result = update => if result.is_err() {
+                return;
+            },
+        }
+    }
+    for session in sessions.into_values() {
+        session.join().await;
+    }
+}
+
+async fn register(broker: &Broker, join_info: &JoinInfo) -> BrokerEpoch {
+    let request = Command::Register(Register {
+        cluster: broker.cluster(),
+        node: broker.node(),
+        previous_epoch: join_info.previous_epoch,
+        registration: join_info.registration.clone(),
+    });
+    let (mut last_error, mut duplicate_since) = (String::new(), None);
+    loop {
+        match broker
+            .0
+            .link
+            .submit(&request, &broker_origin("Register"), Duration::from_millis(COMMAND_TIMEOUT_MS))
+            .await
+        {
+            Ok((Reply::Registered { epoch }, _)) => return epoch,
+            Ok((other, _)) => unreachable!("unexpected reply to Register: {other:?}"),
+            Err(SubmitError::Rejected(rejection)) if is_fatal(broker, &rejection, &mut duplicate_since) => {
+                broker.abort(&format!("the controller rejected this broker's registration: {}", rejection.message));
+                return pending().await;
+            }
+            // Each reason is logged once, not at every attempt.
+            Err(error) if error.to_string() == last_error => {}
+            Err(error) => {
+                last_error = error.to_string();
+                match error {
+                    SubmitError::Rejected(rejection) => {
+                        warn!(
+                            event = "broker.registration_rejected",
+                            %rejection,
+                            "the controller rejected the registration"
+                        );
+                    }
+                    error => info!(event = "broker.join_delayed", %error, "failed to register, retrying"),
+                }
+            }
+        }
+        sleep(Duration::from_millis(CONTROLLER_RETRY_MS)).await;
+    }
+}
+
+/// Returns whether a rejected registration should not be retried. A duplicate node id is retried for two session
+/// timeouts, because the other node may be dead and about to be fenced.
+fn is_fatal(broker: &Broker, rejection: &Rejection, duplicate_since: &mut Option<Instant>) -> bool {
+    match rejection.code {
+        RejectionCode::NotController => false,
+        RejectionCode::DuplicateBrokerRegistration => {
+            let session_ms = u64::try_from(broker.settings().number("broker.session.timeout.ms")).unwrap_or_default();
+            duplicate_since.get_or_insert_with(Instant::now).elapsed() > 2 * Duration::from_millis(session_ms)
+        }
+        _ => true,
+    }
+}
+
+/// Reports the state of replicas and disks, and requests unfencing if needed. If the registration was removed or
+/// superseded, stops the node instead, because the controller would reject its reports.
+async fn report_and_unfence(
+    broker: &Broker,
+    image: &Image,
+    epoch: BrokerEpoch,
+    was_unfenced: &mut bool,
+) -> Result<(), SubmitError> {
+    if let Some(reason) = stop_reason(broker, image, epoch) {
+        broker.abort(&reason);
+        return pending().await;
+    }
+    report_offline(broker, image, epoch).await?;
+    report_full_dirs(broker, image, epoch).await?;
+    report_disk_size(broker, image, epoch).await?;
+    // Report strays before unfencing, so that an adoption never misses the strays of an active broker.
+    if report_strays(broker, image, epoch).await? {
+        request_unfence(broker, image, epoch, was_unfenced).await?;
+    }
+    report_log_ends(broker, image, epoch).await
+}
+
+/// Returns this process's registration, if `image` has it and the feature level allows reports about logs.
+fn registration_for_reports<'a>(broker: &Broker, image: &'a Image, epoch: BrokerEpoch) -> Option<&'a Node> {
+    let is_allowed = image.cluster().feature_level >= FeatureLevel::DATA_PROTECTION;
+    image.nodes().get(broker.node()).filter(|me| is_allowed && me.epoch == epoch)
+}
+
+/// Reports the stray replicas if they have changed. Returns false while the first scan is still running.
+async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<bool, SubmitError> {
+    let Some(me) = registration_for_reports(broker, image, epoch) else { return Ok(true) };
+    let Some(strays) = broker.0.log_dirs.watch_strays().borrow().clone() else { return Ok(false) };
+    if strays == me.strays {
+        return Ok(true);
+    }
+    let request = Command::ReportStrays { node: me.id, epoch, strays };
+    match broker.submit(&request, &broker_origin("ReportStrays"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await {
+        Err(SubmitError::Rejected(rejection)) if rejection.code == RejectionCode::PolicyViolation => {
+            warn!(event = "broker.strays_not_reported", %rejection, "there are too many stray replicas to report");
+            Ok(true)
+        }
+        result => result.map(|_| true),
+    }
+}
+
+/// Reports the log ends of leaderless partitions, if the metadata lacks any of them.
+async fn report_log_ends(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let Some(me) = registration_for_reports(broker, image, epoch).filter(|me| me.is_active()) else { return Ok(()) };
+    let log_ends = Arc::new(broker.0.partitions.leaderless_log_ends(image));
+    // The controller ignores obsolete entries, so they are cleared all at once and not after every election.
+    let is_known = log_ends.iter().all(|(partition, end)| me.log_ends.get(partition) == Some(end));
+    if is_known && log_ends.is_empty() == me.log_ends.is_empty() {
+        return Ok(());
+    }
+    let request = Command::ReportLogEnds { node: me.id, epoch, log_ends };
+    broker.submit(&request, &broker_origin("ReportLogEnds"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+}
+
+/// Returns the reason to stop, if this broker was removed or another process has registered with its node id.
+fn stop_reason(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Option<String> {
+    let Some(me) = image.nodes().get(broker.node()) else {
+        let is_removed = image.applied().0 as i64 > epoch.0;
+        return is_removed.then(|| "this node was removed from the cluster. Restart it to rejoin".to_owned());
+    };
+    let address = &me.registration.peer_address;
+    (me.epoch > epoch)
+        .then(|| format!("node {} is now running at {address}. Start this node with a different id", me.id))
+}
+
+/// Reports the full log directories, so that the controller moves their leaderships to other brokers.
+async fn report_full_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let full = broker.0.context.full_log_dirs.full();
+    let log_dirs: Vec<_> = full.iter().map(|dir| dir.display().to_string()).collect();
+    let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
+    if me.is_none_or(|me| me.full_log_dirs == log_dirs) {
+        return Ok(());
+    }
+    let request = Command::ReportFull(ReportFull { node: broker.node(), epoch, log_dirs });
+    broker.submit(&request, &broker_origin("ReportFull"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+}
+
+/// Reports the total disk size, once the feature level allows it.
+async fn report_disk_size(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let bytes = broker.0.log_dirs.disk_bytes();
+    let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
+    if image.cluster().feature_level < FeatureLevel::DISK_SIZES || me.is_none_or(|me| me.disk_bytes == Some(bytes)) {
+        return Ok(());
+    }
+    let request = Command::ReportDiskSize { node: broker.node(), epoch, bytes };
+    broker.submit(&request, &broker_origin("ReportDiskSize"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+}
+
+/// Reports offline replicas, so that the controller removes them from the ISR and does not elect them.
+async fn report_offline(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let is_known = |topic: TopicId, index: PartitionIndex| {
+        let assigned = image.topics().get(topic).and_then(|topic| topic.partition(index));
+        assigned.is_none_or(|it| it.only(broker.node()).is_subset_of(it.state.offline))
+    };
+    let mut replicas = broker.0.partitions.failed_replicas();
+    replicas.retain(|(topic, index)| !is_known(*topic, *index));
+    if replicas.is_empty() {
+        return Ok(());
+    }
+    warn!(event = "broker.replicas_offline", replicas = replicas.len(), "reporting offline replicas to the controller");
+    let request = Command::TakeOffline(TakeOffline { node: broker.node(), epoch, replicas });
+    broker.submit(&request, &broker_origin("TakeOffline"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+}
+
+/// Requests unfencing if the broker is fenced and has applied its own registration. A broker that was unfenced before
+/// first waits for a heartbeat to succeed, because it would otherwise be fenced again immediately.
+async fn request_unfence(
+    broker: &Broker,
+    image: &Image,
+    epoch: BrokerEpoch,
+    was_unfenced: &mut bool,
+) -> Result<(), SubmitError> {
+    let me = image.nodes().get(broker.node()).filter(|me| me.epoch == epoch);
+    let is_fenced = me.map(Node::is_fenced);
+    *was_unfenced |= is_fenced == Some(false);
+    if is_fenced != Some(true) {
+        return Ok(());
+    }
+    if *was_unfenced {
+        // Bound the wait, because the broker may not have a session with the active controller's address yet.
+        let renewed = timeout(Duration::from_millis(HEARTBEAT_TIMEOUT_MS), broker.0.context.lease.wait_for_renewal());
+        renewed
+            .await
+            .map_err(|_| SubmitError::NotReady("no heartbeat response from the active controller".to_owned()))?;
+    } else {
+        sync_cluster_settings(broker, image).await?;
+    }
+    // The image contains the registration, even if several records of one entry share its index.
+    let applied = image.applied().max(MetadataIndex(epoch.0.unsigned_abs()));
+    let request = Command::Unfence(Unfence { node: broker.node(), epoch, applied });
+    broker.0.link.submit(&request, &broker_origin("Unfence"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+}
+
+/// Keeps a session open with one controller, reconnecting as needed, until the broker stops.
+async fn maintain_session(broker: Broker, address: String, epoch: BrokerEpoch, peer_address: String) {
+    while let Err(reason) = run_session(&broker, &address, epoch, &peer_address).await {
+        if *broker.0.stopping.borrow() {
+            return;
+        }
+        debug!(event = "session.ended", address, reason, "a controller session ended, reconnecting");
+        broker.0.link.session(&address).disconnect();
+        sleep(Duration::from_millis(CONTROLLER_RETRY_MS)).await;
+    }
+}
+
+/// Runs one session with a controller, until the broker stops or the session fails.
+async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_address: &str) -> Result<(), String> {
+    let (sender, messages) = mpsc::channel(MAX_QUEUED_SESSION_MESSAGES);
+    let hello = proto::Hello {
+        cluster_id: broker.0.link.cluster().encode(),
+        node_id: broker.node().0,
+        broker_epoch: epoch.0,
+        peer_address: peer_address.to_owned(),
+    };
+    send(&sender, Message::Hello(hello)).await?;
+    let outgoing = stream::unfold(messages, |mut messages| async move {
+        messages.recv().await.map(|message: proto::SessionRequest| (message, messages))
+    });
+    let max_silence = Duration::from_millis(FEED_TIMEOUT_MS);
+    let call = |channel| async move { client(channel).session(outgoing).await };
+    let mut responses =
+        wait_for_open(&broker.0.link, address, broker.0.link.session(address).call(max_silence, call)).await?;
+    let mut heartbeats = interval(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
+    heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut stopping = broker.0.stopping.subscribe();
+    let mut prober = IndirectProber::new(broker.clone());
+    let mut last_response = Instant::now();
+    loop {
+        tokio::select! {
+            biased;
+            () = wait_for_stop(&mut stopping) => {
+                send(&sender, Message::Goodbye(proto::Goodbye {})).await?;
+                drop(sender);
+                while let Ok(Some(_)) = responses.message().await {} // the controller closes the stream after `Goodbye`
+                return Ok(());
+            }
+            response = responses.message() => match response.map_err(|status| status.to_string())? {
+                Some(response) => {
+                    last_response = Instant::now();
+                    broker.0.link.clear_suspicion(address);
+                    if response.is_confirmed_active {
+                        broker.0.context.lease.renew(broker.0.context.now(), response.session_timeout_ms);
+                    }
+                    prober.probe(response.suspects.into_iter().map(NodeId));
+                }
+                None => return Err("the controller ended the session".to_owned()),
+            },
+            report = prober.next_probe_report() => send(&sender, report).await?,
+            _ = heartbeats.tick() => {
+                if last_response.elapsed() > max_silence {
+                    return Err("the controller stopped responding".to_owned());
+                }
+                if last_response.elapsed() > Duration::from_millis(HEARTBEAT_TIMEOUT_MS) {
+                    broker.0.link.suspect(address);
+                }
+                let applied = broker.image().applied().0;
+                let heartbeat = proto::Heartbeat { applied_index: applied, leaders_ready: applied };
+                send(&sender, Message::Heartbeat(heartbeat)).await?;
+                let context = &broker.0.context;
+                let lost = context.suspects.all(context.now());
+                if !lost.is_empty() {
+                    let node_ids = lost.into_iter().map(|node| node.0).collect();
+                    send(&sender, Message::UnreachableNodes(proto::UnreachableNodes { node_ids })).await?;
+                }
+            }
+        }
+    }
+}
+
+/// Waits for a session to open, and marks the controller as a suspect if that takes too long.
+async fn wait_for_open<T>(
+    link: &ControllerLink,
+    address: &str,
+    opening: impl Future<Output = Result<T, impl ToString>>,
+) -> Result<T, String> {
+    let mut opening = std::pin::pin!(opening);
+    let outcome = match timeout(Duration::from_millis(HEARTBEAT_TIMEOUT_MS), &mut opening).await {
+        Ok(outcome) => outcome,
+        Err(_) => {
+            link.suspect(address);
+            opening.await
+        }
+    };
+    outcome.map_err(|error| error.to_string())
+}
+
+async fn wait_for_stop(stopping: &mut watch::Receiver<bool>) {
+    // An error means that the broker was dropped, which also counts as stopping.
+    drop(stopping.wait_for(|is_stopping| *is_stopping).await);
+}
+
+async fn send(sender: &mpsc::Sender<proto::SessionRequest>, message: Message) -> Result<(), String> {
+    let sent = sender.send(proto::SessionRequest { message: Some(message) }).await;
+    sent.map_err(|_| "the session stream was closed".to_owned())
+}

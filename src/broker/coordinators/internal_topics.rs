@@ -1,0 +1,131 @@
+//! Creates the internal topics that store coordinator state, on first use.
+//!
+//! A topic gets one replica per broker, up to the configured replication factor, and the controller adds replicas as
+//! more brokers join. In a new cluster, creation first waits briefly for the brokers that are expected to join.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::base::limits::{INTERNAL_TOPIC_BROKER_WAIT_MS, INTERNAL_TOPIC_TIMEOUT_MS};
+use crate::broker::controller_client::link::{SubmitError, broker_origin};
+use crate::broker::{Broker, InternalTopic};
+use crate::config::table::topic_key;
+use crate::config::{ResolvedConfig, Value};
+use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
+use crate::metadata::Image;
+use crate::metadata::nodes::Node;
+
+impl Broker {
+    /// Returns an image that contains the internal topic, creating the topic if necessary.
+    pub async fn ensure_internal_topic(&self, topic: &InternalTopic) -> Result<Arc<Image>, SubmitError> {
+        let exists = |image: &Image| image.topics().named(topic.name).is_some();
+        if exists(&self.image()) {
+            return Ok(self.image());
+        }
+        let _guard = self.0.creating_internal_topics.lock().await;
+        if !exists(&self.image()) {
+            self.create_internal_topic(topic).await?;
+        }
+        Ok(self.image())
+    }
+
+    async fn create_internal_topic(&self, topic: &InternalTopic) -> Result<(), SubmitError> {
+        let replication_factor = self.choose_replication_factor(topic).await?;
+        let settings = self.settings();
+        let new = NewTopic {
+            name: topic.name.to_owned(),
+            partitions: i32::try_from(settings.number(topic.partitions)).unwrap_or(i32::MAX),
+            replication_factor,
+            assignments: Vec::new(),
+            configs: configs(topic, settings, replication_factor),
+        };
+        let command = Command::CreateTopics(CreateTopics { topics: vec![new], validate_only: false });
+        let max_wait = Duration::from_millis(INTERNAL_TOPIC_TIMEOUT_MS);
+        let created = match self.submit(&command, &broker_origin("CreateTopics"), max_wait).await? {
+            Reply::CreatedTopics(created) => created,
+            other => unreachable!("unexpected reply to CreateTopics: {other:?}"),
+        };
+        created.into_iter().try_for_each(ignore_already_exists)?;
+        info!(event = "internal_topic.created", topic = topic.name, replication_factor, "created an internal topic");
+        Ok(())
+    }
+
+    /// Chooses the replication factor from the number of active brokers. First waits a bounded time until that number
+    /// reaches the configured factor or the expected cluster size (the number of voters or of registered brokers).
+    async fn choose_replication_factor(&self, topic: &InternalTopic) -> Result<i16, SubmitError> {
+        let configured = usize::try_from(self.settings().number(topic.replicas)).unwrap_or(1);
+        let max_wait = Duration::from_millis(INTERNAL_TOPIC_TIMEOUT_MS);
+        let voters = self.describe_quorum(max_wait).await?.voters.len();
+        let mut images = self.images();
+        let known = self.image().nodes().iter().filter(|node| node.is_broker()).count();
+        let has_enough = |image: &Arc<Image>| active_brokers(image) >= configured.min(voters.max(known));
+        let max_wait = Duration::from_millis(INTERNAL_TOPIC_BROKER_WAIT_MS);
+        drop(timeout(max_wait, images.wait_for(has_enough)).await);
+        let replicas = active_brokers(&self.image()).clamp(1, configured.max(1));
+        Ok(i16::try_from(replicas).unwrap_or(i16::MAX))
+    }
+}
+
+fn configs(topic: &InternalTopic, settings: &ResolvedConfig, replication_factor: i16) -> Vec<(String, String)> {
+    let min_isr = topic.min_isr_with(usize::try_from(replication_factor).unwrap_or(1), settings);
+    let min_isr = min_isr.map(|min_isr| ("min.insync.replicas", min_isr.to_string()));
+    let fixed = topic.configs.iter().map(|(key, value)| (*key, (*value).to_owned()));
+    let segment_bytes = ("segment.bytes", segment_bytes(topic, settings).to_string());
+    fixed.chain([segment_bytes]).chain(min_isr).map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+/// Returns the configured segment size, clamped to the valid range. Kafka allows smaller sizes for internal topics.
+fn segment_bytes(topic: &InternalTopic, settings: &ResolvedConfig) -> i64 {
+    let configured = settings.number(topic.segment_bytes);
+    let nearest = topic_key("segment.bytes").and_then(|key| key.parse_stored(&configured.to_string()));
+    let Some(Value::Integer(nearest)) = nearest.filter(|nearest| *nearest != Value::Integer(configured)) else {
+        return configured;
+    };
+    let key = topic.segment_bytes;
+    warn!(event = "internal_topic.invalid_segment_size", key, configured, used = nearest, "adjusted the segment size");
+    nearest
+}
+
+fn active_brokers(image: &Image) -> usize {
+    image.nodes().iter().filter(|node| node.is_broker() && Node::is_active(node)).count()
+}
+
+/// Ignores TOPIC_ALREADY_EXISTS, because another broker may have created the topic first.
+fn ignore_already_exists(created: CreatedTopic) -> Result<(), SubmitError> {
+    match created.outcome {
+        Err(error) if error.code != RejectionCode::TopicAlreadyExists => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
+    use crate::config::{RawSetting, load};
+
+    fn configured(topic: &InternalTopic, settings: &[&str], replicas: i16) -> Vec<String> {
+        let given: Vec<_> = settings.iter().map(|setting| RawSetting::from_set_arg(setting).unwrap()).collect();
+        let (settings, _) = load(None, [], &given);
+        configs(topic, &settings, replicas).into_iter().map(|(key, value)| format!("{key}={value}")).collect()
+    }
+
+    #[test]
+    fn segment_size_is_clamped_to_the_valid_range() {
+        let small = configured(&CONSUMER_OFFSETS, &["offsets.topic.segment.bytes=1000"], 3);
+        assert!(small.contains(&"segment.bytes=1048576".to_owned()), "{small:?}");
+        let large = configured(&CONSUMER_OFFSETS, &["offsets.topic.segment.bytes=2000000"], 3);
+        assert!(large.contains(&"segment.bytes=2000000".to_owned()), "{large:?}");
+    }
+
+    #[test]
+    fn min_isr_does_not_exceed_the_replication_factor() {
+        for (replicas, needed) in [(1, "min.insync.replicas=1"), (3, "min.insync.replicas=2")] {
+            let configs = configured(&TRANSACTION_STATE, &[], replicas);
+            assert!(configs.contains(&needed.to_owned()), "{configs:?}");
+        }
+    }
+}

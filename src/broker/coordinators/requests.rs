@@ -1,0 +1,161 @@
+//! Passes requests from API handlers to a coordinator shard, and queues them while the shard is loading.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::shard::{Phase, Shard, ShardState};
+use super::state_machine::StateMachine;
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::limits::{COORDINATOR_COMMIT_TIMEOUT_MS, COORDINATOR_LOAD_TIMEOUT_MS};
+use crate::base::time::Millis;
+use crate::coordinator::{Reply, RequestId};
+use crate::partition::PartitionError;
+use crate::wire::ErrorCode;
+
+/// The work that a request performs once the shard is loaded.
+type Action<C> = Box<dyn FnOnce(&Shard<C>, &mut ShardState<C>, LeaderEpoch) + Send>;
+
+/// A request that is waiting for its shard to load. It is dropped without a response if loading takes too long.
+pub(super) struct QueuedRequest<C: StateMachine> {
+    action: Action<C>,
+    /// The leader epoch in which the request arrived.
+    epoch: LeaderEpoch,
+    deadline: Millis,
+}
+
+impl<C: StateMachine> QueuedRequest<C> {
+    /// Runs the request, unless it has timed out or the leadership has changed since it arrived. In those cases the
+    /// client may already have retried it at another coordinator.
+    pub(super) fn run(self, shard: &Shard<C>, state: &mut ShardState<C>, epoch: LeaderEpoch) {
+        if epoch == self.epoch && shard.context.now() < self.deadline && shard.partition.is_leader_in(epoch) {
+            (self.action)(shard, state, epoch);
+        }
+    }
+}
+
+/// The immediate result of submitting a request to a shard.
+enum Submission<T> {
+    Done(T),
+    Queued(oneshot::Receiver<T>),
+    Rejected(ErrorCode),
+}
+
+impl<C: StateMachine> Shard<C> {
+    /// Runs a request on the state machine, before returning unless the shard is loading. The future resolves once the
+    /// state that the response reflects is committed.
+    pub fn submit<T, F>(self: &Arc<Self>, action: F) -> impl Future<Output = Result<T, ErrorCode>> + use<C, T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut C, &mut C::Env<'_>) -> Reply<T> + Send + 'static,
+    {
+        let submission = self.run_or_queue(move |shard, state, epoch| {
+            let Reply { response, after } = shard.step(state, epoch, action);
+            shard.defer_response(response, epoch, after)
+        });
+        let shard = Arc::clone(self);
+        async move { shard.wait_for_result(submission).await?.wait_for_commit().await }
+    }
+
+    /// Like `submit`, for a request that the state machine may respond to much later.
+    pub fn submit_deferred<F>(
+        self: &Arc<Self>,
+        action: F,
+    ) -> impl Future<Output = Result<C::Response, ErrorCode>> + use<C, F>
+    where
+        F: FnOnce(&mut C, &mut C::Env<'_>, RequestId) + Send + 'static,
+    {
+        let submission = self.run_or_queue(move |shard, state, epoch| {
+            let (sender, receiver) = oneshot::channel();
+            let request = state.next_request();
+            state.deferred.insert(request, sender);
+            shard.step(state, epoch, |core, env| action(core, env, request));
+            receiver
+        });
+        let shard = Arc::clone(self);
+        async move {
+            // The sender is dropped when leadership is lost, and the client must then find the new coordinator.
+            let pending = shard.wait_for_result(submission).await?.await.map_err(|_| ErrorCode::NotCoordinator)?;
+            pending.wait_for_commit().await
+        }
+    }
+
+    fn run_or_queue<T: Send + 'static>(
+        &self,
+        action: impl FnOnce(&Self, &mut ShardState<C>, LeaderEpoch) -> T + Send + 'static,
+    ) -> Submission<T> {
+        // Check this before taking the lock, which a standby holds for a long time while it replays.
+        let Some(epoch) = self.current_epoch() else { return Submission::Rejected(ErrorCode::NotCoordinator) };
+        let mut state = self.lock();
+        if state.phase == Phase::Active(epoch) {
+            return Submission::Done(action(self, &mut state, epoch));
+        }
+        let (sender, receiver) = oneshot::channel();
+        let now = self.context.now();
+        let action = Box::new(move |shard: &Self, state: &mut ShardState<C>, epoch| {
+            drop(sender.send(action(shard, state, epoch))); // the client may have disconnected
+        });
+        let expired = state.queued.partition_point(|queued| queued.deadline <= now);
+        state.queued.drain(..expired);
+        state.queued.push(QueuedRequest { action, epoch, deadline: now.plus(COORDINATOR_LOAD_TIMEOUT_MS) });
+        Submission::Queued(receiver)
+    }
+
+    /// Waits for the result of a queued request. On a timeout, returns COORDINATOR_LOAD_IN_PROGRESS only if the shard
+    /// really is loading, because that error makes some clients (kafkajs) start over.
+    async fn wait_for_result<T>(&self, submission: Submission<T>) -> Result<T, ErrorCode> {
+        let result = match submission {
+            Submission::Done(result) => return Ok(result),
+            Submission::Rejected(code) => return Err(code),
+            Submission::Queued(receiver) => timeout(Duration::from_millis(COORDINATOR_LOAD_TIMEOUT_MS), receiver).await,
+        };
+        if let Ok(Ok(result)) = result {
+            return Ok(result);
+        }
+        match self.lock().phase {
+            Phase::Loading(_) => Err(ErrorCode::CoordinatorLoadInProgress),
+            _ => Err(ErrorCode::NotCoordinator),
+        }
+    }
+
+    /// Returns an error unless the shard can handle a request immediately. Used for requests that must not wait.
+    pub fn check_active(&self) -> Result<(), ErrorCode> {
+        let active = Phase::Active(self.current_epoch().ok_or(ErrorCode::NotCoordinator)?);
+        if self.lock().phase == active { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
+    }
+
+    /// Returns the leader epoch if this broker leads the partition and is not cut off from the cluster.
+    fn current_epoch(&self) -> Option<LeaderEpoch> {
+        self.partition.epoch_if_leader().filter(|epoch| self.partition.is_leader_in(*epoch))
+    }
+
+    /// Defers `response` until the log is committed through offset `after`, which was written in `epoch`.
+    pub(super) fn defer_response<T>(
+        &self,
+        response: T,
+        epoch: LeaderEpoch,
+        after: Option<Offset>,
+    ) -> PendingResponse<T> {
+        PendingResponse { response, committed: after.and_then(|last| self.partition.commit_waiter(epoch, last)) }
+    }
+}
+
+/// A response that is held back until the records it depends on are committed.
+pub(super) struct PendingResponse<T> {
+    response: T,
+    committed: Option<oneshot::Receiver<Result<(), PartitionError>>>,
+}
+
+impl<T> PendingResponse<T> {
+    async fn wait_for_commit(self) -> Result<T, ErrorCode> {
+        let Some(committed) = self.committed else { return Ok(self.response) };
+        match timeout(Duration::from_millis(COORDINATOR_COMMIT_TIMEOUT_MS), committed).await {
+            Ok(Ok(Ok(()))) => Ok(self.response),
+            Ok(_) => Err(ErrorCode::NotCoordinator),
+            Err(_) => Err(ErrorCode::CoordinatorNotAvailable),
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! Executes the effects that partitions emit (`PartitionEffect`): ISR proposals, timers, flushes and truncations.
+//!
+//! A partition's flushes and truncations never overlap, because a flush during a truncation would mark the records
+//! being removed as durable.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, interval, sleep_until};
+use tracing::{error, warn};
+
+use super::Broker;
+use super::controller_client::isr_proposals::propose;
+use super::storage::compaction::CompactionQueue;
+use super::storage::maintenance;
+use super::storage::maintenance::LogMaintenance;
+use crate::base::executor::Worker;
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::limits::{CHECKPOINT_INTERVAL_MS, FLUSH_THREADS};
+use crate::base::time::Millis;
+use crate::log::LogError;
+use crate::partition::PartitionError;
+use crate::partition::{Partition, PartitionEffect};
+
+/// Executes partition effects for as long as the broker runs.
+pub(super) async fn run(broker: Broker) {
+    let executor = &broker.0.context.world.executor;
+    let flushers = (0..FLUSH_THREADS).map(|_| executor.worker("log-flush")).collect();
+    let worker = executor.worker("log-checkpoint");
+    let mut runner = EffectRunner {
+        maintenance: LogMaintenance::new(&broker),
+        compactions: CompactionQueue::new(&broker),
+        broker,
+        flushers,
+        worker,
+        timers: BinaryHeap::new(),
+        timer_sequence: 0,
+        in_flight: FuturesUnordered::new(),
+        round: None,
+    };
+    let mut checkpoints = interval(Duration::from_millis(CHECKPOINT_INTERVAL_MS));
+    loop {
+        let next_timer = runner.next_timer();
+        let next_round = runner.next_round();
+        tokio::select! {
+            biased;
+            Some(()) = runner.in_flight.next(), if !runner.in_flight.is_empty() => {}
+            effects = runner.broker.0.context.effects.next() => runner.start(effects),
+            () = sleep_until(next_timer) => runner.fire_timers(),
+            _ = checkpoints.tick() => runner.checkpoint(),
+            outcome = wait_for_round(&mut runner.round), if runner.round.is_some() => {
+                runner.round = None;
+                outcome.dirty.iter().for_each(|(partition, ppm)| runner.compactions.enqueue(partition, *ppm));
+                runner.flush_sequentially(&outcome.unflushed);
+                runner.maintenance.finish_round(outcome);
+            }
+            obsolete = runner.compactions.next() => runner.maintenance.remove_later(obsolete),
+            () = sleep_until(next_round), if runner.round.is_none() => {
+                runner.round = Some(Box::pin(runner.maintenance.start_round(runner.broker.clone())));
+            }
+        }
+    }
+}
+
+/// Waits for the maintenance round in progress, or forever if there is none.
+async fn wait_for_round(
+    round: &mut Option<BoxFuture<'static, maintenance::RoundOutcome>>,
+) -> maintenance::RoundOutcome {
+    match round {
+        Some(round) => round.await,
+        None => std::future::pending().await,
+    }
+}
+
+struct EffectRunner {
+    broker: Broker,
+    /// The workers for flushes and truncations. A partition always uses the same worker, so its jobs never overlap.
+    flushers: Vec<Arc<dyn Worker>>,
+    /// The worker that writes checkpoints and handles failed log directories.
+    worker: Arc<dyn Worker>,
+    maintenance: LogMaintenance,
+    compactions: CompactionQueue,
+    /// The maintenance round in progress, if any.
+    round: Option<BoxFuture<'static, maintenance::RoundOutcome>>,
+    timers: BinaryHeap<Reverse<(Millis, u64, TimerTarget)>>,
+    /// A sequence number that orders timers with the same deadline.
+    timer_sequence: u64,
+    in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
+}
+
+/// A partition in the timer heap. All values compare equal, so only the deadline and sequence number set the order.
+struct TimerTarget(Arc<Partition>);
+
+impl PartialEq for TimerTarget {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for TimerTarget {}
+
+impl PartialOrd for TimerTarget {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for TimerTarget {
+    fn cmp(&self, _: &Self) -> std::cmp::Ordering {
+        std::cmp::Ordering::Equal
+    }
+}
+
+/// The sleep time when no timer is set.
+const IDLE_SLEEP: Duration = Duration::from_secs(3600);
+
+impl EffectRunner {
+    fn start(&mut self, effects: impl IntoIterator<Item = PartitionEffect>) {
+        let mut proposals = Vec::new();
+        for effect in effects {
+            match effect {
+                PartitionEffect::Propose(partition, proposal) => proposals.push((partition, proposal)),
+                PartitionEffect::WakeAt(partition, at) => {
+                    self.timer_sequence += 1;
+                    self.timers.push(Reverse((at, self.timer_sequence, TimerTarget(partition))));
+                }
+                PartitionEffect::Flush(partition) => {
+                    let flushing = flush(self.broker.clone(), Arc::clone(self.flusher(&partition)), partition);
+                    self.in_flight.push(Box::pin(flushing));
+                }
+                PartitionEffect::DiskFailed(partition, cause) => {
+                    let (broker, worker) = (self.broker.clone(), Arc::clone(&self.worker));
+                    let job = move || broker.fail_log_dir(partition.log_dir(), &cause);
+                    self.in_flight.push(Box::pin(async move { worker.call(job).await }));
+                }
+                PartitionEffect::LogFailed(partition, cause) => {
+                    let (broker, worker) = (self.broker.clone(), Arc::clone(&self.worker));
+                    let job = move || broker.0.partitions.fail_partition(&partition, &cause);
+                    self.in_flight.push(Box::pin(async move { worker.call(job).await }));
+                }
+                PartitionEffect::DiskFull(partition) => {
+                    self.broker.0.context.full_log_dirs.mark_full(partition.log_dir())
+                }
+                PartitionEffect::Maintenance(partition) => self.maintenance.schedule_now(&partition),
+                PartitionEffect::Truncate(partition, to, epoch) => {
+                    let worker = Arc::clone(self.flusher(&partition));
+                    let truncating = truncate(self.broker.clone(), partition, to, epoch, worker);
+                    self.in_flight.push(Box::pin(truncating));
+                }
+                PartitionEffect::ResetLog(partition, at, epoch) => {
+                    let worker = Arc::clone(self.flusher(&partition));
+                    let resetting = reset_log(self.broker.clone(), partition, at, epoch, worker);
+                    self.in_flight.push(Box::pin(resetting));
+                }
+                PartitionEffect::Fault(partition, fault) => {
+                    let (topic, index) = (&partition.name, partition.index);
+                    error!(
+                        event = "partition.invariant_violated",
+                        topic = %topic,
+                        partition = %index,
+                        %fault,
+                        "a replica hit a fault"
+                    );
+                }
+                PartitionEffect::Open(partition, after_ms) => self.broker.0.following.open(&partition, after_ms),
+                PartitionEffect::Acknowledge(partition, ack) => self.broker.0.following.acknowledge(&partition, &ack),
+                PartitionEffect::RejectStream(stream) => self.broker.0.leading.reject_stream(stream),
+            }
+        }
+        if !proposals.is_empty() {
+            self.in_flight.push(Box::pin(propose(self.broker.clone(), proposals)));
+        }
+    }
+
+    fn flusher(&self, partition: &Partition) -> &Arc<dyn Worker> {
+        let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
+        &self.flushers[hash % self.flushers.len()]
+    }
+
+    /// Flushes idle logs one at a time. There may be many, and they must not delay flushes that clients are waiting
+    /// for.
+    fn flush_sequentially(&mut self, idle: &[Arc<Partition>]) {
+        let with_flusher = |partition: &Arc<Partition>| (Arc::clone(self.flusher(partition)), Arc::clone(partition));
+        let idle: Vec<_> = idle.iter().map(with_flusher).collect();
+        let broker = self.broker.clone();
+        self.in_flight.push(Box::pin(async move {
+            for (flusher, partition) in idle {
+                flush(broker.clone(), flusher, partition).await;
+            }
+        }));
+    }
+
+    fn next_timer(&self) -> Instant {
+        match self.timers.peek() {
+            Some(Reverse((at, _, _))) => self.broker.0.context.to_instant(*at),
+            None => Instant::now() + IDLE_SLEEP,
+        }
+    }
+
+    fn next_round(&self) -> Instant {
+        self.maintenance.next_deadline().unwrap_or_else(|| Instant::now() + IDLE_SLEEP)
+    }
+
+    fn fire_timers(&mut self) {
+        let now = self.broker.0.context.now();
+        while let Some(Reverse((at, _, _))) = self.timers.peek()
+            && *at <= now
+        {
+            if let Some(Reverse((_, _, partition))) = self.timers.pop() {
+                partition.0.tick();
+            }
+        }
+    }
+
+    fn checkpoint(&self) {
+        let broker = self.broker.clone();
+        let worker = Arc::clone(&self.worker);
+        self.in_flight.push(Box::pin(async move {
+            let job = move || {
+                broker.write_checkpoints();
+                broker.recheck_full_dirs();
+            };
+            worker.call(job).await;
+        }));
+    }
+}
+
+async fn flush(broker: Broker, worker: Arc<dyn Worker>, partition: Arc<Partition>) {
+    let replica = Arc::clone(&partition);
+    let job = move || {
+        let flush = replica.begin_flush()?;
+        match flush.run() {
+            Ok(()) => {}
+            Err(error @ LogError::TooManyFiles { .. }) => return Err(error.into()),
+            Err(error) => {
+                broker.fail_log_dir(replica.log_dir(), &error);
+                return Err(PartitionError::Storage(error.to_string()));
+            }
+        }
+        replica.finish_flush(&flush);
+        Ok(())
+    };
+    match worker.call(job).await {
+        Ok(()) => {}
+        Err(PartitionError::NoSpace) => partition.on_disk_full(),
+        Err(_) if partition.is_removed() => {}
+        Err(error) => {
+            let (topic, index) = (&partition.name, partition.index);
+            error!(event = "log.flush_failed", topic = %topic, partition = %index, %error, "failed to flush a log");
+        }
+    }
+}
+
+async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {
+    let replica = Arc::clone(&partition);
+    let job = move || {
+        broker.check_free_space(&replica)?;
+        save_if_from_before_recovery(&broker, &replica, to, epoch)?;
+        let safe = replica.prepare_truncation(to)?;
+        broker.0.log_dirs.lower_recovery_point(&replica, safe)?;
+        replica.truncate(to, epoch)
+    };
+    if let Err(error) = worker.call(job).await {
+        on_truncation_failed(&partition, &error);
+    }
+}
+
+/// Copies the records from offset `from` on, if they were written before the metadata was recovered. The new leader may
+/// have been elected without this replica, so they may be acknowledged records that exist nowhere else.
+fn save_if_from_before_recovery(
+    broker: &Broker,
+    partition: &Partition,
+    from: Offset,
+    leader_epoch: LeaderEpoch,
+) -> Result<(), PartitionError> {
+    if broker.0.link.cluster().recovery.separates(partition.end_with_epoch().epoch, leader_epoch) {
+        let path = broker.0.log_dirs.save_records(partition, from)?;
+        warn!(
+            event = "partition.records_saved",
+            topic = %partition.name,
+            partition = %partition.index,
+            from_offset = %from,
+            path = %path.display(),
+            "saved records that the leader lacks after a recovery, before truncating them"
+        );
+    }
+    Ok(())
+}
+
+/// The log size from which resetting a log frees more disk space than creating the empty log needs.
+const MIN_RESET_BYTES: u64 = 64 * 1024;
+
+async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch, worker: Arc<dyn Worker>) {
+    let replica = Arc::clone(&partition);
+    let job = move || {
+        // On a full disk, the reset may be the only way to free space, as the leader has deleted all these records.
+        if replica.size() < MIN_RESET_BYTES {
+            broker.check_free_space(&replica)?;
+        }
+        if at < replica.log_ends().end {
+            save_if_from_before_recovery(&broker, &replica, Offset(0), epoch)?;
+        }
+        replica.reset_log(at, epoch, || Ok(broker.0.log_dirs.reset_log_start(&replica, at)?))
+    };
+    if let Err(error) = worker.call(job).await {
+        on_truncation_failed(&partition, &error);
+    }
+}
+
+/// Handles a failed truncation or log reset. The replica contacts its leader again after a pause or, if the log
+/// directory is full, once there is free space.
+fn on_truncation_failed(partition: &Arc<Partition>, error: &PartitionError) {
+    if partition.is_removed() {
+        return;
+    }
+    match error {
+        PartitionError::NoSpace => partition.on_disk_full(),
+        error => {
+            let (topic, index) = (&partition.name, partition.index);
+            error!(
+                event = "log.truncate_failed",
+                topic = %topic,
+                partition = %index,
+                %error,
+                "failed to truncate a log"
+            );
+        }
+    }
+    partition.on_truncation_failed();
+}

@@ -1,0 +1,6 @@
+//! Tracks other brokers and sends requests to them.
+
+pub(crate) mod connections;
+pub(crate) mod recently_fenced;
+pub(crate) mod rpc;
+pub(crate) mod suspect_wait;

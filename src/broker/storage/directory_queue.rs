@@ -1,0 +1,92 @@
+//! Creates and removes partition directories in the background, so that a slow disk does not delay new metadata.
+//!
+//! Applying metadata only changes the roles of open partitions, and queues the rest. A task works through the queue in
+//! batches. Each batch removes directories first, because a new topic may reuse their names. It then opens logs, and
+//! installs them with their roles from the latest metadata. Until then, clients get NOT_LEADER_OR_FOLLOWER.
+//!
+//! The queue is not used while the broker starts, because a fenced broker leads nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::base::ids::{PartitionIndex, TopicId};
+
+pub(crate) type PartitionKey = (TopicId, PartitionIndex);
+
+/// Partitions become available in groups of this size while a large topic is being created.
+const OPENS_PER_BATCH: usize = 256;
+
+/// The directories that are waiting to be created or removed. It holds at most one entry of each kind per replica.
+#[derive(Default)]
+pub(crate) struct DirectoryQueue(watch::Sender<Pending>);
+
+#[derive(Default)]
+struct Pending {
+    is_enabled: bool,
+    is_batch_running: bool,
+    /// The topic name of each partition to remove.
+    removals: BTreeMap<PartitionKey, Arc<str>>,
+    opens: BTreeSet<PartitionKey>,
+}
+
+impl Pending {
+    fn is_idle(&self) -> bool {
+        !self.is_batch_running && self.removals.is_empty() && self.opens.is_empty()
+    }
+}
+
+impl DirectoryQueue {
+    /// Queues the opening of a log. Returns false if the queue is not running, so that the caller must do it.
+    pub fn push_open(&self, key: PartitionKey) -> bool {
+        self.0.send_if_modified(|pending| pending.is_enabled && pending.opens.insert(key));
+        self.0.borrow().is_enabled
+    }
+
+    /// Queues the removal of a directory. Returns false if the queue is not running, so that the caller must do it.
+    pub fn push_removal(&self, key: PartitionKey, name: &Arc<str>) -> bool {
+        self.0.send_if_modified(|pending| pending.is_enabled && pending.removals.insert(key, name.clone()).is_none());
+        self.0.borrow().is_enabled
+    }
+
+    pub fn has_removal(&self, key: PartitionKey) -> bool {
+        self.0.borrow().removals.contains_key(&key)
+    }
+
+    pub fn enable(&self) {
+        self.0.send_if_modified(|pending| !std::mem::replace(&mut pending.is_enabled, true));
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.0.borrow().is_idle()
+    }
+
+    pub async fn wait_until_idle(&self) {
+        self.wait_for(Pending::is_idle).await;
+    }
+
+    pub async fn wait_for_work(&self) {
+        self.wait_for(|pending| !pending.is_idle()).await;
+    }
+
+    async fn wait_for(&self, condition: impl FnMut(&Pending) -> bool) {
+        // This cannot fail, because `self` holds the sender.
+        drop(self.0.subscribe().wait_for(condition).await);
+    }
+
+    /// Takes all removals and some of the opens.
+    pub fn start_batch(&self) -> (BTreeMap<PartitionKey, Arc<str>>, Vec<PartitionKey>) {
+        let mut batch = Default::default();
+        self.0.send_modify(|pending| {
+            pending.is_batch_running = true;
+            let opens = std::iter::from_fn(|| pending.opens.pop_first()).take(OPENS_PER_BATCH).collect();
+            batch = (std::mem::take(&mut pending.removals), opens);
+        });
+        batch
+    }
+
+    pub fn finish_batch(&self) {
+        self.0.send_modify(|pending| pending.is_batch_running = false);
+    }
+}

@@ -1,0 +1,181 @@
+//! Sets aside, restores and deletes replicas that the metadata does not assign to this broker.
+//!
+//! A replica is deleted only on evidence in the metadata: a tombstone for its topic id, or an assignment of its
+//! partition that excludes this broker. Any other replica may be the only copy of its records, for example because the
+//! controllers lost their data. It is set aside and reported until an operator adopts or purges it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::LogDirs;
+use super::dir::Dir;
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, RecoveryId, TopicId};
+use crate::base::mutants::Mutant;
+use crate::log::{Log, LogError};
+use crate::metadata::Image;
+use crate::metadata::partitions::{Partition, PartitionState};
+use crate::metadata::reports::Strays;
+use crate::partition::PartitionError;
+
+impl LogDirs {
+    /// Deletes or sets aside every replica that `image` does not assign to node `me`. Directories for which `is_in_use`
+    /// returns true are skipped.
+    pub fn remove_unassigned(
+        &self,
+        image: &Image,
+        me: NodeId,
+        recovery: RecoveryId,
+        is_in_use: impl Fn(&str, PartitionIndex) -> bool,
+    ) {
+        for dir in self.usable() {
+            for replica in dir.files.partitions().unwrap_or_default() {
+                let (name, index) = (replica.topic.as_str(), replica.partition);
+                if is_in_use(name, index) {
+                    continue;
+                }
+                // A directory without a readable topic id may be anything, so it is left for an operator.
+                let Ok(Some(topic)) = Log::topic_id(&*self.world.disk, &replica.path) else { continue };
+                let path = replica.path.display();
+                // After a metadata rollback, the assignment may predate the move that brought the replica here. Also, a
+                // leader from an unclean election that this replica missed may lack its records.
+                let may_be_only_copy = |assigned: &Partition| {
+                    let PartitionState { leader_epoch, unclean_epoch, .. } = assigned.state;
+                    let Ok((end, _)) = dir.files.inspect(&replica.path) else {
+                        return recovery.has_happened() || unclean_epoch.is_some();
+                    };
+                    let missed_election = end.offset > Offset(0) && unclean_epoch > Some(end.epoch);
+                    end.epoch > leader_epoch || recovery.separates(end.epoch, leader_epoch) || missed_election
+                };
+                let result = match image.topics().get(topic).and_then(|topic| topic.partition(index)) {
+                    Some(assigned) if assigned.position(me).is_some() => continue,
+                    Some(assigned) if may_be_only_copy(assigned) && !Mutant::RolledBackMoveDeleted.is_enabled() => {
+                        self.set_aside(dir, topic, name, index)
+                    }
+                    None if !image.topics().was_deleted(topic) && !Mutant::UnknownTopicDeleted.is_enabled() => {
+                        self.set_aside(dir, topic, name, index)
+                    }
+                    _ => self.discard(dir, name, index).map(|()| {
+                        info!(event = "partition.stray_removed", %path, "deleted a replica that was deleted or moved");
+                    }),
+                };
+                if let Err(error) = result {
+                    warn!(
+                        event = "partition.stray_remove_failed",
+                        %path,
+                        %error,
+                        "failed to remove an unassigned replica"
+                    );
+                }
+            }
+        }
+    }
+
+    pub(crate) fn set_aside(
+        &self,
+        dir: &Dir,
+        topic: TopicId,
+        name: &str,
+        index: PartitionIndex,
+    ) -> Result<(), PartitionError> {
+        self.may_have_strays.store(true, Ordering::Relaxed);
+        self.are_strays_changed.store(true, Ordering::Relaxed);
+        Ok(dir.set_aside(topic, name, index, None)?)
+    }
+
+    /// Moves a stray replica back if the metadata now assigns it to this broker.
+    ///
+    /// A replica whose log has reached `leader_epoch` is newer than the metadata. It stays where it is, because
+    /// replication could truncate it.
+    pub fn restore_stray(
+        &self,
+        (topic, name, index): (TopicId, &str, PartitionIndex),
+        leader_epoch: LeaderEpoch,
+    ) -> Result<(), PartitionError> {
+        // An adopted partition with records starts above epoch 0, so new topics can skip the lookup.
+        if leader_epoch == LeaderEpoch(0) || !self.may_have_strays.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        for dir in self.usable() {
+            let Some(stray) = dir.files.strays(topic)?.into_iter().find(|it| it.partition == index) else { continue };
+            if dir.files.inspect(&stray.path)?.0.epoch >= leader_epoch {
+                continue;
+            }
+            if self.dir_for_existing(topic, name, index)?.is_none() {
+                self.remove_leftovers(None, name, index)?;
+                dir.restore_stray(&stray, name)?;
+                self.are_strays_changed.store(true, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the path of a stray replica with records, if this broker has no other log for its partition.
+    pub fn find_stray_instead_of_log(
+        &self,
+        (topic, name, index): (TopicId, &str, PartitionIndex),
+    ) -> Result<Option<PathBuf>, PartitionError> {
+        for dir in self.usable().filter(|_| self.may_have_strays.load(Ordering::Relaxed)) {
+            if let Some(stray) = dir.files.strays(topic)?.into_iter().find(|it| it.partition == index)
+                && dir.files.inspect(&stray.path)?.0.offset > Offset(0)
+                && self.dir_for_existing(topic, name, index)?.is_none()
+            {
+                return Ok(Some(stray.path));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether [`Self::review_strays`] has work to do, and clears the flag. The caller must then run it.
+    pub fn take_stray_review(&self, image: &Image) -> bool {
+        let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
+        self.are_strays_changed.swap(false, Ordering::Relaxed) || self.strays.borrow().as_ref().is_some_and(is_purged)
+    }
+
+    /// Publishes the list of stray replicas, and then deletes those that have a tombstone. This may take long.
+    pub fn review_strays(&self, image: &Image) {
+        let (mut strays, mut deleted) = (Strays::new(), Vec::new());
+        for dir in self.usable() {
+            for id in log_failure(dir.files.stray_topics()).unwrap_or_default() {
+                if image.topics().was_deleted(id) {
+                    deleted.push((dir, id));
+                    continue;
+                }
+                for replica in log_failure(dir.files.strays(id)).unwrap_or_default() {
+                    // An unreadable replica counts as empty, so that it is reported but not preferred as leader.
+                    let (end, bytes) = log_failure(dir.files.inspect(&replica.path)).unwrap_or((LogEnd::EMPTY, 0));
+                    let topic = strays.entry(id).or_default();
+                    (topic.name, topic.bytes) = (replica.topic, topic.bytes + bytes);
+                    topic.partitions.insert(replica.partition, end);
+                }
+            }
+        }
+        let known = self.strays.send_replace(Some(Arc::new(strays.clone()))).unwrap_or_default();
+        for (id, topic) in strays.iter().filter(|(id, _)| !known.contains_key(id)) {
+            warn!(
+                event = "partition.strays_found",
+                topic = topic.name,
+                topic_id = %id,
+                bytes = topic.bytes,
+                "found replicas that are not in the cluster metadata. Run `dohle stray list`"
+            );
+        }
+        for (dir, id) in deleted {
+            if log_failure(dir.files.delete_strays(id)).is_some() {
+                info!(event = "partition.strays_deleted", topic_id = %id, "deleted the replicas of a deleted topic");
+            }
+        }
+    }
+
+    /// Subscribes to the list of stray replicas, which is `None` until the first review.
+    pub fn watch_strays(&self) -> watch::Receiver<Option<Arc<Strays>>> {
+        self.strays.subscribe()
+    }
+}
+
+fn log_failure<T>(result: Result<T, LogError>) -> Option<T> {
+    result.inspect_err(|error| warn!(event = "partition.stray_failed", %error, "failed to read or delete a stray")).ok()
+}

@@ -1,0 +1,211 @@
+//! Log maintenance: deletes expired segments and releases the memory of idle partitions.
+//!
+//! Each non-empty partition is scheduled once, for the time at which some of its data can expire. A segment roll, a
+//! configuration change or DeleteRecords schedules it sooner. A round therefore visits only partitions that are due.
+//!
+//! A round runs on a dedicated worker. It advances the log start offsets and notifies followers (`expire`), writes the
+//! checkpoints once for all partitions, and then removes the expired segments (`delete_segments`). Their files are
+//! renamed immediately and deleted after `file.delete.delay.ms`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::base::executor::Worker;
+use crate::base::ids::{Offset, PartitionIndex, TopicId};
+use crate::base::limits::MAINTENANCE_PAUSE_MS;
+use crate::broker::Broker;
+use crate::log::DeletedFiles;
+use crate::partition::Partition;
+
+type PartitionKey = (TopicId, PartitionIndex);
+
+/// The schedule of partition checks and delayed file deletions.
+pub(crate) struct LogMaintenance {
+    /// The values of `log.retention.check.interval.ms` and `log.cleaner.backoff.ms`.
+    intervals: [Duration; 2],
+    worker: Arc<dyn Worker>,
+    by_time: BTreeMap<(Instant, PartitionKey), Weak<Partition>>,
+    by_key: BTreeMap<PartitionKey, Instant>,
+    /// Files that are no longer part of a log, ordered by deletion time.
+    obsolete: BTreeMap<(Instant, u64), DeletedFiles>,
+    obsolete_count: u64,
+    next_round: Instant,
+}
+
+/// The follow-up work from one maintenance round.
+pub(crate) struct RoundOutcome {
+    /// Each checked partition, with the delay until its next check.
+    checked: Vec<(Arc<Partition>, Option<Duration>)>,
+    obsolete: Vec<(DeletedFiles, Duration)>,
+    /// Idle logs that have unflushed data.
+    pub(crate) unflushed: Vec<Arc<Partition>>,
+    /// Logs that need compaction, with their dirty ratio in parts per million.
+    pub(crate) dirty: Vec<(Arc<Partition>, u32)>,
+}
+
+impl LogMaintenance {
+    pub(crate) fn new(broker: &Broker) -> Self {
+        let interval = |name| Duration::from_millis(broker.settings().number(name).unsigned_abs());
+        Self {
+            intervals: ["log.retention.check.interval.ms", "log.cleaner.backoff.ms"].map(interval),
+            worker: broker.world().executor.worker("log-upkeep"),
+            by_time: BTreeMap::new(),
+            by_key: BTreeMap::new(),
+            obsolete: BTreeMap::new(),
+            obsolete_count: 0,
+            next_round: Instant::now(),
+        }
+    }
+
+    /// Schedules a partition for the next round.
+    pub(crate) fn schedule_now(&mut self, partition: &Arc<Partition>) {
+        self.schedule(partition, Instant::now());
+    }
+
+    /// Returns the time of the next round, or `None` if nothing is scheduled.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let next_check = self.by_time.keys().next().map(|(at, _)| *at);
+        let next_removal = self.obsolete.keys().next().map(|(at, _)| *at);
+        next_check.into_iter().chain(next_removal).min().map(|at| at.max(self.next_round))
+    }
+
+    /// Starts a round that checks the partitions and deletes the files that are due.
+    pub(crate) fn start_round(&mut self, broker: Broker) -> impl Future<Output = RoundOutcome> + use<> {
+        let now = Instant::now();
+        self.next_round = now + Duration::from_millis(MAINTENANCE_PAUSE_MS);
+        let due = self.take_due(now);
+        let later = self.obsolete.split_off(&(now, u64::MAX));
+        let removable: Vec<DeletedFiles> = std::mem::replace(&mut self.obsolete, later).into_values().collect();
+        let (intervals, worker) = (self.intervals, Arc::clone(&self.worker));
+        async move {
+            let job = move || {
+                removable.into_iter().for_each(remove);
+                run_round(&broker, due, intervals)
+            };
+            worker.call(job).await
+        }
+    }
+
+    /// Schedules the follow-up work from a finished round.
+    pub(crate) fn finish_round(&mut self, outcome: RoundOutcome) {
+        let now = Instant::now();
+        for (partition, delay) in outcome.checked {
+            if let Some(delay) = delay {
+                self.schedule(&partition, now + delay);
+            }
+        }
+        self.remove_later(outcome.obsolete);
+    }
+
+    /// Schedules files that are no longer part of a log for deletion after their delay.
+    pub(crate) fn remove_later(&mut self, obsolete: Vec<(DeletedFiles, Duration)>) {
+        let now = Instant::now();
+        for (obsolete, delay) in obsolete.into_iter().filter(|(obsolete, _)| !obsolete.is_empty()) {
+            self.obsolete_count += 1;
+            self.obsolete.insert((now + delay, self.obsolete_count), obsolete);
+        }
+    }
+
+    /// Schedules a check of a partition. If one is already scheduled, the earlier time wins.
+    fn schedule(&mut self, partition: &Arc<Partition>, mut at: Instant) {
+        if partition.is_removed() {
+            return;
+        }
+        let key = (partition.topic, partition.index);
+        // Replace the entry even if it is earlier, because it may point to a previous replica of this partition.
+        if let Some(known) = self.by_key.get(&key) {
+            at = at.min(*known);
+            self.by_time.remove(&(*known, key));
+        }
+        self.by_key.insert(key, at);
+        self.by_time.insert((at, key), Arc::downgrade(partition));
+    }
+
+    fn take_due(&mut self, now: Instant) -> Vec<Arc<Partition>> {
+        let mut due = Vec::new();
+        while let Some(entry) = self.by_time.first_entry()
+            && entry.key().0 <= now
+        {
+            let ((_, key), partition) = entry.remove_entry();
+            self.by_key.remove(&key);
+            due.extend(partition.upgrade());
+        }
+        due
+    }
+}
+
+fn remove(obsolete: DeletedFiles) {
+    if let Err(error) = obsolete.run() {
+        warn!(
+            event = "log.file_delete_failed",
+            %error,
+            "failed to delete an obsolete file; it remains until a restart"
+        );
+    }
+}
+
+fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [Duration; 2]) -> RoundOutcome {
+    due.retain(|partition| broker.has_partition(partition));
+    // Capture each log start offset now, because a later advance would not be in the checkpoint.
+    let mut expiring: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
+    if !expiring.is_empty() {
+        let failed_dirs = broker.write_checkpoints_for(expiring.iter().map(|(partition, _)| *partition));
+        expiring.retain(|(partition, _)| !failed_dirs.contains(&partition.log_dir()));
+    }
+    let obsolete = expiring.into_iter().filter_map(|(partition, start)| delete_segments(partition, start)).collect();
+    let compacts = broker.settings().boolean("log.cleaner.enable");
+    let unflushed = due.iter().filter(|partition| partition.is_idle_and_unflushed()).cloned().collect();
+    let checked =
+        due.iter().map(|partition| (Arc::clone(partition), partition.finish_maintenance(check, backoff))).collect();
+    let dirty = if compacts { due.iter().filter_map(dirty_ratio).collect() } else { Vec::new() };
+    RoundOutcome { checked, obsolete, unflushed, dirty }
+}
+
+fn expire(partition: &Arc<Partition>) -> bool {
+    partition.enforce_retention().unwrap_or_else(|error| {
+        let (topic, index) = (&partition.name, partition.index);
+        warn!(
+            event = "log.maintenance_failed",
+            topic = %topic,
+            partition = %index,
+            %error,
+            "failed to apply retention"
+        );
+        false
+    })
+}
+
+fn dirty_ratio(partition: &Arc<Partition>) -> Option<(Arc<Partition>, u32)> {
+    match partition.dirty_range() {
+        Ok(range) => range.map(|range| (Arc::clone(partition), range.dirty_ppm())),
+        Err(error) => {
+            let (topic, index) = (&partition.name, partition.index);
+            warn!(event = "log.compaction_failed", topic = %topic, partition = %index, %error, "log compaction failed");
+            None
+        }
+    }
+}
+
+fn delete_segments(partition: &Partition, start: Offset) -> Option<(DeletedFiles, Duration)> {
+    let (topic, index) = (&partition.name, partition.index);
+    match partition.remove_segments(start) {
+        Ok((obsolete, delay)) => {
+            info!(event = "log.segments_deleted", topic = %topic, partition = %index, %start, "deleted old segments");
+            Some((obsolete, delay))
+        }
+        Err(error) => {
+            warn!(
+                event = "log.maintenance_failed",
+                topic = %topic,
+                partition = %index,
+                %error,
+                "failed to delete segments"
+            );
+            None
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Adapts the transaction coordinator's state machine so that a shard can run it.
+
+use std::sync::Arc;
+
+use super::completion_queue::{CompletionQueue, TxnCompletion};
+use crate::base::ids::Offset;
+use crate::base::time::Millis;
+use crate::broker::controller_client::producer_ids::ProducerIds;
+use crate::broker::coordinators::{InternalTopic, StateMachine, StepContext, TRANSACTION_STATE};
+use crate::config::ResolvedConfig;
+use crate::coordinator::transaction::{Env, Response, TransactionSettings, TxnCoordinatorShard};
+use crate::wire::DecodeError;
+
+/// The resources that all transaction coordinator shards of a broker share.
+pub struct TransactionContext {
+    pub settings: TransactionSettings,
+    pub producer_ids: Arc<ProducerIds>,
+    pub completions: Arc<CompletionQueue>,
+}
+
+impl StateMachine for TxnCoordinatorShard {
+    const TOPIC: &'static InternalTopic = &TRANSACTION_STATE;
+    type Context = TransactionContext;
+    type Env<'a> = Env<'a>;
+    type Response = Response;
+
+    fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
+        let mut markers = Vec::new();
+        let mut env = Env {
+            now: step.moment.now,
+            wall: step.moment.wall,
+            image: step.image,
+            settings: &step.context.settings,
+            log: step.log,
+            coordinator_epoch: step.epoch.0,
+            new_producer_id: &mut || step.context.producer_ids.take_or_refill(),
+            replies: step.responses,
+            markers: &mut markers,
+        };
+        let outcome = action(self, &mut env);
+        if markers.is_empty() {
+            return outcome;
+        }
+        let completion = |markers| TxnCompletion { partition: step.partition, epoch: step.epoch, markers };
+        step.context.completions.push(markers.into_iter().map(completion));
+        outcome
+    }
+
+    fn replay(&mut self, at: Offset, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
+        self.replay(at, key, value)
+    }
+
+    fn activate(&mut self, env: &mut Env<'_>) {
+        self.activate(env);
+    }
+
+    fn next_deadline(&self) -> Option<Millis> {
+        self.next_deadline()
+    }
+
+    fn tick(&mut self, env: &mut Env<'_>) {
+        self.tick(env);
+    }
+}
+
+pub fn transaction_settings(node: &ResolvedConfig) -> TransactionSettings {
+    TransactionSettings {
+        max_timeout_ms: i32::try_from(node.number("transaction.max.timeout.ms")).unwrap_or(i32::MAX),
+        id_expiration_ms: node.number("transactional.id.expiration.ms"),
+        id_expiration_check_ms: node
+            .number("transaction.remove.expired.transaction.cleanup.interval.ms")
+            .unsigned_abs(),
+    }
+}

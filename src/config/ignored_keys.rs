@@ -1,0 +1,405 @@
+//! Definitions of the Kafka server keys that Dohle validates and displays, but otherwise ignores.
+//!
+//! The reasons shown to operators are in `ignore_reasons.rs`. Some of these keys provide defaults and bounds for topic
+//! and group keys (`topic.rs`, `group.rs`) that have no effect either.
+
+use super::key::{Constraint, INT_MAX, KIB, Key, LONG_MAX, MIB, MINUTE, SECOND, Scope, ValueType};
+use super::key::{boolean, class, double, int, list, long, scoped, short, text, unset};
+
+pub(super) const STATIC: &[Key] = &scoped(
+    Scope::ReadOnly,
+    [
+        int("add.partitions.to.txn.retry.backoff.max.ms", 100)
+            .doc("Maximum backoff between attempts to add a partition to a transaction."),
+        int("add.partitions.to.txn.retry.backoff.ms", 20)
+            .doc("Initial backoff between attempts to add a partition to a transaction."),
+        int("alter.log.dirs.replication.quota.window.num", 11)
+            .doc("Number of quota windows for moves between log directories."),
+        int("alter.log.dirs.replication.quota.window.size.seconds", 1)
+            .doc("Length of a quota window for replica moves."),
+        int("broker.heartbeat.interval.ms", 2000).doc("Interval between a broker's heartbeats to the controller."),
+        unset("client.quota.callback.class", ValueType::Class).doc("Java class that computes client quotas."),
+        int("controller.quorum.append.linger.ms", 25)
+            .doc("Time that the controller batches writes before appending them."),
+        boolean("controller.quorum.auto.join.enable", false)
+            .doc("Whether a new controller becomes a voter automatically."),
+        int("controller.quorum.election.backoff.max.ms", 1000)
+            .doc("Maximum backoff before a controller starts another election."),
+        int("controller.quorum.election.timeout.ms", 1000)
+            .doc("Time without a leader after which a controller starts an election."),
+        int("controller.quorum.fetch.max.bytes", 1_048_576).doc("Maximum size of a fetch between controllers."),
+        int("controller.quorum.fetch.snapshot.max.bytes", 1_048_576)
+            .doc("Maximum size of a snapshot chunk fetched by a controller."),
+        int("controller.quorum.fetch.timeout.ms", 2000)
+            .doc("Time without a response from the quorum leader before a controller looks for a new one."),
+        int("controller.quorum.request.timeout.ms", 2000).doc("Timeout of a request between controllers."),
+        int("controller.quorum.retry.backoff.ms", 20).doc("Backoff before a controller retries a request."),
+        int("controller.quota.window.num", 11).doc("Number of quota windows for topic changes."),
+        int("controller.quota.window.size.seconds", 1).doc("Length of a quota window for topic changes."),
+        int("controller.socket.timeout.ms", 30_000).doc("Timeout of a controller's request to a broker."),
+        int("delete.records.purgatory.purge.interval.requests", 1)
+            .doc("Number of requests between purges of completed DeleteRecords requests."),
+        unset("early.start.listeners", ValueType::List)
+            .doc("Listeners that open before the broker has joined the cluster."),
+        int("fetch.purgatory.purge.interval.requests", 1000)
+            .doc("Number of requests between purges of completed Fetch requests."),
+        int("group.coordinator.append.linger.ms", -1)
+            .doc("Time that a group coordinator batches writes, or -1 to batch only while it is busy."),
+        int("group.coordinator.background.threads", 2).doc("Number of background threads for group coordinators."),
+        int("group.coordinator.threads", 4).doc("Number of threads for group coordinators."),
+        list("group.share.assignors", "simple").one_of(&["simple"]).doc("Assignors that share groups may use."),
+        int("group.share.delivery.count.limit", 5)
+            .allow(Constraint::Within(2, 10))
+            .doc("Maximum number of times that a share group delivers a record."),
+        int("group.share.heartbeat.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Interval between the heartbeats of a share consumer."),
+        int("group.share.max.assignment.interval.ms", 15 * SECOND)
+            .at_least(0)
+            .doc("Upper bound for a group's share.assignment.interval.ms."),
+        int("group.share.max.delivery.count.limit", 10)
+            .allow(Constraint::Within(5, 25))
+            .doc("Upper bound for a group's share.delivery.count.limit."),
+        int("group.share.max.heartbeat.interval.ms", 15 * SECOND)
+            .at_least(1)
+            .doc("Upper bound for a group's share.heartbeat.interval.ms."),
+        int("group.share.max.partition.max.record.locks", 4_000)
+            .allow(Constraint::Within(2_000, 10_000))
+            .doc("Upper bound for a group's share.partition.max.record.locks."),
+        int("group.share.max.record.lock.duration.ms", MINUTE)
+            .allow(Constraint::Within(30 * SECOND, 60 * MINUTE))
+            .doc("Upper bound for a group's share.record.lock.duration.ms."),
+        int("group.share.max.session.timeout.ms", MINUTE)
+            .at_least(1)
+            .doc("Upper bound for a group's share.session.timeout.ms."),
+        int("group.share.max.share.sessions", 2_000).at_least(1).doc("Maximum number of share sessions per broker."),
+        int("group.share.max.size", 200)
+            .allow(Constraint::Within(1, 1_000))
+            .doc("Maximum number of members in a share group."),
+        int("group.share.min.assignment.interval.ms", 0)
+            .at_least(0)
+            .doc("Lower bound for a group's share.assignment.interval.ms."),
+        int("group.share.min.delivery.count.limit", 2)
+            .allow(Constraint::Within(2, 5))
+            .doc("Lower bound for a group's share.delivery.count.limit."),
+        int("group.share.min.heartbeat.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Lower bound for a group's share.heartbeat.interval.ms."),
+        int("group.share.min.partition.max.record.locks", 100)
+            .allow(Constraint::Within(100, 2_000))
+            .doc("Lower bound for a group's share.partition.max.record.locks."),
+        int("group.share.min.record.lock.duration.ms", 15 * SECOND)
+            .allow(Constraint::Within(SECOND, 30 * SECOND))
+            .doc("Lower bound for a group's share.record.lock.duration.ms."),
+        int("group.share.min.session.timeout.ms", 45 * SECOND)
+            .at_least(1)
+            .doc("Lower bound for a group's share.session.timeout.ms."),
+        int("group.share.partition.max.record.locks", 2_000)
+            .allow(Constraint::Within(100, 10_000))
+            .doc("Maximum number of records per partition that a share group may have locked at once."),
+        int("group.share.record.lock.duration.ms", 30 * SECOND)
+            .allow(Constraint::Within(SECOND, 60 * MINUTE))
+            .doc("Time that a record stays locked by a share consumer before it can be redelivered."),
+        int("group.share.session.timeout.ms", 45 * SECOND)
+            .at_least(1)
+            .doc("Time without a heartbeat after which a share consumer is removed from its group."),
+        int("group.streams.heartbeat.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Interval between the heartbeats of a streams client."),
+        int("group.streams.initial.rebalance.delay.ms", 3 * SECOND)
+            .at_least(0)
+            .doc("Delay before the first assignment of a streams group, so that more members can join."),
+        int("group.streams.max.assignment.interval.ms", 15 * SECOND)
+            .at_least(0)
+            .doc("Upper bound for a group's streams.assignment.interval.ms."),
+        int("group.streams.max.heartbeat.interval.ms", 15 * SECOND)
+            .at_least(1)
+            .doc("Upper bound for a group's streams.heartbeat.interval.ms."),
+        int("group.streams.max.session.timeout.ms", MINUTE)
+            .at_least(1)
+            .doc("Upper bound for a group's streams.session.timeout.ms."),
+        int("group.streams.max.size", INT_MAX).at_least(1).doc("Maximum number of members in a streams group."),
+        int("group.streams.max.standby.replicas", 2)
+            .at_least(0)
+            .doc("Upper bound for a group's streams.num.standby.replicas."),
+        int("group.streams.min.assignment.interval.ms", 0)
+            .at_least(0)
+            .doc("Lower bound for a group's streams.assignment.interval.ms."),
+        int("group.streams.min.heartbeat.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Lower bound for a group's streams.heartbeat.interval.ms."),
+        int("group.streams.min.session.timeout.ms", 45 * SECOND)
+            .at_least(1)
+            .doc("Lower bound for a group's streams.session.timeout.ms."),
+        int("group.streams.num.standby.replicas", 0)
+            .at_least(0)
+            .doc("Number of standby replicas of each task's state in a streams group."),
+        int("group.streams.session.timeout.ms", 45 * SECOND)
+            .at_least(1)
+            .doc("Time without a heartbeat after which a streams client is removed from its group."),
+        int("initial.broker.registration.timeout.ms", MINUTE)
+            .doc("Timeout for a starting broker to register with the controller."),
+        int("kafka.metrics.polling.interval.secs", 10)
+            .doc("Interval at which metrics are passed to kafka.metrics.reporters."),
+        list("kafka.metrics.reporters", "").doc("Java classes that report Kafka's legacy metrics."),
+        long("log.dir.failure.timeout.ms", 30 * SECOND)
+            .at_least(1)
+            .doc("Time after which a broker stops if it cannot report a failed log directory to the controller."),
+        int("log.flush.offset.checkpoint.interval.ms", MINUTE)
+            .at_least(0)
+            .doc("Interval between checkpoints of each log's flushed offset."),
+        int("log.flush.start.offset.checkpoint.interval.ms", MINUTE)
+            .at_least(0)
+            .doc("Interval between checkpoints of each log's start offset."),
+        long("metadata.log.max.record.bytes.between.snapshots", 20_971_520)
+            .doc("Bytes of metadata records between two snapshots."),
+        long("metadata.log.max.snapshot.interval.ms", 3_600_000).doc("Maximum time between two metadata snapshots."),
+        int("metadata.log.segment.bytes", 1_073_741_824).doc("Segment size of the metadata log."),
+        long("metadata.log.segment.ms", 604_800_000).doc("Age at which a metadata log segment is rolled."),
+        int("metadata.max.idle.interval.ms", 500).doc("Interval between no-op records while the metadata log is idle."),
+        long("metadata.max.retention.bytes", 104_857_600).doc("Retention size of the metadata log."),
+        long("metadata.max.retention.ms", 604_800_000).doc("Retention time of the metadata log."),
+        int("metrics.num.samples", 2).doc("Number of samples that a metric is computed from."),
+        text("metrics.recording.level", "INFO").doc("Level of detail of the recorded metrics."),
+        long("metrics.sample.window.ms", 30_000).doc("Time span of one metric sample."),
+        unset("num.replica.alter.log.dirs.threads", ValueType::Int)
+            .doc("Threads that move replicas between log directories."),
+        int("offsets.commit.timeout.ms", 5 * SECOND).at_least(1).doc("Timeout for replicating an offset commit."),
+        int("offsets.load.buffer.size", 5_242_880).doc("Buffer size for loading committed offsets."),
+        int("offsets.topic.compression.codec", 0).doc("Numeric id of the compression codec of __consumer_offsets."),
+        int("producer.id.expiration.check.interval.ms", 10 * MINUTE)
+            .at_least(1)
+            .doc("Interval between checks for expired producer ids."),
+        int("producer.purgatory.purge.interval.requests", 1000)
+            .doc("Number of requests between purges of completed Produce requests."),
+        long("queued.max.request.bytes", -1)
+            .doc("Maximum total size of the requests in the request queue, or -1 for no limit."),
+        int("queued.max.requests", 500).doc("Maximum number of requests in the request queue."),
+        int("quota.window.num", 11).doc("Number of windows over which client quotas are measured."),
+        int("quota.window.size.seconds", 1).doc("Length of a client quota window."),
+        int("remote.log.manager.copy.quota.window.num", 11).doc("Number of quota windows for tiered storage uploads."),
+        int("remote.log.manager.copy.quota.window.size.seconds", 1).doc("Length of an upload quota window."),
+        int("remote.log.manager.fetch.quota.window.num", 11).doc("Number of quota windows for tiered storage reads."),
+        int("remote.log.manager.fetch.quota.window.size.seconds", 1).doc("Length of a remote read quota window."),
+        long("remote.log.manager.task.interval.ms", 30_000).doc("Interval between tiered storage tasks."),
+        int("remote.log.manager.thread.pool.size", 2).doc("Number of threads for tiered storage tasks."),
+        int("remote.log.metadata.custom.metadata.max.bytes", 128)
+            .doc("Maximum size of the metadata that a tiered storage plugin may attach to a segment."),
+        text(
+            "remote.log.metadata.manager.class.name",
+            "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager",
+        )
+        .doc("Java class that stores the metadata of tiered storage."),
+        unset("remote.log.metadata.manager.class.path", ValueType::Text).doc("Class path of the metadata manager."),
+        text("remote.log.metadata.manager.impl.prefix", "rlmm.config.")
+            .doc("Prefix of the keys that are passed to the remote log metadata manager."),
+        unset("remote.log.metadata.manager.listener.name", ValueType::Text)
+            .doc("Listener through which the remote log metadata manager connects to brokers."),
+        int("remote.log.reader.max.pending.tasks", 100).doc("Maximum number of queued reads from tiered storage."),
+        unset("remote.log.storage.manager.class.name", ValueType::Text)
+            .doc("Java class that implements tiered storage."),
+        unset("remote.log.storage.manager.class.path", ValueType::Text)
+            .doc("Class path of the remote storage manager."),
+        text("remote.log.storage.manager.impl.prefix", "rsm.config.")
+            .doc("Prefix of the keys that are passed to the remote storage manager."),
+        boolean("remote.log.storage.system.enable", false).doc("Whether tiered storage is enabled."),
+        int("replica.fetch.backoff.ms", 1000).doc("Backoff before a follower retries a failed fetch."),
+        int("replica.fetch.max.bytes", 1_048_576).doc("Maximum bytes per partition in a follower's fetch."),
+        int("replica.fetch.min.bytes", 1).doc("Minimum bytes that a follower's fetch waits for."),
+        int("replica.fetch.response.max.bytes", 10_485_760).doc("Maximum total size of a follower's fetch."),
+        int("replica.fetch.wait.max.ms", 500).doc("Maximum time that a follower's fetch waits for new records."),
+        long("replica.high.watermark.checkpoint.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Interval between checkpoints of the high watermarks."),
+        unset("replica.selector.class", ValueType::Text)
+            .doc("Java class that picks the replica a consumer reads from."),
+        int("replica.socket.receive.buffer.bytes", 65_536).doc("Receive buffer size of a follower's socket."),
+        int("replica.socket.timeout.ms", 30_000).doc("Timeout of a follower's request to the leader."),
+        int("replication.quota.window.num", 11).doc("Number of quota windows for throttled replication."),
+        int("replication.quota.window.size.seconds", 1).doc("Length of a replication quota window."),
+        int("request.timeout.ms", 30 * SECOND).doc("Timeout of a broker's request to another node."),
+        unset("sasl.client.callback.handler.class", ValueType::Class)
+            .doc("Java class that handles SASL callbacks when the broker is the client."),
+        unset("sasl.login.callback.handler.class", ValueType::Class)
+            .doc("Java class that handles SASL login callbacks."),
+        unset("sasl.login.class", ValueType::Class).doc("Java class that performs the SASL login."),
+        unset("sasl.login.connect.timeout.ms", ValueType::Int)
+            .doc("Timeout for connecting to the token provider during a SASL login."),
+        unset("sasl.login.read.timeout.ms", ValueType::Int)
+            .doc("Timeout for the token provider's response during a SASL login."),
+        long("sasl.login.retry.backoff.max.ms", 10_000).doc("Maximum backoff between SASL login attempts."),
+        long("sasl.login.retry.backoff.ms", 100).doc("Initial backoff between SASL login attempts."),
+        text("sasl.mechanism.controller.protocol", "GSSAPI")
+            .doc("SASL mechanism for connections from brokers to controllers."),
+        text("sasl.oauthbearer.assertion.algorithm", "RS256").doc("Algorithm that signs OAuth assertions."),
+        unset("sasl.oauthbearer.assertion.claim.aud", ValueType::Text).doc("Audience of OAuth assertions."),
+        int("sasl.oauthbearer.assertion.claim.exp.seconds", 300).doc("Lifetime of an OAuth assertion."),
+        unset("sasl.oauthbearer.assertion.claim.iss", ValueType::Text).doc("Issuer of OAuth assertions."),
+        boolean("sasl.oauthbearer.assertion.claim.jti.include", false)
+            .doc("Whether each OAuth assertion includes a unique id."),
+        int("sasl.oauthbearer.assertion.claim.nbf.seconds", 60)
+            .doc("Time by which the start of an OAuth assertion's validity is backdated."),
+        unset("sasl.oauthbearer.assertion.claim.sub", ValueType::Text).doc("Subject of OAuth assertions."),
+        unset("sasl.oauthbearer.assertion.file", ValueType::Text).doc("File with a prebuilt OAuth assertion."),
+        unset("sasl.oauthbearer.assertion.private.key.file", ValueType::Text)
+            .doc("File with the private key that signs OAuth assertions."),
+        unset("sasl.oauthbearer.assertion.private.key.passphrase", ValueType::Password)
+            .doc("Passphrase of the private key that signs OAuth assertions."),
+        unset("sasl.oauthbearer.assertion.template.file", ValueType::Text).doc("Template file for OAuth assertions."),
+        unset("sasl.oauthbearer.client.credentials.client.id", ValueType::Text)
+            .doc("Client id for OAuth token requests."),
+        unset("sasl.oauthbearer.client.credentials.client.secret", ValueType::Password)
+            .doc("Client secret for OAuth token requests."),
+        class(
+            "sasl.oauthbearer.jwt.retriever.class",
+            "org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever",
+        )
+        .doc("Java class that retrieves OAuth tokens."),
+        class(
+            "sasl.oauthbearer.jwt.validator.class",
+            "org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator",
+        )
+        .doc("Java class that validates OAuth tokens."),
+        unset("sasl.oauthbearer.scope", ValueType::Text).doc("Scope to request for an OAuth token."),
+        unset("sasl.oauthbearer.token.endpoint.url", ValueType::Text).doc("URL from which OAuth tokens are requested."),
+        unset("sasl.server.callback.handler.class", ValueType::Class)
+            .doc("Java class that handles SASL callbacks when the broker authenticates a client."),
+        unset("security.providers", ValueType::Text).doc("Java classes that provide cryptographic algorithms."),
+        int("share.coordinator.append.linger.ms", -1)
+            .doc("Time that a share coordinator batches writes, or -1 to batch only while it is busy."),
+        int("share.coordinator.load.buffer.size", 5_242_880).doc("Buffer size for loading the state of share groups."),
+        int("share.coordinator.snapshot.update.records.per.snapshot", 500)
+            .allow(Constraint::Within(0, 500))
+            .doc("Number of updates between two snapshots of a share group's state."),
+        int("share.coordinator.state.topic.compression.codec", 0)
+            .doc("Numeric id of the compression codec of __share_group_state."),
+        short("share.coordinator.state.topic.min.isr", 2).at_least(1).doc("Minimum ISR size of __share_group_state."),
+        int("share.coordinator.state.topic.num.partitions", 50)
+            .at_least(1)
+            .doc("Number of partitions that __share_group_state is created with."),
+        short("share.coordinator.state.topic.replication.factor", 3)
+            .at_least(1)
+            .doc("Replication factor that __share_group_state is created with."),
+        int("share.coordinator.state.topic.segment.bytes", 100 * MIB)
+            .at_least(1)
+            .doc("Segment size of __share_group_state."),
+        int("share.coordinator.threads", 1).doc("Number of threads for share coordinators."),
+        int("share.coordinator.write.timeout.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Timeout for replicating a change to a share group's state."),
+        int("share.fetch.purgatory.purge.interval.requests", 1000)
+            .doc("Number of requests between purges of completed ShareFetch requests."),
+        long("socket.connection.setup.timeout.max.ms", 30_000)
+            .doc("Maximum to which the timeout for connecting to another node grows after failures."),
+        long("socket.connection.setup.timeout.ms", 10_000).doc("Initial timeout for connecting to another node."),
+        int("socket.listen.backlog.size", 50)
+            .at_least(1)
+            .doc("Maximum number of connections waiting to be accepted on a listener."),
+        int("socket.receive.buffer.bytes", 100 * KIB)
+            .at_least(-1)
+            .doc("Receive buffer size of client sockets, or -1 for the operating system's default."),
+        int("socket.send.buffer.bytes", 100 * KIB)
+            .at_least(-1)
+            .doc("Send buffer size of client sockets, or -1 for the operating system's default."),
+        boolean("ssl.allow.dn.changes", false).doc("Whether a new certificate may have a different subject."),
+        boolean("ssl.allow.san.changes", false).doc("Whether a new certificate may list different host names."),
+        int("telemetry.max.bytes", MIB).at_least(1).doc("Maximum size of the metrics in one push from a client."),
+        int("transaction.abort.timed.out.transaction.cleanup.interval.ms", 10 * SECOND)
+            .at_least(1)
+            .doc("Interval between checks for timed-out transactions."),
+        int("transaction.state.log.load.buffer.size", 5_242_880)
+            .doc("Buffer size for loading the state of transactions."),
+        boolean("transaction.two.phase.commit.enable", false)
+            .doc("Whether producers may keep a prepared transaction open indefinitely (two-phase commit)."),
+        long("unclean.leader.election.interval.ms", 5 * MINUTE)
+            .at_least(1)
+            .doc("Interval between attempts at an unclean election for leaderless partitions that allow one."),
+    ],
+);
+
+pub(super) const PER_BROKER: &[Key] = &scoped(
+    Scope::PerBroker,
+    [
+        list("cordoned.log.dirs", "").doc("Log directories that get no new partitions, or * for all."),
+        class("principal.builder.class", "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder")
+            .doc("Java class that derives the principal of a client."),
+        long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
+            .at_least(0)
+            .doc("Maximum bytes per second for moving replicas between the log directories of a broker."),
+        text("sasl.kerberos.kinit.cmd", "/usr/bin/kinit").doc("Command that obtains a Kerberos ticket."),
+        long("sasl.kerberos.min.time.before.relogin", 60_000).doc("Minimum time between two Kerberos login attempts."),
+        list("sasl.kerberos.principal.to.local.rules", "DEFAULT").doc("Rules that map Kerberos principals to users."),
+        unset("sasl.kerberos.service.name", ValueType::Text).doc("Kerberos service name of the brokers."),
+        double("sasl.kerberos.ticket.renew.jitter", 0.05)
+            .doc("Random jitter in the renewal time of a Kerberos ticket, as a fraction."),
+        double("sasl.kerberos.ticket.renew.window.factor", 0.8)
+            .doc("Fraction of a Kerberos ticket's lifetime after which it is renewed."),
+        short("sasl.login.refresh.buffer.seconds", 300)
+            .doc("Minimum remaining lifetime at which a SASL login token is refreshed."),
+        short("sasl.login.refresh.min.period.seconds", 60)
+            .doc("Minimum time that a SASL login token is used before it is refreshed."),
+        double("sasl.login.refresh.window.factor", 0.8)
+            .doc("Fraction of a SASL login token's lifetime after which it is refreshed."),
+        double("sasl.login.refresh.window.jitter", 0.05).doc("Random jitter in a login token's refresh time."),
+        text("sasl.mechanism.inter.broker.protocol", "GSSAPI").doc("SASL mechanism for connections between brokers."),
+        text("ssl.endpoint.identification.algorithm", "https")
+            .doc("Method for verifying a server's host name against its certificate."),
+        unset("ssl.engine.factory.class", ValueType::Class).doc("Java class that creates TLS connections."),
+        text("ssl.keymanager.algorithm", "SunX509").doc("Algorithm of Java's TLS key manager."),
+        unset("ssl.keystore.password", ValueType::Password).doc("Password of the Java key store."),
+        text("ssl.protocol", "TLSv1.3").doc("TLS version that a connection offers first."),
+        unset("ssl.provider", ValueType::Text).doc("Name of the Java security provider for TLS."),
+        unset("ssl.secure.random.implementation", ValueType::Text).doc("Java random number generator for TLS."),
+        text("ssl.trustmanager.algorithm", "PKIX").doc("Algorithm of Java's TLS trust manager."),
+        unset("ssl.truststore.password", ValueType::Password).doc("Password of the Java trust store."),
+    ],
+);
+
+pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
+    Scope::ClusterWide,
+    [
+        int("background.threads", 10).doc("Number of threads for background tasks."),
+        list("config.providers", "").doc("Names of the providers that resolve placeholders in config values."),
+        boolean("follower.fetch.last.tiered.offset.enable", false)
+            .doc("Whether a new replica starts fetching after the last offset in tiered storage."),
+        int("group.coordinator.cached.buffer.max.bytes", 1_048_588)
+            .doc("Maximum size of the write buffer that a group coordinator reuses."),
+        int("group.share.assignment.interval.ms", SECOND)
+            .at_least(0)
+            .doc("Minimum time between two assignments of a share group, so that more members can join."),
+        int("group.streams.assignment.interval.ms", SECOND)
+            .at_least(0)
+            .doc("Minimum time between two assignments of a streams group, so that more members can join."),
+        double("log.cleaner.io.buffer.load.factor", 0.9).doc("Maximum load factor of the log cleaner's key map."),
+        int("log.cleaner.io.buffer.size", 524_288).doc("Size of the log cleaner's read and write buffers."),
+        int("log.cleaner.threads", 1).at_least(0).doc("Number of logs that are compacted concurrently."),
+        long("log.local.retention.bytes", -2)
+            .at_least(-2)
+            .doc("Local retention size of topics that use tiered storage."),
+        long("log.local.retention.ms", -2).at_least(-2).doc("Local retention time of topics that use tiered storage."),
+        boolean("log.preallocate", false).doc("Whether disk space for a whole segment is reserved when it is created."),
+        list("metric.reporters", "org.apache.kafka.common.metrics.JmxReporter")
+            .doc("Java classes that report metrics."),
+        int("num.io.threads", 8).doc("Number of threads that handle requests."),
+        int("num.network.threads", 3).doc("Number of network threads per listener."),
+        int("num.recovery.threads.per.data.dir", 2).doc("Threads per log directory for log recovery and shutdown."),
+        int("num.replica.fetchers", 1).doc("Number of fetcher threads per source broker."),
+        int("remote.fetch.max.wait.ms", 500).doc("Maximum time that a fetch waits for tiered storage."),
+        long("remote.list.offsets.request.timeout.ms", 30_000)
+            .doc("Maximum time that a ListOffsets request waits for tiered storage."),
+        long("remote.log.index.file.cache.total.size.bytes", 1_073_741_824)
+            .doc("Space that a broker uses to cache the indexes of tiered segments."),
+        int("remote.log.manager.copier.thread.pool.size", 10).doc("Threads that upload segments to tiered storage."),
+        long("remote.log.manager.copy.max.bytes.per.second", LONG_MAX)
+            .doc("Maximum bytes per second uploaded to tiered storage."),
+        int("remote.log.manager.expiration.thread.pool.size", 10)
+            .doc("Number of threads that delete expired segments from tiered storage."),
+        long("remote.log.manager.fetch.max.bytes.per.second", LONG_MAX)
+            .doc("Maximum bytes per second read from tiered storage."),
+        int("remote.log.manager.follower.thread.pool.size", 2)
+            .doc("Number of threads with which followers read tiered storage metadata."),
+        int("remote.log.reader.threads", 10).doc("Number of threads that read from tiered storage."),
+        int("share.coordinator.cached.buffer.max.bytes", 1_048_588)
+            .doc("Maximum size of the write buffer that a share coordinator reuses."),
+    ],
+);

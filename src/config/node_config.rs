@@ -1,0 +1,531 @@
+//! Builds and validates [`NodeConfig`], the typed startup configuration: roles, addresses, seeds and directories.
+
+use std::path::{Path, PathBuf};
+
+use crate::base::ids::{ClusterId, NodeId};
+
+use super::listener::{ADMIN_PORT, Address, Listener, PEER_PORT, Protocol, parse_listener};
+use super::load::{File, RawSetting, ResolvedConfig, load};
+use super::problem::{Origin, Problem, has_errors, sort};
+use super::unsupported_security;
+
+const PROTOCOL_MAP: &str = "listener.security.protocol.map";
+const PEER_LISTEN: &str = "dohle.peer.listen";
+const PEER_ADVERTISED: &str = "dohle.peer.advertised";
+const ADVERTISED_LISTENERS: &str = "advertised.listeners";
+const ADMIN_LISTEN: &str = "dohle.admin.listen";
+const DATA_DIR: &str = "dohle.data.dir";
+const METADATA_LOG_DIR: &str = "metadata.log.dir";
+const LOG_DIRS: &str = "log.dirs";
+const CLUSTER_ID: &str = "dohle.cluster.id";
+const SEEDS: &str = "dohle.seeds";
+const QUORUM_VOTERS: &str = "controller.quorum.voters";
+const QUORUM_SERVERS: &str = "controller.quorum.bootstrap.servers";
+const INTER_BROKER_LISTENER: &str = "inter.broker.listener.name";
+
+/// The data directory that is used if no key sets one.
+const DEFAULT_DATA_DIR: &str = "./dohle-data";
+/// The subdirectory of the data directory that stores partitions if `log.dirs` is empty.
+pub const LOG_SUBDIR: &str = "log";
+
+/// The configuration of one node.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    /// The configured node id. If `None`, the cluster assigns one.
+    pub node_id: Option<NodeId>,
+    pub roles: Roles,
+    /// The listeners for Kafka clients. Empty on a controller-only node.
+    pub listeners: Vec<Listener>,
+    pub peer_listen: Address,
+    /// The address advertised to other nodes, if configured.
+    pub peer_advertised: Option<Address>,
+    pub admin_listen: Address,
+    pub seeds: Seeds,
+    /// The directory for the node's identity and the cluster metadata.
+    pub data_dir: PathBuf,
+    /// The old default data directory, which may still hold the data. Set if `data_dir` was derived from Kafka's keys.
+    pub legacy_data_dir: Option<PathBuf>,
+    /// The directories that store partitions. Never empty.
+    pub log_dirs: Vec<PathBuf>,
+    /// The machine's host name, if it was looked up. It is advertised for listeners that bind all interfaces.
+    pub hostname: Option<String>,
+    /// All settings, by key name.
+    pub settings: ResolvedConfig,
+}
+
+/// The roles of a node. At least one is set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Roles {
+    pub controller: bool,
+    pub broker: bool,
+}
+
+/// The peers through which a node bootstraps or joins its cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Seeds {
+    /// The node forms a single-node cluster.
+    Alone,
+    /// The node bootstraps a cluster with these peers, or joins their existing cluster.
+    Peers(Vec<Address>),
+}
+
+impl NodeConfig {
+    /// Loads and validates the configuration from all sources. The node must not start if any problem is an error.
+    pub fn load(
+        file: Option<File<'_>>,
+        environment: impl IntoIterator<Item = (String, String)>,
+        flags: &[RawSetting],
+    ) -> (Self, Vec<Problem>) {
+        let (settings, mut problems) = load(file, environment, flags);
+        let (node, more) = Self::from_settings(settings);
+        problems.extend(more);
+        sort(&mut problems);
+        (node, problems)
+    }
+
+    /// Builds the configuration from resolved settings and checks them for conflicts. Errors must prevent startup.
+    pub fn from_settings(settings: ResolvedConfig) -> (Self, Vec<Problem>) {
+        let mut validator = Validator { settings: &settings, problems: Vec::new() };
+        let roles = validator.roles();
+        let listeners = validator.listeners(roles);
+        let seeds = validator.seeds(roles);
+        let peer_listen = validator.peer_listen(roles, &listeners, &seeds);
+        let admin_listen = validator.admin_listen(&listeners, &peer_listen);
+        validator.check_port_conflicts(&listeners, &peer_listen, &admin_listen);
+        validator.check_zookeeper_config(&seeds);
+        validator.check_peer_reachable(&peer_listen, &seeds);
+        validator.check_seed_ports(&peer_listen, &listeners, &seeds);
+        let peer_advertised = validator.peer_advertised();
+        let (data_dir, log_dirs) = validator.directories();
+        let is_default = settings.optional_text(DATA_DIR).is_some() || data_dir == Path::new(DEFAULT_DATA_DIR);
+        let legacy_data_dir = (!is_default).then(|| PathBuf::from(DEFAULT_DATA_DIR));
+        validator.problems.extend(unsupported_security::validate(&settings));
+        let problems = validator.problems;
+        let id = settings.optional_number("node.id");
+        let node_id = id.map(|id| NodeId(i32::try_from(id).expect("node.id is declared as an int")));
+        let node = Self {
+            node_id,
+            roles,
+            listeners,
+            peer_listen,
+            peer_advertised,
+            admin_listen,
+            seeds,
+            data_dir,
+            legacy_data_dir,
+            log_dirs,
+            hostname: None,
+            settings,
+        };
+        (node, problems)
+    }
+
+    /// Returns a copy of the configuration with another data directory.
+    pub fn with_data_dir(&self, data_dir: &Path) -> Self {
+        let is_log_dir_inside = self.settings.list(LOG_DIRS).is_empty();
+        let log_dirs = if is_log_dir_inside { vec![data_dir.join(LOG_SUBDIR)] } else { self.log_dirs.clone() };
+        Self { data_dir: data_dir.to_owned(), log_dirs, ..self.clone() }
+    }
+
+    /// Converts all directory paths to absolute paths.
+    pub fn make_paths_absolute(&mut self, absolute: impl Fn(&Path) -> PathBuf) {
+        let paths = self.log_dirs.iter_mut().chain(&mut self.legacy_data_dir).chain([&mut self.data_dir]);
+        paths.for_each(|path| *path = absolute(path));
+    }
+
+    /// Returns the configured id for a new cluster, if any.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.settings.optional_text(CLUSTER_ID)?.parse().ok()
+    }
+
+    /// Returns the first advertised host that is not a loopback address, preferring the inter-broker listener.
+    pub fn advertised_host(&self) -> Option<&str> {
+        let inter_broker = self.settings.optional_text(INTER_BROKER_LISTENER);
+        let is_for_brokers =
+            |listener: &&Listener| inter_broker.is_some_and(|name| name.eq_ignore_ascii_case(&listener.name));
+        let mut listeners = self.listeners.iter().filter(is_for_brokers).chain(&self.listeners);
+        // Other nodes cannot reach a loopback address.
+        let is_external = |address: &&Address| !address.is_loopback();
+        let advertised = listeners.find_map(|listener| listener.advertised.as_ref().filter(is_external));
+        advertised.map(|address| address.host.as_str())
+    }
+}
+
+/// Extracts typed values from the settings and collects the problems that it finds.
+struct Validator<'a> {
+    settings: &'a ResolvedConfig,
+    problems: Vec<Problem>,
+}
+
+impl<'a> Validator<'a> {
+    fn error(&mut self, key: &str, text: impl Into<String>) {
+        self.problems.push(Problem::error(self.settings.origin(key).clone(), text));
+    }
+
+    fn warn(&mut self, key: &str, text: impl Into<String>) {
+        self.problems.push(Problem::warning(self.settings.origin(key).clone(), text));
+    }
+
+    fn roles(&mut self) -> Roles {
+        let has_role = |role: &str| self.settings.list("process.roles").iter().any(|has_role| has_role == role);
+        let roles = Roles { controller: has_role("controller"), broker: has_role("broker") };
+        if !roles.controller && !roles.broker {
+            self.error("process.roles", "process.roles is empty: expected broker, controller or both");
+        }
+        roles
+    }
+
+    /// Returns the peer listen address. By default it is no more exposed than the client listeners.
+    fn peer_listen(&self, roles: Roles, listeners: &[Listener], seeds: &Seeds) -> Address {
+        if let Some(named) = self.explicit_peer_listen() {
+            return named;
+        }
+        let preferred = Address { host: self.listener_host(), port: PEER_PORT };
+        // The other initial voters connect to the port in their seed list, so it must not move to a free port.
+        let is_fixed = roles.controller && matches!(seeds, Seeds::Peers(_));
+        let taken: Vec<&Address> = listeners.iter().map(|listener| &listener.bind).collect();
+        if is_fixed { preferred } else { next_free_address(preferred, &taken) }
+    }
+
+    /// Returns the configured peer listen address: `dohle.peer.listen`, or else the controller listener.
+    fn explicit_peer_listen(&self) -> Option<Address> {
+        let explicit = self.settings.optional_text(PEER_LISTEN);
+        let explicit = explicit.map(|text| Address::parse(text, PEER_PORT).expect("the address was validated on load"));
+        let reserved = self.controller_listeners();
+        let named = || self.settings.list("listeners").iter().filter_map(|text| parse_listener(text, "PLAINTEXT"));
+        explicit.or_else(|| named().find(|(name, _)| reserved.contains(name)).map(|(_, address)| address))
+    }
+
+    /// Returns `dohle.peer.advertised`, or else the advertised controller listener. The latter is skipped if it is
+    /// `localhost`, which is common in copied files but unreachable for other nodes.
+    fn peer_advertised(&self) -> Option<Address> {
+        if let Some(explicit) = self.settings.optional_text(PEER_ADVERTISED) {
+            return Address::parse(explicit, PEER_PORT);
+        }
+        let reserved = self.controller_listeners();
+        let is_usable = |address: &Address| !address.is_wildcard() && !address.is_loopback() && address.port != 0;
+        let advertised = self.settings.list(ADVERTISED_LISTENERS).iter();
+        let mut advertised = advertised.filter_map(|text| parse_listener(text, "PLAINTEXT"));
+        advertised.find(|(name, address)| reserved.contains(name) && is_usable(address)).map(|(_, address)| address)
+    }
+
+    /// Returns the admin listen address. If a listener uses the default admin port, the next free port is chosen.
+    fn admin_listen(&mut self, listeners: &[Listener], peer: &Address) -> Address {
+        if let Some(text) = self.settings.optional_text(ADMIN_LISTEN) {
+            return Address::parse(text, ADMIN_PORT).expect("the address was validated on load");
+        }
+        let preferred = Address { host: self.listener_host(), port: ADMIN_PORT };
+        let taken: Vec<&Address> = listeners.iter().map(|listener| &listener.bind).chain([peer]).collect();
+        let address = next_free_address(preferred, &taken);
+        if address.port != ADMIN_PORT {
+            let has_moved = peer.port == ADMIN_PORT && self.explicit_peer_listen().is_none();
+            let owner = if has_moved { PEER_LISTEN } else { "listeners" };
+            self.warn("listeners", format!("{owner} uses port {ADMIN_PORT}, so {ADMIN_LISTEN} was moved to {address}"));
+        }
+        address
+    }
+
+    /// Returns the host of the first listener, or the wildcard host if any listener binds all interfaces.
+    fn listener_host(&self) -> String {
+        let named = self.settings.list("listeners").iter().filter_map(|text| parse_listener(text, "PLAINTEXT"));
+        let reserved = self.controller_listeners();
+        let (for_controllers, for_clients): (Vec<_>, Vec<_>) = named.partition(|(name, _)| reserved.contains(name));
+        let hosts = if for_clients.is_empty() { for_controllers } else { for_clients };
+        let has_wildcard = hosts.iter().any(|(_, address)| address.is_wildcard());
+        let first = hosts.into_iter().next().filter(|_| !has_wildcard);
+        first.map(|(_, address)| address.host).unwrap_or_default()
+    }
+
+    /// Returns the uppercased names in `controller.listener.names`.
+    fn controller_listeners(&self) -> Vec<String> {
+        self.settings.list("controller.listener.names").iter().map(|name| name.to_ascii_uppercase()).collect()
+    }
+
+    /// Returns the client listeners with their advertised addresses.
+    fn listeners(&mut self, roles: Roles) -> Vec<Listener> {
+        let mut listeners = Vec::new();
+        let (for_clients, for_controllers) = self.client_addresses();
+        for (name, bind) in for_clients {
+            if listeners.iter().any(|known: &Listener| known.name == name) {
+                self.error("listeners", format!("listeners contains {name} twice: listener names must be unique"));
+            } else if let Some(protocol) = self.protocol(&name) {
+                listeners.push(Listener { name, protocol, bind, advertised: None });
+            }
+        }
+        self.set_advertised(&mut listeners, &for_controllers);
+        for name in &for_controllers {
+            self.check_controller_protocol(name);
+        }
+        if !roles.broker {
+            if !listeners.is_empty() && *self.settings.origin("listeners") != Origin::Default {
+                self.warn("listeners", "listeners is ignored: a controller-only node does not serve clients");
+            }
+            return Vec::new();
+        }
+        if listeners.is_empty() && !has_errors(&self.problems) {
+            self.error("listeners", "listeners has no client listener: add one, such as PLAINTEXT://:9092");
+        }
+        for Listener { name, protocol, .. } in &listeners {
+            self.check_supported(name, *protocol);
+        }
+        listeners
+    }
+
+    /// Splits `listeners` into the client listeners and the names of the controller listeners.
+    fn client_addresses(&mut self) -> (Vec<(String, Address)>, Vec<String>) {
+        let reserved = self.controller_listeners();
+        let mut for_clients = Vec::new();
+        for (name, address) in self.parse_listeners("listeners", "PLAINTEXT") {
+            if !reserved.contains(&name) {
+                for_clients.push((name, address));
+            } else if let Some(peer) = self.explicit_peer_listen().filter(|peer| *peer != address) {
+                self.warn(
+                    "listeners",
+                    format!("{name}://{address} is not opened: controllers use {PEER_LISTEN} ({peer})"),
+                );
+            }
+        }
+        (for_clients, reserved)
+    }
+
+    fn parse_listeners(&mut self, key: &str, default_name: &str) -> Vec<(String, Address)> {
+        let mut found = Vec::new();
+        for text in self.settings.list(key) {
+            match parse_listener(text, default_name) {
+                Some(named) => found.push(named),
+                None => self.error(key, format!("{key} = {text:?}: expected NAME://HOST:PORT or HOST:PORT")),
+            }
+        }
+        found
+    }
+
+    /// Returns a listener's protocol. If the protocol map has no entry, the listener's name is used as the protocol.
+    fn protocol(&mut self, listener: &str) -> Option<Protocol> {
+        let mapped = self.mapped_protocol(listener);
+        let known = Protocol::from_name(mapped.unwrap_or(listener));
+        if let (None, Some(protocol)) = (known, mapped) {
+            let known = Protocol::ALL.map(Protocol::name).join(", ");
+            self.error(PROTOCOL_MAP, format!("{listener} is mapped to {protocol:?}: expected one of {known}"));
+        } else if known.is_none() {
+            let advice = format!("add {listener}:PLAINTEXT to {PROTOCOL_MAP}");
+            self.error("listeners", format!("listener {listener} has no protocol: {advice}"));
+        }
+        known
+    }
+
+    /// Looks up a listener in `listener.security.protocol.map`.
+    fn mapped_protocol(&self, listener: &str) -> Option<&'a str> {
+        let entries = self.settings.text(PROTOCOL_MAP).split(',');
+        let mut entries = entries.map(|entry| entry.split_once(':').unwrap_or((entry, "")));
+        let mapped = entries.find(|(name, _)| name.trim().eq_ignore_ascii_case(listener));
+        mapped.map(|(_, protocol)| protocol.trim())
+    }
+
+    /// Rejects a TLS or SASL listener, because opening it as plaintext would accept every client.
+    fn check_supported(&mut self, listener: &str, protocol: Protocol) {
+        if protocol != Protocol::Plaintext {
+            self.error(
+                self.protocol_key(listener, "listeners"),
+                format!(
+                    "listener {listener} is rejected: {protocol} is not supported yet; use PLAINTEXT, which accepts \
+                     every client, on a trusted network or behind an authenticating proxy"
+                ),
+            );
+        }
+    }
+
+    /// Rejects a controller listener that is set to TLS or SASL, because controllers only support plaintext.
+    fn check_controller_protocol(&mut self, listener: &str) {
+        let protocol = Protocol::from_name(self.mapped_protocol(listener).unwrap_or(listener));
+        if let Some(protocol) = protocol.filter(|protocol| *protocol != Protocol::Plaintext) {
+            self.error(
+                self.protocol_key(listener, "controller.listener.names"),
+                format!(
+                    "listener {listener} is rejected: controllers use dohle.peer.listen, which does not support \
+                     {protocol}; map {listener} to PLAINTEXT and keep that port on a trusted network"
+                ),
+            );
+        }
+    }
+
+    /// Returns the key that set a listener's protocol: the protocol map, or `fallback` if its name implies it.
+    fn protocol_key(&self, listener: &str, fallback: &'static str) -> &'static str {
+        let matches_name =
+            Protocol::from_name(listener).is_some_and(|own| self.mapped_protocol(listener) == Some(own.name()));
+        if matches_name || self.mapped_protocol(listener).is_none() { fallback } else { PROTOCOL_MAP }
+    }
+
+    fn set_advertised(&mut self, listeners: &mut [Listener], for_controllers: &[String]) {
+        const KEY: &str = ADVERTISED_LISTENERS;
+        let first = listeners.first().map_or("PLAINTEXT", |listener| &listener.name).to_owned();
+        for (name, address) in self.parse_listeners(KEY, &first) {
+            if for_controllers.contains(&name) {
+                continue; // handled by `peer_advertised`
+            }
+            let listener = listeners.iter_mut().find(|listener| listener.name == name);
+            if address.host.is_empty() && listener.as_ref().is_some_and(|known| known.bind.port == address.port) {
+                continue; // an empty host with the same port is the default
+            }
+            if address.is_wildcard() || address.port == 0 {
+                self.error(
+                    KEY,
+                    format!(
+                        "{KEY} = {name}://{address}: clients cannot connect to this address; set a host and a port"
+                    ),
+                );
+            } else if let Some(listener) = listener {
+                listener.advertised = Some(address);
+            } else {
+                let names: Vec<&str> = listeners.iter().map(|listener| listener.name.as_str()).collect();
+                let available = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                self.error(KEY, format!("{KEY} contains {name}, which is not in listeners ({available})"));
+            }
+        }
+    }
+
+    fn check_port_conflicts(&mut self, listeners: &[Listener], peer: &Address, admin: &Address) {
+        let mut taken: Vec<(&str, &Address)> = vec![(PEER_LISTEN, peer), (ADMIN_LISTEN, admin)];
+        taken.extend(listeners.iter().map(|listener| (listener.name.as_str(), &listener.bind)));
+        for (index, (name, address)) in taken.iter().enumerate() {
+            for (other, other_address) in &taken[..index] {
+                if address.conflicts_with(other_address) {
+                    let key = if name.starts_with("dohle.") { name } else { "listeners" };
+                    self.error(key, format!("{name} ({address}) and {other} ({other_address}) cannot share a port"));
+                }
+            }
+        }
+    }
+
+    fn seeds(&mut self, roles: Roles) -> Seeds {
+        let entries = self.settings.list(SEEDS);
+        if entries.is_empty() {
+            return self.quorum_seeds(roles);
+        }
+        Seeds::Peers(self.parse_peers(SEEDS, entries.iter().map(String::as_str)))
+    }
+
+    /// Rejects a multi-broker ZooKeeper config without seeds. Each broker would silently form its own cluster.
+    fn check_zookeeper_config(&mut self, seeds: &Seeds) {
+        let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == Seeds::Alone) else { return };
+        let implies_cluster =
+            |key: &&str| *self.settings.origin(key) != Origin::Default && self.settings.optional_number(key) > Some(1);
+        let keys = [
+            "default.replication.factor",
+            "offsets.topic.replication.factor",
+            "transaction.state.log.replication.factor",
+            "min.insync.replicas",
+            "node.id",
+        ];
+        if let Some(key) = keys.into_iter().find(implies_cluster) {
+            let text = format!(
+                "{key} suggests a multi-broker cluster, but Dohle does not use ZooKeeper: set {SEEDS} (DOHLE_SEEDS) to \
+                 the hosts of all brokers, in the same order on each. For a single broker, remove zookeeper.connect"
+            );
+            self.problems.push(Problem::error(origin, text));
+        }
+    }
+
+    /// Derives the seeds from Kafka's `controller.quorum.*` keys. A controller that lists only itself runs alone.
+    fn quorum_seeds(&mut self, roles: Roles) -> Seeds {
+        let (voters, servers) = (self.settings.list(QUORUM_VOTERS), self.settings.list(QUORUM_SERVERS));
+        let peers = if voters.is_empty() {
+            self.parse_peers(QUORUM_SERVERS, servers.iter().map(String::as_str))
+        } else {
+            let address_of = |voter: &'a String| voter.split_once('@').map_or(voter.as_str(), |(_, address)| address);
+            self.parse_peers(QUORUM_VOTERS, voters.iter().map(address_of))
+        };
+        let own_port = self.explicit_peer_listen().map_or(PEER_PORT, |peer| peer.port);
+        let is_itself = |only: &Address| !voters.is_empty() || only.is_loopback() && only.port == own_port;
+        match peers.as_slice() {
+            [] => Seeds::Alone,
+            [only] if roles.controller && is_itself(only) => Seeds::Alone,
+            _ => Seeds::Peers(peers),
+        }
+    }
+
+    fn parse_peers<'b>(&mut self, key: &str, entries: impl Iterator<Item = &'b str>) -> Vec<Address> {
+        let mut peers: Vec<Address> = Vec::new();
+        for peer in entries.filter_map(|text| Address::parse(text, PEER_PORT)) {
+            if peers.contains(&peer) {
+                self.error(key, format!("{key} contains {peer} twice: a seed's position in the list is its node id"));
+            }
+            peers.push(peer);
+        }
+        peers
+    }
+
+    /// Rejects a default loopback peer address if a seed is remote, because the nodes would wait for each other.
+    fn check_peer_reachable(&mut self, peer: &Address, seeds: &Seeds) {
+        let Seeds::Peers(seeds) = seeds else { return };
+        let is_set = self.settings.optional_text(PEER_LISTEN).is_some();
+        let remote = seeds.iter().find(|seed| !seed.is_loopback()).filter(|_| !is_set && peer.is_loopback());
+        if let Some(seed) = remote {
+            self.error(
+                self.seeds_key(),
+                format!(
+                    "seed {seed} is on another machine and cannot reach this node at {peer}, an address derived from \
+                     listeners; set {PEER_LISTEN} to a reachable address"
+                ),
+            );
+        }
+    }
+
+    /// Warns if a seed uses one of this node's client ports, since most clusters use the same ports on all nodes.
+    fn check_seed_ports(&mut self, peer: &Address, listeners: &[Listener], seeds: &Seeds) {
+        let Seeds::Peers(seeds) = seeds else { return };
+        let is_for_clients = |port: u16| port != peer.port && listeners.iter().any(|it| it.bind.port == port);
+        if let Some(seed) = seeds.iter().find(|seed| is_for_clients(seed.port)) {
+            let (suggested, port) = (Address { host: seed.host.clone(), port: peer.port }, seed.port);
+            self.warn(
+                self.seeds_key(),
+                format!(
+                    "seed {seed} uses this node's client port {port}; seeds need the peer port, such as {suggested}"
+                ),
+            );
+        }
+    }
+
+    /// Returns the key that the seeds were read from.
+    fn seeds_key(&self) -> &'static str {
+        let mut keys = [SEEDS, QUORUM_VOTERS].into_iter();
+        keys.find(|key| !self.settings.list(key).is_empty()).unwrap_or(QUORUM_SERVERS)
+    }
+
+    /// Returns the data directory and the log directories. As in Kafka, metadata defaults to the first log directory.
+    fn directories(&mut self) -> (PathBuf, Vec<PathBuf>) {
+        let settings = self.settings;
+        let (named, metadata_dir) = (settings.optional_text(DATA_DIR), settings.optional_text(METADATA_LOG_DIR));
+        let entries = settings.list(LOG_DIRS);
+        for (key, dir) in [(DATA_DIR, named), (METADATA_LOG_DIR, metadata_dir)] {
+            dir.into_iter().for_each(|dir| self.warn_if_temporary(key, dir));
+        }
+        entries.iter().for_each(|dir| self.warn_if_temporary(LOG_DIRS, dir));
+        if let (Some(named), Some(other)) = (named, metadata_dir)
+            && named != other
+        {
+            let text = format!("{METADATA_LOG_DIR} is ignored: metadata is stored in {DATA_DIR} ({named})");
+            self.warn(METADATA_LOG_DIR, text);
+        }
+        let first = entries.first().map(String::as_str);
+        let data_dir = PathBuf::from(named.or(metadata_dir).or(first).unwrap_or(DEFAULT_DATA_DIR));
+        let log_dirs = if entries.is_empty() {
+            vec![data_dir.join(LOG_SUBDIR)]
+        } else {
+            entries.iter().map(PathBuf::from).collect()
+        };
+        (data_dir, log_dirs)
+    }
+
+    fn warn_if_temporary(&mut self, key: &str, dir: &str) {
+        if dir == "/tmp" || dir.starts_with("/tmp/") {
+            self.warn(key, format!("{key}: {dir} may be lost, because many systems clear /tmp at boot"));
+        }
+    }
+}
+
+/// Returns `preferred` with the first port, starting at its own, that does not conflict with `taken`.
+fn next_free_address(preferred: Address, taken: &[&Address]) -> Address {
+    let at = |port| Address { host: preferred.host.clone(), port };
+    let mut ports = (preferred.port..=u16::MAX).map(at);
+    ports.find(|address| !taken.iter().any(|taken| address.conflicts_with(taken))).unwrap_or(preferred)
+}

@@ -1,0 +1,80 @@
+//! Validates ConsumerGroupHeartbeat requests. These checks do not depend on the state of the group.
+
+use super::error::GroupError;
+use super::member::STATIC_LEAVE_EPOCH;
+use crate::coordinator::group::ConsumerSettings;
+use crate::coordinator::pattern::compile;
+use crate::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use crate::wire::{ErrorCode, Text};
+
+/// The first ConsumerGroupHeartbeat version in which clients generate their own member ids.
+const CLIENT_MEMBER_ID_VERSION: i16 = 1;
+
+/// The member epoch that requests a join. `LEAVE_EPOCH` similarly requests to leave.
+pub const JOIN_EPOCH: i32 = 0;
+pub const LEAVE_EPOCH: i32 = -1;
+
+pub fn check_heartbeat(
+    version: i16,
+    request: &ConsumerGroupHeartbeatRequest,
+    settings: &ConsumerSettings,
+) -> Result<(), GroupError> {
+    let epoch = request.member_epoch;
+    if version >= CLIENT_MEMBER_ID_VERSION || epoch > JOIN_EPOCH || epoch == LEAVE_EPOCH {
+        check_not_blank(Some(&request.member_id), "MemberId")?;
+    }
+    check_not_blank(Some(&request.group_id), "GroupId")?;
+    check_not_blank(request.instance_id.as_ref(), "InstanceId")?;
+    check_not_blank(request.rack_id.as_ref(), "RackId")?;
+    match epoch {
+        JOIN_EPOCH => check_join(request)?,
+        STATIC_LEAVE_EPOCH if request.instance_id.is_none() => return Err(invalid("InstanceId can't be null.")),
+        ..STATIC_LEAVE_EPOCH => return Err(invalid("MemberEpoch is invalid.")),
+        _ => {}
+    }
+    check_assignor(request.server_assignor.as_ref(), &settings.assignors)?;
+    check_pattern(request.subscribed_topic_regex.as_ref().filter(|_| epoch >= JOIN_EPOCH))
+}
+
+fn check_join(request: &ConsumerGroupHeartbeatRequest) -> Result<(), GroupError> {
+    if request.rebalance_timeout_ms == -1 {
+        Err(invalid("RebalanceTimeoutMs must be provided in first request."))
+    } else if request.topic_partitions.as_ref().is_none_or(|partitions| !partitions.is_empty()) {
+        Err(invalid("TopicPartitions must be empty when (re-)joining."))
+    } else if request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none() {
+        Err(invalid("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."))
+    } else {
+        Ok(())
+    }
+}
+
+fn check_not_blank(text: Option<&Text>, name: &str) -> Result<(), GroupError> {
+    match text {
+        Some(text) if text.trim().is_empty() => Err(invalid(format!("{name} can't be empty."))),
+        _ => Ok(()),
+    }
+}
+
+fn check_assignor(name: Option<&Text>, supported: &[String]) -> Result<(), GroupError> {
+    match name {
+        Some(name) if !supported.iter().any(|it| name == it.as_str()) => {
+            let supported = supported.join(", ");
+            let message = format!("ServerAssignor {name} is not supported. Supported assignors: {supported}.");
+            Err(GroupError::new(ErrorCode::UnsupportedAssignor, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_pattern(pattern: Option<&Text>) -> Result<(), GroupError> {
+    let checked = pattern.map_or(Ok(()), |pattern| compile(pattern).map(drop));
+    checked.map_err(|error| {
+        let pattern = pattern.map(Text::as_str).unwrap_or_default();
+        let message = format!("SubscribedTopicRegex `{pattern}` is not a valid regular expression: {error}.");
+        GroupError::new(ErrorCode::InvalidRegularExpression, message)
+    })
+}
+
+fn invalid(message: impl Into<String>) -> GroupError {
+    GroupError::new(ErrorCode::InvalidRequest, message)
+}

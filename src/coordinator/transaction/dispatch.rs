@@ -1,0 +1,108 @@
+//! Dispatches requests to the transaction coordinator, and delays those that arrive while a transaction is ending.
+
+use super::env::{DelayedReply, Env, Response};
+use super::request::TxnRequest;
+use super::shard::TxnCoordinatorShard;
+use crate::base::time::Millis;
+use crate::coordinator::RequestId;
+use crate::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnTransaction;
+use crate::wire::messages::end_txn::EndTxnRequest;
+use crate::wire::messages::init_producer_id::InitProducerIdRequest;
+use crate::wire::{ErrorCode, Text};
+
+/// The longest wait for the previous transaction to complete. The request then fails with CONCURRENT_TRANSACTIONS.
+const MAX_WAIT_MS: u64 = 1_000;
+
+/// The limit on waiting requests per transactional ID. It can be low, as each producer sends one request at a time.
+const MAX_WAITING: usize = 16;
+
+/// A request that has not received its response yet.
+#[derive(Debug)]
+pub struct PendingRequest {
+    pub request_id: RequestId,
+    /// The time at which the request stops waiting and fails.
+    pub deadline: Millis,
+    pub request: TxnRequest,
+}
+
+impl TxnCoordinatorShard {
+    /// Handles InitProducerId, aborting any transaction that the previous producer left open.
+    ///
+    /// Requests without a transactional ID need no coordinator and are handled directly by any broker.
+    pub fn init_producer_id(&mut self, env: &mut Env<'_>, version: i16, body: &InitProducerIdRequest, id: RequestId) {
+        self.submit(env, id, TxnRequest::InitProducerId(version, body.clone()));
+    }
+
+    /// Handles AddPartitionsToTxn for one transaction. The caller converts requests older than version 4 to this form.
+    pub fn add_partitions(
+        &mut self,
+        env: &mut Env<'_>,
+        version: i16,
+        body: &AddPartitionsToTxnTransaction,
+        id: RequestId,
+    ) {
+        self.submit(env, id, TxnRequest::AddPartitions(version, body.clone()));
+    }
+
+    /// Handles AddOffsetsToTxn. The `__consumer_offsets` topic must already exist.
+    pub fn add_offsets(&mut self, env: &mut Env<'_>, version: i16, body: &AddOffsetsToTxnRequest, id: RequestId) {
+        self.submit(env, id, TxnRequest::AddOffsets(version, body.clone()));
+    }
+
+    /// Handles EndTxn, which commits or aborts the producer's transaction.
+    pub fn end_txn(&mut self, env: &mut Env<'_>, version: i16, body: &EndTxnRequest, id: RequestId) {
+        self.submit(env, id, TxnRequest::EndTxn(version, body.clone()));
+    }
+
+    fn submit(&mut self, env: &mut Env<'_>, request_id: RequestId, request: TxnRequest) {
+        self.respond_or_wait(env, PendingRequest { request_id, deadline: env.now.plus(MAX_WAIT_MS), request });
+    }
+
+    /// Responds to a request, or queues it if the previous transaction has not completed.
+    fn respond_or_wait(&mut self, env: &mut Env<'_>, pending: PendingRequest) {
+        let id = pending.request.transactional_id();
+        let result = self.dispatch(env, &id, &pending.request);
+        let may_wait = matches!(result, Err(ErrorCode::ConcurrentTransactions)) && env.now < pending.deadline;
+        if may_wait && let Some(entry) = self.by_id.get_mut(&id).filter(|entry| entry.waiting.len() < MAX_WAITING) {
+            entry.waiting.push(pending);
+        } else {
+            let response = result.unwrap_or_else(|code| pending.request.error_response(code));
+            env.replies.push(DelayedReply { request_id: pending.request_id, response, after: self.written_at(&id) });
+        }
+        self.reschedule(&id, env.now);
+    }
+
+    fn dispatch(&mut self, env: &mut Env<'_>, id: &Text, request: &TxnRequest) -> Result<Response, ErrorCode> {
+        if id.is_empty() {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        match request {
+            TxnRequest::InitProducerId(_, body) => {
+                self.handle_init_producer_id(env, id, body).map(Response::InitProducerId)
+            }
+            TxnRequest::AddPartitions(version, body) => {
+                self.handle_add_partitions(env, id, *version, body).map(Response::AddPartitions)
+            }
+            TxnRequest::AddOffsets(_, body) => self.handle_add_offsets(env, id, body).map(Response::AddOffsets),
+            TxnRequest::EndTxn(version, body) => self.handle_end_txn(env, id, *version, body).map(Response::EndTxn),
+        }
+    }
+
+    /// Retries the waiting requests in arrival order, after the transaction has completed.
+    pub(super) fn retry_waiting(&mut self, env: &mut Env<'_>, id: &Text) {
+        let waiting = self.by_id.get_mut(id).map(|entry| std::mem::take(&mut entry.waiting));
+        for pending in waiting.into_iter().flatten() {
+            self.respond_or_wait(env, pending);
+        }
+    }
+
+    /// Fails the waiting requests whose deadline has passed with CONCURRENT_TRANSACTIONS.
+    pub(super) fn expire_waiting(&mut self, env: &mut Env<'_>, id: &Text) {
+        let Some(entry) = self.by_id.get_mut(id) else { return };
+        for expired in entry.waiting.extract_if(.., |pending| pending.deadline <= env.now) {
+            let response = expired.request.error_response(ErrorCode::ConcurrentTransactions);
+            env.replies.push(DelayedReply { request_id: expired.request_id, response, after: None });
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Holds the transactional IDs of one `__transaction_state` partition, replays their records and runs their timers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::dispatch::PendingRequest;
+use super::env::{Env, MarkerRequest};
+use super::metadata::TxnMetadata;
+use super::records::{self, TransactionRecord};
+use super::state::TxnState;
+use crate::base::clock::WallMillis;
+use crate::base::ids::Offset;
+use crate::base::time::Millis;
+use crate::coordinator::log::{collect_batch, write_in_chunks};
+use crate::coordinator::{AppendError, LogRecord};
+use crate::record::{TransactionMarker, TxnOutcome};
+use crate::wire::{DecodeError, ErrorCode, Text, Writer};
+
+/// The delay before a failed append is retried.
+const RETRY_BACKOFF_MS: u64 = 1_000;
+
+/// The transactional IDs of one `__transaction_state` partition, with their producers and transactions.
+///
+/// Responses are delivered through `Env::replies`. When the broker loses leadership of the partition, the caller fails
+/// the remaining requests with NOT_COORDINATOR. It then drops the shard or replays the log into a new one.
+#[derive(Default)]
+pub struct TxnCoordinatorShard {
+    pub(super) by_id: BTreeMap<Text, TxnEntry>,
+    /// The next deadline of each transactional ID, earliest first.
+    timers: BTreeSet<(Millis, Text)>,
+    /// The time of the next check for expired IDs, or `None` if this broker does not lead the partition.
+    next_cleanup: Option<Millis>,
+    /// The log offset of the latest tombstone. A response about a missing ID waits for it to be committed.
+    deleted_at: Option<Offset>,
+}
+
+/// The persistent and in-memory state of one transactional ID.
+pub(super) struct TxnEntry {
+    /// The state stored in the log.
+    pub transaction: TxnMetadata,
+    /// The log offset of the record that holds `transaction`.
+    pub written_at: Offset,
+    /// The partitions whose marker has not been written yet.
+    pub pending_markers: BTreeSet<(Text, i32)>,
+    /// The requests waiting for the transaction to complete. Empty unless the transaction is in a Prepare state.
+    pub waiting: Vec<PendingRequest>,
+    /// The time at which the transaction times out, or at which a failed attempt to end it is retried.
+    due: Option<Millis>,
+    /// The deadline under which this ID is registered in the shard's timer queue.
+    scheduled_at: Option<Millis>,
+}
+
+impl TxnEntry {
+    /// Returns the marker to write to the transaction's partitions, if it is in a Prepare state.
+    fn marker(&self, coordinator_epoch: i32) -> Option<TransactionMarker> {
+        let TxnState::Prepare(outcome) = self.transaction.state else { return None };
+        Some(TransactionMarker {
+            producer: self.transaction.producer.id,
+            epoch: self.transaction.producer.epoch,
+            coordinator_epoch,
+            is_commit: outcome == TxnOutcome::Commit,
+            version: self.transaction.version,
+        })
+    }
+
+    fn next_deadline(&self) -> Option<Millis> {
+        self.waiting.iter().map(|request| request.deadline).chain(self.due).min()
+    }
+}
+
+impl TxnCoordinatorShard {
+    /// Applies a log record. Records must be replayed in order. Unknown record types are skipped.
+    pub fn replay(&mut self, offset: Offset, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
+        let record = TransactionRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))?;
+        match record {
+            Some(TransactionRecord::TransactionLog(key, None)) => self.remove(offset, &key.transactional_id),
+            Some(TransactionRecord::TransactionLog(key, Some(value))) => {
+                if let Some(transaction) = records::from_value(value) {
+                    self.apply(offset, &key.transactional_id, transaction);
+                }
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
+    pub fn activate(&mut self, env: &mut Env<'_>) {
+        self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
+        let ids: Vec<Text> = self.by_id.keys().cloned().collect();
+        for id in ids {
+            self.resume(env, &id);
+        }
+    }
+
+    /// Returns the time at which `tick` must next be called.
+    pub fn next_deadline(&self) -> Option<Millis> {
+        let id = self.timers.first().map(|(at, _)| *at);
+        id.into_iter().chain(self.next_cleanup).min()
+    }
+
+    /// Runs the expired timers. Each transactional ID is visited once, so that none can starve the others.
+    pub fn tick(&mut self, env: &mut Env<'_>) {
+        while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
+            self.expire_waiting(env, &id);
+            if self.by_id.get(&id).and_then(|entry| entry.due).is_some_and(|due| due <= env.now) {
+                self.abort_or_complete(env, &id);
+            }
+            self.reschedule(&id, env.now.plus(1));
+        }
+        if self.next_cleanup.is_some_and(|at| at <= env.now) {
+            self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
+            self.expire_ids(env);
+        }
+    }
+
+    /// Aborts a timed-out transaction or completes a prepared one. Schedules a retry on failure.
+    fn abort_or_complete(&mut self, env: &mut Env<'_>, id: &Text) {
+        let result = match self.by_id.get(id).map(|entry| entry.transaction.state) {
+            Some(TxnState::Ongoing) => self.abort(env, id),
+            Some(TxnState::Prepare(outcome)) => self.complete(env, id, outcome).map_err(AppendError::code),
+            _ => Ok(()),
+        };
+        if result.is_err()
+            && let Some(entry) = self.by_id.get_mut(id)
+        {
+            entry.due = Some(env.now.plus(RETRY_BACKOFF_MS));
+        }
+    }
+
+    /// Returns the state of a transactional ID, or INVALID_PRODUCER_ID_MAPPING if the ID is unknown.
+    pub(super) fn get(&self, id: &str) -> Result<&TxnMetadata, ErrorCode> {
+        self.by_id.get(id).map(|entry| &entry.transaction).ok_or(ErrorCode::InvalidProducerIdMapping)
+    }
+
+    /// Returns the log offset that must be committed before a response about this ID is sent.
+    pub(super) fn written_at(&self, id: &str) -> Option<Offset> {
+        self.by_id.get(id).map_or(self.deleted_at, |entry| Some(entry.written_at))
+    }
+
+    /// Appends and applies the new state of a transactional ID, then starts its timeout or requests its markers.
+    pub(super) fn write(&mut self, env: &mut Env<'_>, id: &Text, transaction: TxnMetadata) -> Result<(), AppendError> {
+        let record = records::to_record(id, Some(&transaction));
+        let offset = match transaction.state {
+            // A Prepare record is a few bytes larger than the Ongoing record, which may have been at the size limit.
+            TxnState::Prepare(_) | TxnState::Complete(_) => {
+                env.log.append_unlimited(LogRecord::from_encoded(record.encode(&mut Writer::new()))?)?
+            }
+            TxnState::Empty | TxnState::Ongoing => append(env, &[record])?,
+        };
+        let was_ongoing = self.by_id.get(id).is_some_and(|entry| entry.transaction.state == TxnState::Ongoing);
+        let is_ongoing = transaction.state == TxnState::Ongoing;
+        self.apply(offset, id, transaction);
+        if !(was_ongoing && is_ongoing) {
+            self.resume(env, id);
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, offset: Offset, id: &Text, transaction: TxnMetadata) {
+        if let Some(entry) = self.by_id.get_mut(id) {
+            (entry.transaction, entry.written_at) = (transaction, offset);
+            return;
+        }
+        let entry = TxnEntry {
+            transaction,
+            written_at: offset,
+            pending_markers: BTreeSet::new(),
+            waiting: Vec::new(),
+            due: None,
+            scheduled_at: None,
+        };
+        self.by_id.insert(id.clone(), entry);
+    }
+
+    fn remove(&mut self, offset: Offset, id: &Text) {
+        self.deleted_at = Some(offset);
+        if let Some(at) = self.by_id.remove(id).and_then(|entry| entry.scheduled_at) {
+            self.timers.remove(&(at, id.clone()));
+        }
+    }
+
+    /// Starts the timeout of an ongoing transaction, or requests the markers of a prepared one.
+    fn resume(&mut self, env: &mut Env<'_>, id: &Text) {
+        let Some(entry) = self.by_id.get_mut(id) else { return };
+        entry.due = entry.transaction.timeout().map(|timeout_ms| {
+            // Clocks may differ between brokers, so never allow more time than the requested timeout.
+            let elapsed_ms = env.wall.0.saturating_sub(entry.transaction.started.unwrap_or(env.wall).0);
+            env.now.plus(timeout_ms.saturating_sub(u64::try_from(elapsed_ms).unwrap_or(0)))
+        });
+        if let Some(marker) = entry.marker(env.coordinator_epoch) {
+            entry.pending_markers.clone_from(&entry.transaction.partitions);
+            if entry.pending_markers.is_empty() {
+                entry.due = Some(env.now); // Kafka can leave a prepared transaction with no partitions
+            } else {
+                env.markers.push(MarkerRequest {
+                    transactional_id: id.clone(),
+                    marker,
+                    partitions: entry.pending_markers.iter().cloned().collect(),
+                    after: Some(entry.written_at),
+                });
+            }
+        }
+        self.reschedule(id, env.now);
+    }
+
+    /// Records that these partitions have the marker or were deleted. Completes the transaction if none remain.
+    pub fn on_markers_written(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &str,
+        marker: &TransactionMarker,
+        partitions: &[(Text, i32)],
+    ) {
+        let Some((id, _)) = self.by_id.get_key_value(id) else { return };
+        let id = id.clone();
+        let Some(entry) = self.by_id.get_mut(&id).filter(|it| it.marker(env.coordinator_epoch) == Some(*marker)) else {
+            return; // the marker belongs to an earlier transaction
+        };
+        for partition in partitions {
+            entry.pending_markers.remove(partition);
+        }
+        if entry.pending_markers.is_empty() {
+            self.abort_or_complete(env, &id);
+            self.reschedule(&id, env.now);
+        }
+    }
+
+    /// Writes the Complete record once all markers are written, and retries the waiting requests.
+    fn complete(&mut self, env: &mut Env<'_>, id: &Text, outcome: TxnOutcome) -> Result<(), AppendError> {
+        let Some(entry) = self.by_id.get(id) else { return Ok(()) };
+        let completed = entry.transaction.complete(outcome, env.wall);
+        self.write(env, id, completed)?;
+        self.retry_waiting(env, id);
+        Ok(())
+    }
+
+    /// Deletes the transactional IDs that have been unused for longer than `transactional.id.expiration.ms`.
+    fn expire_ids(&mut self, env: &mut Env<'_>) {
+        let cutoff = WallMillis(env.wall.0.saturating_sub(env.settings.id_expiration_ms));
+        let is_expired =
+            |txn: &TxnMetadata| matches!(txn.state, TxnState::Empty | TxnState::Complete(_)) && txn.updated <= cutoff;
+        let expired = self.by_id.iter().filter(|(_, entry)| is_expired(&entry.transaction));
+        let expired: Vec<Text> = expired.map(|(id, _)| id.clone()).collect();
+        let delete = |chunk: &[Text]| {
+            let tombstones: Vec<_> = chunk.iter().map(|id| records::to_record(id, None)).collect();
+            let offset = append(env, &tombstones)?;
+            chunk.iter().for_each(|id| self.remove(offset, id));
+            Ok(())
+        };
+        let _ = write_in_chunks(&expired, delete); // a failed append is retried at the next check
+    }
+
+    /// Updates the timer of a transactional ID after a change.
+    pub(super) fn reschedule(&mut self, id: &Text, not_before: Millis) {
+        let Some(entry) = self.by_id.get_mut(id) else { return };
+        let next = entry.next_deadline().map(|at| at.max(not_before));
+        let previous = std::mem::replace(&mut entry.scheduled_at, next);
+        if previous != next {
+            previous.map(|at| self.timers.remove(&(at, id.clone())));
+            next.map(|at| self.timers.insert((at, id.clone())));
+        }
+    }
+}
+
+fn append(env: &mut Env<'_>, records: &[TransactionRecord]) -> Result<Offset, AppendError> {
+    let mut writer = Writer::for_values(2 * records.len());
+    env.log.append(collect_batch(records.iter().map(|record| record.encode(&mut writer)))?)
+}

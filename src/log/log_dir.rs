@@ -1,0 +1,309 @@
+//! Manages one log directory: its partition directories, and the metadata and checkpoint files that they share.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::LogError;
+use super::checkpoint::PartitionOffsets;
+use super::segment::dir::remove_topic_id;
+use crate::base::disk::{Disk, OpenMode};
+use crate::base::ids::{BootstrapId, BrokerEpoch, DirectoryId, NodeId, PartitionIndex, Uuid};
+
+const META_FILE: &str = "meta.properties";
+/// The name suffix of a partition directory that is waiting to be deleted.
+const DELETE_SUFFIX: &str = "-delete";
+/// The maximum length of a file name on most file systems.
+const MAX_NAME_BYTES: usize = 255;
+const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
+const LAST_RUN_FILE: &str = "last-run.json";
+const SPARE_FILE: &str = ".spare";
+
+/// The disk space reserved for writing checkpoints on a full disk, enough for 20,000 partitions.
+const SPARE_BYTES: u64 = 1 << 20;
+
+/// The contents of `meta.properties`, which identify a log directory and the node that owns it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DirMeta {
+    /// The cluster id. Stored as text, because a cluster that was created elsewhere may use any string.
+    pub cluster: String,
+    pub node: NodeId,
+    pub directory: DirectoryId,
+    /// The id of the cluster bootstrap whose metadata describes the partitions in this directory.
+    pub bootstrap: BootstrapId,
+}
+
+/// The kinds of checkpoint file in a log directory. Each file stores one offset per partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CheckpointKind {
+    RecoveryPoint,
+    HighWatermark,
+    LogStart,
+    Cleaned,
+    /// A number that identifies the topic of each partition. Kafka has no such file.
+    TopicFingerprint,
+}
+
+impl CheckpointKind {
+    fn file_name(self) -> &'static str {
+        match self {
+            Self::RecoveryPoint => "recovery-point-offset-checkpoint",
+            Self::HighWatermark => "replication-offset-checkpoint",
+            Self::LogStart => "log-start-offset-checkpoint",
+            Self::Cleaned => "cleaner-offset-checkpoint",
+            Self::TopicFingerprint => "topic-fingerprint-checkpoint",
+        }
+    }
+}
+
+/// A partition directory found in a log directory, with the topic and partition parsed from its name.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartitionDirEntry {
+    pub path: PathBuf,
+    pub topic: String,
+    pub partition: PartitionIndex,
+}
+
+/// One of the directories listed in `log.dirs`.
+#[derive(Clone)]
+pub struct LogDir {
+    pub(super) disk: Arc<dyn Disk>,
+    path: PathBuf,
+}
+
+impl LogDir {
+    /// Opens the log directory, creating it if it does not exist.
+    pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, LogError> {
+        disk.create_dir(path).map_err(LogError::io(path))?;
+        Ok(Self::new(disk, path))
+    }
+
+    /// Creates a handle for a log directory without checking that the directory exists.
+    pub fn new(disk: Arc<dyn Disk>, path: &Path) -> Self {
+        Self { disk, path: path.into() }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the path of a partition's directory.
+    pub fn partition_path(&self, topic: &str, partition: PartitionIndex) -> PathBuf {
+        self.path.join(format!("{topic}-{partition}"))
+    }
+
+    /// Lists the partition directories, except those that are waiting to be deleted.
+    pub fn partitions(&self) -> Result<Vec<PartitionDirEntry>, LogError> {
+        let entries = self.disk.list(&self.path).map_err(LogError::io(&self.path))?;
+        let dirs = entries.iter().filter(|entry| entry.is_dir);
+        Ok(dirs.filter_map(|entry| self.parse_dir_name(entry.name.to_str()?)).collect())
+    }
+
+    /// Renames a partition's directory so that it can be deleted later. `tag` makes the new name unique.
+    ///
+    /// The rename is not synced, because a topic may have thousands of partitions. Call [`Self::sync`] before deleting
+    /// the files.
+    pub fn discard(&self, topic: &str, partition: PartitionIndex, tag: Uuid) -> Result<PathBuf, LogError> {
+        let suffix = format!("-{partition}.{:032x}{DELETE_SUFFIX}", u128::from_be_bytes(tag.0));
+        // Shorten a long topic name so that the suffix fits within the file name limit.
+        let prefix = &topic[..topic.floor_char_boundary(MAX_NAME_BYTES - suffix.len())];
+        let (from, to) = (self.partition_path(topic, partition), self.path.join(format!("{prefix}{suffix}")));
+        match self.disk.rename(&from, &to) {
+            Ok(()) => Ok(to),
+            // A directory that is part of a container image cannot be renamed, so delete it in place. Removing the
+            // topic id first ensures that a crash leaves nothing that looks like a partition.
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+                remove_topic_id(&*self.disk, &from)?;
+                self.disk.remove_dir(&from).map_err(LogError::io(&from))?;
+                Ok(from)
+            }
+            Err(error) => Err(LogError::io(from)(error)),
+        }
+    }
+
+    /// Lists the partition directories that are waiting to be deleted.
+    pub fn list_discarded(&self) -> Result<Vec<PathBuf>, LogError> {
+        let entries = self.disk.list(&self.path).map_err(LogError::io(&self.path))?;
+        let names = entries.iter().filter(|entry| entry.is_dir).map(|entry| &entry.name);
+        let names = names.filter(|name| name.to_str().is_some_and(|name| name.ends_with(DELETE_SUFFIX)));
+        Ok(names.map(|name| self.path.join(name)).collect())
+    }
+
+    fn parse_dir_name(&self, name: &str) -> Option<PartitionDirEntry> {
+        let (topic, digits) = name.rsplit_once('-')?;
+        let partition: u32 = digits.parse().ok()?;
+        let partition = PartitionIndex(i32::try_from(partition).ok()?);
+        let entry = PartitionDirEntry { path: self.partition_path(topic, partition), topic: topic.into(), partition };
+        (!topic.is_empty() && entry.path == self.path.join(name)).then_some(entry)
+    }
+
+    /// Reserves disk space for checkpoints, which must be written before anything can be deleted from a full disk. Does
+    /// nothing if the disk is already full.
+    pub fn reserve_spare(&self) {
+        let spare = self.disk.open(&self.path.join(SPARE_FILE), OpenMode::Create);
+        drop(spare.and_then(|file| file.reserve(SPARE_BYTES)));
+    }
+
+    /// Frees the reserved disk space. Returns `false` if none was reserved.
+    pub fn release_spare(&self) -> bool {
+        self.disk.remove_file(&self.path.join(SPARE_FILE)).is_ok()
+    }
+
+    /// Syncs the log directory, making the creation and removal of partition directories durable.
+    pub fn sync(&self) -> Result<(), LogError> {
+        self.disk.sync_dir(&self.path).map_err(LogError::io(&self.path))
+    }
+
+    /// Reads `meta.properties`. Returns `None` if the log directory is new.
+    pub fn read_meta(&self) -> Result<Option<DirMeta>, LogError> {
+        let path = self.path.join(META_FILE);
+        let Some(bytes) = self.read(META_FILE)? else { return Ok(None) };
+        let text = String::from_utf8_lossy(&bytes);
+        let find = |key: &str| {
+            let pairs = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+            pairs.filter_map(|line| line.split_once('=')).find(|(k, _)| k.trim() == key).map(|(_, value)| value.trim())
+        };
+        let malformed = |what| LogError::Malformed { path: path.clone(), line: 1, reason: what };
+        if find("version") != Some("1") {
+            return Err(malformed("only version 1 is supported"));
+        }
+        let node =
+            find("node.id").and_then(|id| id.parse().ok()).ok_or_else(|| malformed("node.id is missing or invalid"))?;
+        let directory = find("directory.id")
+            .and_then(|id| id.parse().ok())
+            .ok_or_else(|| malformed("directory.id is missing or invalid"))?;
+        let cluster = find("cluster.id").ok_or_else(|| malformed("cluster.id is missing"))?;
+        let bootstrap = find("dohle.bootstrap.id").map(str::parse).transpose();
+        let bootstrap = bootstrap.map_err(|_| malformed("dohle.bootstrap.id is invalid"))?.unwrap_or_default();
+        Ok(Some(DirMeta { cluster: cluster.into(), node: NodeId(node), directory, bootstrap }))
+    }
+
+    pub fn write_meta(&self, meta: &DirMeta) -> Result<(), LogError> {
+        let DirMeta { cluster, node, directory, bootstrap } = meta;
+        let text = format!("version=1\ncluster.id={cluster}\nnode.id={node}\ndirectory.id={directory}\n");
+        match bootstrap.0.is_zero() {
+            true => self.write(META_FILE, &text),
+            false => self.write(META_FILE, &format!("{text}dohle.bootstrap.id={bootstrap}\n")),
+        }
+    }
+
+    /// Reads a checkpoint file. Returns no offsets if the file does not exist.
+    pub fn read_checkpoint(&self, kind: CheckpointKind) -> Result<PartitionOffsets, LogError> {
+        match self.read(kind.file_name())? {
+            Some(bytes) => PartitionOffsets::parse(&self.path.join(kind.file_name()), &bytes),
+            None => Ok(PartitionOffsets::default()),
+        }
+    }
+
+    /// Durably replaces a checkpoint file.
+    pub fn write_checkpoint(&self, kind: CheckpointKind, offsets: &PartitionOffsets) -> Result<(), LogError> {
+        self.write(kind.file_name(), &offsets.encode())
+    }
+
+    /// Reads the record of the last broker process that used this directory.
+    pub fn read_last_run(&self) -> Result<Option<Vec<u8>>, LogError> {
+        self.read(LAST_RUN_FILE)
+    }
+
+    pub fn write_last_run(&self, text: &str) -> Result<(), LogError> {
+        self.write(LAST_RUN_FILE, text)
+    }
+
+    /// Writes the clean shutdown marker, which records that the broker with this epoch closed and flushed all logs.
+    pub fn mark_clean_shutdown(&self, epoch: BrokerEpoch) -> Result<(), LogError> {
+        self.write(CLEAN_SHUTDOWN_FILE, &format!("{{\"version\":0,\"brokerEpoch\":{epoch}}}"))
+    }
+
+    /// Removes the clean shutdown marker and returns its broker epoch, or `None` after an unclean shutdown.
+    pub fn take_clean_shutdown(&self) -> Result<Option<BrokerEpoch>, LogError> {
+        let Some(bytes) = self.read(CLEAN_SHUTDOWN_FILE)? else { return Ok(None) };
+        let path = self.path.join(CLEAN_SHUTDOWN_FILE);
+        self.disk.remove_file(&path).map_err(LogError::io(path))?;
+        self.sync()?;
+        let marker = serde_json::from_slice::<serde_json::Value>(&bytes).ok();
+        Ok(marker.and_then(|marker| marker.get("brokerEpoch")?.as_i64()).map(BrokerEpoch))
+    }
+
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, LogError> {
+        let path = self.path.join(name);
+        self.disk.read(&path).map_err(LogError::io(path))
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), LogError> {
+        let path = self.path.join(name);
+        self.disk.replace(&path, text.as_bytes()).map_err(LogError::io(path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Offset;
+    use crate::log::tests::memory_disk::MemoryDisk;
+
+    fn dir() -> LogDir {
+        LogDir::open(Arc::new(MemoryDisk::default()), Path::new("/log")).expect("open failed")
+    }
+
+    #[test]
+    fn meta_properties_round_trip() {
+        let dir = dir();
+        assert_eq!(dir.read_meta().expect("read failed"), None);
+        let meta = DirMeta {
+            cluster: "lab".into(),
+            node: NodeId(3),
+            directory: DirectoryId(Uuid([5; 16])),
+            bootstrap: BootstrapId(Uuid([6; 16])),
+        };
+        dir.write_meta(&meta).expect("write failed");
+        assert_eq!(dir.read_meta().expect("read failed"), Some(meta));
+
+        dir.write(META_FILE, "#made by another\nversion=2\n").expect("write failed");
+        assert!(matches!(dir.read_meta(), Err(LogError::Malformed { .. })));
+    }
+
+    #[test]
+    fn partitions_are_parsed_from_directory_names() {
+        let dir = dir();
+        for name in ["orders-0", "a-b-12", "orders-x", "orders-01", "-3", "plain"] {
+            dir.disk.create_dir(&dir.path.join(name)).expect("mkdir failed");
+        }
+        let names = |dir: &LogDir| -> Vec<(String, i32)> {
+            dir.partitions().expect("list failed").into_iter().map(|found| (found.topic, found.partition.0)).collect()
+        };
+        assert_eq!(names(&dir), [("a-b".into(), 12), ("orders".into(), 0)]);
+    }
+
+    #[test]
+    fn discarded_partition_is_listed_only_for_deletion() {
+        let dir = dir();
+        dir.disk.create_dir(&dir.partition_path("orders", PartitionIndex(7))).expect("mkdir failed");
+        let path = dir.discard("orders", PartitionIndex(7), Uuid([0xab; 16])).expect("discard failed");
+        assert_eq!(path, Path::new("/log/orders-7.abababababababababababababababab-delete"));
+        assert_eq!(dir.partitions().expect("list failed"), []);
+        assert_eq!(dir.list_discarded().expect("list failed"), [path]);
+
+        let longest = "t".repeat(249);
+        dir.disk.create_dir(&dir.partition_path(&longest, PartitionIndex(99_999))).expect("mkdir failed");
+        let path = dir.discard(&longest, PartitionIndex(99_999), Uuid([0xab; 16])).expect("discard failed");
+        assert_eq!(path.file_name().expect("no file name").len(), MAX_NAME_BYTES);
+        assert_eq!(dir.partitions().expect("list failed"), []);
+    }
+
+    #[test]
+    fn clean_shutdown_marker_is_consumed_once() {
+        let dir = dir();
+        dir.mark_clean_shutdown(BrokerEpoch(41)).expect("write failed");
+        assert_eq!(dir.take_clean_shutdown().expect("read failed"), Some(BrokerEpoch(41)));
+        assert_eq!(dir.take_clean_shutdown().expect("read failed"), None);
+    }
+
+    #[test]
+    fn checkpoint_kinds_use_separate_files() {
+        let dir = dir();
+        let offsets = PartitionOffsets([(("orders".into(), PartitionIndex(0)), Offset(7))].into_iter().collect());
+        dir.write_checkpoint(CheckpointKind::HighWatermark, &offsets).expect("write failed");
+        assert_eq!(dir.read_checkpoint(CheckpointKind::HighWatermark).expect("read failed"), offsets);
+        assert_eq!(dir.read_checkpoint(CheckpointKind::LogStart).expect("read failed"), PartitionOffsets::default());
+    }
+}

@@ -1,0 +1,172 @@
+//! Producer snapshots (`<offset>.snapshot`), which store the producer state as of an offset in Kafka's format.
+//!
+//! ```text
+//!  version: i16 = 1, CRC-32C of the rest: u32, count: i32, then for each producer
+//!  id: i64, epoch: i16, last sequence: i32, last offset: i64, offset delta: i32, timestamp: i64,
+//!  coordinator epoch: i32, first offset of the open transaction: i64
+//! ```
+//!
+//! Snapshots only speed up recovery, so a corrupt snapshot is skipped in favor of an older one.
+//!
+//! A snapshot is valid only while every batch after it is still in the log, so compaction removes the snapshots before
+//! the end of each segment that it rewrites. Each segment starts with a snapshot, which survives a truncation to any
+//! offset in that segment.
+
+use bytes::{Buf, BufMut};
+
+use crate::base::clock::WallMillis;
+use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
+use crate::log::segment::Segment;
+use crate::log::segment::dir::FileKind;
+use crate::log::{Log, LogError};
+
+const VERSION: i16 = 1;
+const HEADER_LEN: usize = 2 + 4;
+const ENTRY_LEN: usize = 46;
+
+/// The state of one producer in a snapshot: its last batch and its open transaction in this partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerEntry {
+    pub id: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// The last sequence number, or -1 if only a transaction marker is known.
+    pub last_sequence: i32,
+    pub last_offset: Offset,
+    /// The last offset minus the base offset of the producer's last batch.
+    pub offset_delta: i32,
+    pub timestamp: WallMillis,
+    pub coordinator_epoch: i32,
+    pub txn_start: Option<Offset>,
+}
+
+impl Log {
+    /// Writes the producer state as of the log end offset, so that recovery need not replay earlier batches.
+    pub fn write_snapshot(&mut self, producers: &[ProducerEntry]) -> Result<(), LogError> {
+        self.write_snapshot_at(self.log_end, producers)
+    }
+
+    /// Writes the producer state as of offset `at`, which must not be before the latest snapshot.
+    pub fn write_snapshot_at(&mut self, at: Offset, producers: &[ProducerEntry]) -> Result<(), LogError> {
+        self.check_usable()?;
+        // Store the transaction index first, because recovery does not replay markers before the snapshot.
+        self.guard_write(|log| {
+            let (active, dir) = log.active();
+            active.store_aborted(dir)
+        })?;
+        self.since_snapshot = 0; // if this write fails, wait a full interval before the next attempt
+        let path = self.dir.file_path(at, FileKind::Snapshot);
+        self.guard_write(|log| log.dir.replace(&path, &encode(producers)).map(drop))?;
+        if self.snapshots.last() != Some(&at) {
+            self.snapshots.push(at);
+        }
+        // Keep the first snapshot of each segment, for truncation, and the two most recent snapshots.
+        let recent = self.snapshots.iter().rev().nth(1).copied().unwrap_or(at);
+        let in_segments = self.segments.iter().map(|segment| {
+            let first = self.snapshots.partition_point(|at| *at < segment.base());
+            self.snapshots.get(first).copied().unwrap_or(at)
+        });
+        let kept: Vec<Offset> = in_segments.collect();
+        self.guard_write(|log| log.remove_snapshots(|at| at < recent && kept.binary_search(&at).is_err()))
+    }
+
+    /// Returns the offset and contents of the newest valid snapshot.
+    pub(crate) fn latest_snapshot(&self) -> Result<Option<(Offset, Vec<ProducerEntry>)>, LogError> {
+        for &at in self.snapshots.iter().rev() {
+            let path = self.dir.file_path(at, FileKind::Snapshot);
+            if let Some(producers) = self.dir.read(&path)?.as_deref().and_then(decode) {
+                return Ok(Some((at, producers)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Deletes the snapshots outside the log's offset range, whose producer state is stale.
+    pub(crate) fn remove_snapshots_outside(&mut self) -> Result<(), LogError> {
+        let (first, end) = (self.segments.first().map_or(self.log_start, Segment::base), self.log_end);
+        self.remove_snapshots(|at| at < first || at > end)
+    }
+
+    pub(crate) fn remove_snapshots(&mut self, is_stale: impl Fn(Offset) -> bool) -> Result<(), LogError> {
+        for at in self.snapshots.iter().copied().filter(|at| is_stale(*at)) {
+            self.dir.remove(at, FileKind::Snapshot)?;
+            self.dir_changes += 1;
+        }
+        self.snapshots.retain(|at| !is_stale(*at));
+        Ok(())
+    }
+}
+
+fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
+    let mut body = Vec::with_capacity(4 + producers.len() * ENTRY_LEN);
+    body.put_i32(producers.len() as i32);
+    for producer in producers {
+        body.put_i64(producer.id.0);
+        body.put_i16(producer.epoch.0);
+        body.put_i32(producer.last_sequence);
+        body.put_i64(producer.last_offset.0);
+        body.put_i32(producer.offset_delta);
+        body.put_i64(producer.timestamp.0);
+        body.put_i32(producer.coordinator_epoch);
+        body.put_i64(producer.txn_start.map_or(-1, |offset| offset.0));
+    }
+    let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
+    bytes.put_i16(VERSION);
+    bytes.put_u32(crc32c::crc32c(&body));
+    bytes.extend(body);
+    bytes
+}
+
+/// Decodes a snapshot. Returns `None` if it is incomplete or corrupt.
+fn decode(bytes: &[u8]) -> Option<Vec<ProducerEntry>> {
+    let (mut head, mut body) = bytes.split_at_checked(HEADER_LEN)?;
+    if head.get_i16() != VERSION || head.get_u32() != crc32c::crc32c(body) {
+        return None;
+    }
+    let count = body.try_get_i32().ok()?;
+    if body.len() != usize::try_from(count).ok()?.checked_mul(ENTRY_LEN)? {
+        return None;
+    }
+    Some(body.chunks_exact(ENTRY_LEN).map(decode_entry).collect())
+}
+
+fn decode_entry(mut bytes: &[u8]) -> ProducerEntry {
+    ProducerEntry {
+        id: ProducerId(bytes.get_i64()),
+        epoch: ProducerEpoch(bytes.get_i16()),
+        last_sequence: bytes.get_i32(),
+        last_offset: Offset(bytes.get_i64()),
+        offset_delta: bytes.get_i32(),
+        timestamp: WallMillis(bytes.get_i64()),
+        coordinator_epoch: bytes.get_i32(),
+        txn_start: Some(Offset(bytes.get_i64())).filter(|offset| offset.0 >= 0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_round_trips_and_detects_corruption() {
+        let entry = ProducerEntry {
+            id: ProducerId(7),
+            epoch: ProducerEpoch(1),
+            last_sequence: 41,
+            last_offset: Offset(99),
+            offset_delta: 9,
+            timestamp: WallMillis(1_700_000_000_000),
+            coordinator_epoch: -1,
+            txn_start: None,
+        };
+        let producers = [entry, ProducerEntry { id: ProducerId(8), txn_start: Some(Offset(3)), ..entry }];
+        let bytes = encode(&producers);
+        assert_eq!(decode(&bytes).as_deref(), Some(&producers[..]));
+        assert_eq!(decode(&encode(&[])), Some(vec![]));
+        for at in 0..bytes.len() {
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= 4;
+            assert_eq!(decode(&corrupted), None, "byte {at}");
+            assert_eq!(decode(&bytes[..at]), None, "truncated at {at}");
+        }
+    }
+}

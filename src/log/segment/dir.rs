@@ -1,0 +1,246 @@
+//! Manages the files in a partition directory, including `partition.metadata`, which holds the topic id.
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::revocable_disk::RevocableDisk;
+use crate::base::disk::{Disk, File, OpenMode};
+use crate::base::ids::{Offset, TopicId, UUID_TEXT_LEN};
+use crate::log::LogError;
+
+pub(crate) const METADATA_FILE: &str = "partition.metadata";
+/// The text that precedes the topic id in `partition.metadata`.
+pub(crate) const METADATA_PREFIX: &str = "version: 0\ntopic_id: ";
+pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
+
+/// The type of a segment file, which determines its extension.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FileKind {
+    Log,
+    OffsetIndex,
+    TimeIndex,
+    TxnIndex,
+    Snapshot,
+}
+
+impl FileKind {
+    pub(crate) const ALL: [Self; 5] = [Self::Log, Self::OffsetIndex, Self::TimeIndex, Self::TxnIndex, Self::Snapshot];
+    pub(crate) const SEGMENT: [Self; 4] = [Self::Log, Self::OffsetIndex, Self::TimeIndex, Self::TxnIndex];
+
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Log => "log",
+            Self::OffsetIndex => "index",
+            Self::TimeIndex => "timeindex",
+            Self::TxnIndex => "txnindex",
+            Self::Snapshot => "snapshot",
+        }
+    }
+}
+
+/// Suffixes of files that compaction is still writing, and of finished files that are about to replace a segment.
+pub(crate) const CLEANED: &str = ".cleaned";
+pub(crate) const SWAP: &str = ".swap";
+
+/// The directory that holds the segment files of one partition.
+#[derive(Clone)]
+pub(crate) struct SegmentDir {
+    pub disk: Arc<RevocableDisk>,
+    pub path: Arc<Path>,
+    /// An extra suffix for segment file names: empty, `.cleaned` or `.swap`.
+    suffix: &'static str,
+}
+
+/// The base offsets of the files in a partition directory, by file type and in ascending order.
+#[derive(Default)]
+pub(crate) struct DirListing {
+    pub logs: Vec<Offset>,
+    pub offset_indexes: Vec<Offset>,
+    pub time_indexes: Vec<Offset>,
+    pub txn_indexes: Vec<Offset>,
+    pub snapshots: Vec<Offset>,
+}
+
+impl SegmentDir {
+    pub(crate) fn new(disk: Arc<dyn Disk>, path: &Path) -> Self {
+        Self { disk: Arc::new(RevocableDisk::new(disk)), path: path.into(), suffix: "" }
+    }
+
+    /// Returns an error if the partition was deleted, since the path may now belong to a new partition.
+    pub(crate) fn check(&self) -> Result<(), LogError> {
+        if self.disk.is_revoked() { Err(LogError::Removed { dir: self.path.to_path_buf() }) } else { Ok(()) }
+    }
+
+    /// Returns a handle to the same directory that appends `suffix` to segment file names.
+    pub(crate) fn with_suffix(&self, suffix: &'static str) -> Self {
+        Self { suffix, ..self.clone() }
+    }
+
+    pub(crate) fn file_path(&self, base: Offset, kind: FileKind) -> PathBuf {
+        self.path.join(format!("{:020}.{}{}", base.0, kind.suffix(), self.suffix))
+    }
+
+    /// Reads a whole file. Returns `None` if the file does not exist.
+    pub(crate) fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, LogError> {
+        let disk: &dyn Disk = &*self.disk;
+        disk.read(path).map_err(LogError::io(path))
+    }
+
+    pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), LogError> {
+        self.disk.rename(from, to).map_err(LogError::io(from))
+    }
+
+    /// Lists the `.swap` files, which hold compacted segments that are about to replace the originals.
+    pub(crate) fn list_swap_files(&self) -> Result<Vec<(Offset, FileKind)>, LogError> {
+        let mut staged = Vec::new();
+        for entry in self.disk.list(&self.path).map_err(LogError::io(&self.path))? {
+            let Some(name) = entry.name.to_str().and_then(|name| name.strip_suffix(SWAP)) else { continue };
+            let Some((base, suffix)) = parse_name(name) else { continue };
+            staged.extend(FileKind::ALL.into_iter().find(|kind| kind.suffix() == suffix).map(|kind| (base, kind)));
+        }
+        Ok(staged)
+    }
+
+    pub(crate) fn open(&self, base: Offset, kind: FileKind, mode: OpenMode) -> Result<Arc<dyn File>, LogError> {
+        let path = self.file_path(base, kind);
+        self.disk.open(&path, mode).map_err(LogError::io(path))
+    }
+
+    /// Deletes a segment file, if it exists.
+    pub(crate) fn remove(&self, base: Offset, kind: FileKind) -> Result<(), LogError> {
+        let path = self.file_path(base, kind);
+        remove_if_exists(&*self.disk, &path).map_err(LogError::io(path))
+    }
+
+    /// Adds the `.deleted` suffix to a segment file. Returns the new path, or `None` if the file does not exist.
+    pub(crate) fn mark_deleted(&self, base: Offset, kind: FileKind) -> Result<Option<PathBuf>, LogError> {
+        let path = self.file_path(base, kind);
+        let mut deleted = path.clone().into_os_string();
+        deleted.push(".deleted");
+        let deleted = PathBuf::from(deleted);
+        match self.disk.rename(&path, &deleted) {
+            Ok(()) => Ok(Some(deleted)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(LogError::io(path)(error)),
+        }
+    }
+
+    /// Syncs the directory, which makes file creations, renames and deletions durable.
+    pub(crate) fn sync(&self) -> Result<(), LogError> {
+        self.disk.sync_dir(&self.path).map_err(LogError::io(&self.path))
+    }
+
+    /// Lists the segment files, and deletes temporary files left by interrupted deletions and replacements.
+    pub(crate) fn list_files(&self) -> Result<DirListing, LogError> {
+        let mut listing = DirListing::default();
+        for entry in self.disk.list(&self.path).map_err(LogError::io(&self.path))? {
+            let Some(name) = entry.name.to_str() else { continue };
+            if name.ends_with(".deleted") || name.ends_with(".tmp") || name.ends_with(CLEANED) {
+                let path = self.path.join(name);
+                remove_if_exists(&*self.disk, &path).map_err(LogError::io(path))?;
+                continue;
+            }
+            let Some((base, suffix)) = parse_name(name) else { continue };
+            match FileKind::ALL.into_iter().find(|kind| kind.suffix() == suffix) {
+                Some(FileKind::Log) => listing.logs.push(base),
+                Some(FileKind::OffsetIndex) => listing.offset_indexes.push(base),
+                Some(FileKind::TimeIndex) => listing.time_indexes.push(base),
+                Some(FileKind::TxnIndex) => listing.txn_indexes.push(base),
+                Some(FileKind::Snapshot) => listing.snapshots.push(base),
+                None => {}
+            }
+        }
+        let DirListing { logs, offset_indexes, time_indexes, txn_indexes, snapshots } = &mut listing;
+        for list in [logs, offset_indexes, time_indexes, txn_indexes, snapshots] {
+            list.sort_unstable();
+        }
+        Ok(listing)
+    }
+
+    /// Replaces a file atomically. Sync the file and the directory to make the change survive a power loss.
+    pub(crate) fn replace(&self, path: &Path, bytes: &[u8]) -> Result<Arc<dyn File>, LogError> {
+        let write = || {
+            let temp = path.with_extension("tmp");
+            let file = self.disk.open(&temp, OpenMode::Create)?;
+            file.set_len(0)?;
+            file.write_at(&[IoSlice::new(bytes)], 0)?;
+            self.disk.rename(&temp, path)?;
+            Ok(file)
+        };
+        write().map_err(LogError::io(path))
+    }
+
+    pub(crate) fn epochs_path(&self) -> PathBuf {
+        self.path.join(EPOCHS_FILE)
+    }
+
+    /// Creates the directory of a new partition. Call `root` to make it durable.
+    ///
+    /// Existing files are leftovers from a machine crash or from `remove_topic_id`. They are deleted so that stale data
+    /// cannot reappear after new writes.
+    pub(crate) fn create(&self, topic: TopicId) -> Result<(), LogError> {
+        let create = || {
+            match self.disk.list(&self.path) {
+                Ok(entries) if !entries.is_empty() => self.disk.remove_dir(&self.path)?,
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            self.disk.create_dir(&self.path)?;
+            let file = self.disk.open(&self.path.join(METADATA_FILE), OpenMode::CreateNew)?;
+            file.write_at(&[IoSlice::new(format!("{METADATA_PREFIX}{topic}\n").as_bytes())], 0)
+        };
+        create().map_err(LogError::io(&self.path))
+    }
+
+    /// Makes the directory and its topic id durable by syncing `partition.metadata`, the directory and its parent.
+    pub(crate) fn sync_creation(&self) -> Result<(), LogError> {
+        let sync = || {
+            self.disk.open(&self.path.join(METADATA_FILE), OpenMode::Write)?.sync_data()?;
+            self.disk.sync_dir(&self.path)?;
+            self.disk.sync_dir(self.path.parent().expect("a partition directory has a parent"))
+        };
+        sync().map_err(LogError::io(&self.path))
+    }
+}
+
+/// Reads the topic id of a partition directory. Returns `None` if the file is missing or a crash left it incomplete.
+/// Accepts a file without a trailing newline, as Kafka writes it.
+pub(crate) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> Result<Option<TopicId>, LogError> {
+    let path = dir.join(METADATA_FILE);
+    let Some(bytes) = disk.read(&path).map_err(LogError::io(&path))? else { return Ok(None) };
+    // A crash can persist the file's length without all of its contents, which leaves trailing zeros.
+    let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let (head, written) = (METADATA_PREFIX.as_bytes(), &bytes[..written]);
+    let malformed = |line, reason| Err(LogError::Malformed { path: path.clone(), line, reason });
+    let Some(id) = written.strip_prefix(head).map(<[u8]>::trim_ascii_end) else {
+        let is_unfinished = head.starts_with(written);
+        return if is_unfinished { Ok(None) } else { malformed(1, "expected version 0 and a topic_id") };
+    };
+    match std::str::from_utf8(id).ok().and_then(|id| id.parse().ok()) {
+        Some(id) => Ok(Some(id)),
+        None if id.len() < UUID_TEXT_LEN => Ok(None),
+        None => malformed(2, "invalid topic id"),
+    }
+}
+
+/// Durably deletes a directory's topic id. The other files are deleted when a partition is next created there.
+pub(crate) fn remove_topic_id(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
+    let removed = remove_if_exists(disk, &dir.join(METADATA_FILE)).and_then(|()| disk.sync_dir(dir));
+    removed.map_err(LogError::io(dir))
+}
+
+fn parse_name(name: &str) -> Option<(Offset, &str)> {
+    let (digits, suffix) = name.split_once('.')?;
+    if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    Some((Offset(digits.parse().ok()?), suffix))
+}
+
+fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    match disk.remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,118 @@
+//! Scans the batches of a segment file sequentially through a bounded buffer.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::base::disk::File;
+use crate::record::{Batch, BatchHeader, EndTxnMarker, HEADER_LEN};
+
+const BUFFER_BYTES: usize = 256 << 10;
+/// The position in a batch of the first byte that the checksum covers.
+const CRC_START: u64 = 21;
+
+pub(crate) struct BatchScanner {
+    file: Arc<dyn File>,
+    end: u64,
+    position: u64,
+    buffer: Vec<u8>,
+    buffer_start: u64,
+}
+
+/// The reason why a batch in a segment file is invalid.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum BatchDefect {
+    #[error("the file ends in the middle of a batch")]
+    Torn,
+    #[error("{0}")]
+    Corrupt(String),
+}
+
+impl BatchScanner {
+    /// Creates a scanner that starts at the batch at `position` in a file of `end` bytes.
+    pub(crate) fn new(file: Arc<dyn File>, position: u64, end: u64) -> Self {
+        Self { file, end, position, buffer: Vec::new(), buffer_start: 0 }
+    }
+
+    /// Returns the file position of the current batch.
+    pub(crate) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Reads the header of the current batch. Returns `None` at the end of the file.
+    pub(crate) fn header(&mut self) -> io::Result<Option<Result<BatchHeader, BatchDefect>>> {
+        let rest = self.end - self.position;
+        if rest == 0 {
+            return Ok(None);
+        }
+        if rest < HEADER_LEN as u64 {
+            return Ok(Some(Err(BatchDefect::Torn)));
+        }
+        let head = self.window(self.position, HEADER_LEN)?;
+        Ok(Some(match BatchHeader::parse(head) {
+            Ok(header) if header.size() as u64 > rest => Err(BatchDefect::Torn),
+            Ok(header) => Ok(header),
+            Err(error) => Err(BatchDefect::Corrupt(error.to_string())),
+        }))
+    }
+
+    /// Verifies the checksum of the current batch.
+    pub(crate) fn verify(&mut self, header: &BatchHeader) -> io::Result<Result<(), BatchDefect>> {
+        let end = self.position + header.size() as u64;
+        let mut at = self.position + CRC_START;
+        let mut computed = 0;
+        while at < end {
+            let chunk = self.window(at, (end - at).min(BUFFER_BYTES as u64) as usize)?;
+            computed = crc32c::crc32c_append(computed, chunk);
+            at += chunk.len() as u64;
+        }
+        let stored = header.crc;
+        Ok(match computed == stored {
+            true => Ok(()),
+            false => {
+                Err(BatchDefect::Corrupt(format!("CRC mismatch: stored {stored:#010x}, computed {computed:#010x}")))
+            }
+        })
+    }
+
+    /// Returns the transaction marker in the current batch, if there is one.
+    pub(crate) fn marker(&mut self, header: &BatchHeader) -> io::Result<Option<EndTxnMarker>> {
+        if !header.attributes.is_control() || header.size() > BUFFER_BYTES {
+            return Ok(None);
+        }
+        let mut bytes = Bytes::copy_from_slice(self.window(self.position, header.size())?);
+        Ok(Batch::split_from(&mut bytes).ok().and_then(|batch| EndTxnMarker::from_batch(&batch)))
+    }
+
+    /// Reads the entire current batch.
+    pub(crate) fn bytes(&mut self, header: &BatchHeader) -> io::Result<Bytes> {
+        let (at, size) = (self.position, header.size());
+        if size <= BUFFER_BYTES {
+            return Ok(Bytes::copy_from_slice(self.window(at, size)?));
+        }
+        let mut bytes = vec![0; size];
+        if self.file.read_at(&mut bytes, at)? < size {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(Bytes::from(bytes))
+    }
+
+    /// Advances to the next batch.
+    pub(crate) fn skip(&mut self, header: &BatchHeader) {
+        self.position += header.size() as u64;
+    }
+
+    /// Returns exactly `len` bytes from position `at`. `len` must not exceed the buffer size.
+    fn window(&mut self, at: u64, len: usize) -> io::Result<&[u8]> {
+        let buffered = self.buffer_start..self.buffer_start + self.buffer.len() as u64;
+        if at < buffered.start || at + len as u64 > buffered.end {
+            self.buffer.resize((self.end - at).min(BUFFER_BYTES as u64) as usize, 0);
+            let read = self.file.read_at(&mut self.buffer, at)?;
+            self.buffer.truncate(read);
+            self.buffer_start = at;
+        }
+        let from = (at - self.buffer_start) as usize;
+        self.buffer.get(from..from + len).ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))
+    }
+}

@@ -1,0 +1,8 @@
+//! Randomized and crash tests of the log, and their fixtures.
+
+pub(crate) mod corruption;
+pub(crate) mod crashes;
+pub(crate) mod memory_disk;
+pub(crate) mod model;
+pub(crate) mod replication;
+pub(crate) mod txn_tracker;

@@ -1,0 +1,251 @@
+//! Truncates the end of a log to match the leader, and deletes old segments from its start.
+
+use std::io;
+use std::path::PathBuf;
+use std::slice;
+
+use super::reader::ReadRequest;
+use super::segment::Segment;
+use super::segment::dir::{FileKind, SegmentDir};
+use super::wait::Wait;
+use super::{Log, LogError};
+use crate::base::clock::WallMillis;
+use crate::base::disk::Disk;
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::record::{BatchBuilder, BatchHeader, NO_TIMESTAMP};
+
+/// Files that were removed from a log but still have to be deleted from disk, which can be slow.
+#[must_use = "the files use disk space until `run` deletes them"]
+pub struct DeletedFiles {
+    dir: SegmentDir,
+    paths: Vec<PathBuf>,
+}
+
+impl DeletedFiles {
+    pub(super) fn new(dir: &SegmentDir) -> Self {
+        Self { dir: dir.clone(), paths: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, path: Option<PathBuf>) {
+        self.paths.extend(path);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.paths.is_empty()
+    }
+
+    /// Deletes the files. Any that remain after an error are deleted when the log is next opened. Missing files are
+    /// ignored, because they were deleted with the partition.
+    pub fn run(self) -> Result<(), LogError> {
+        for path in &self.paths {
+            match self.dir.disk.remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(LogError::io(path)(error)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Log {
+    /// Lowers the recovery point to an offset that survives a crash during a truncation to `offset`, and returns that
+    /// offset. Blocks on the disk.
+    pub fn prepare_truncation(&mut self, offset: Offset) -> Result<Offset, LogError> {
+        self.check_usable()?;
+        if offset < self.log_start {
+            return Err(self.out_of_range(offset));
+        }
+        let (_, end) = self.truncation_point(offset)?;
+        let segment = self.segments[self.segment_index(end)].base();
+        let ends_here = self.find_batch(end.plus(-1))?.is_some_and(|(_, header)| header.base_offset < end);
+        // A truncation inside a compaction gap briefly leaves the log ending before the gap.
+        let safe = if end == segment || ends_here { end } else { segment };
+        self.lower_recovery_point(safe);
+        Ok(safe)
+    }
+
+    /// Lowers the recovery point to `offset`. Only a flush that starts afterwards can raise it again.
+    pub fn lower_recovery_point(&mut self, offset: Offset) {
+        self.generation += 1;
+        self.recovery_point = self.recovery_point.min(offset);
+    }
+
+    /// Returns the file position at which to truncate, if any, and the resulting log end offset. A batch that spans
+    /// `offset` is removed entirely. Inside a compaction gap the log ends exactly at `offset`, because the offsets of
+    /// compacted records must not be reused.
+    fn truncation_point(&mut self, offset: Offset) -> Result<(Option<u64>, Offset), LogError> {
+        if offset >= self.log_end {
+            return Ok((None, self.log_end));
+        }
+        let end_of_segment = (self.segments[self.segment_index(offset)].size(), offset);
+        let found = self.find_batch(offset)?;
+        let (position, base) = found.map_or(end_of_segment, |(position, header)| (position, header.base_offset));
+        Ok((Some(position), base.min(offset)))
+    }
+
+    /// Returns the position and header of the first batch that ends at or after `offset` in that offset's segment.
+    fn find_batch(&mut self, offset: Offset) -> Result<Option<(u64, BatchHeader)>, LogError> {
+        let view = self.view(&ReadRequest::all(offset))?;
+        view.find_batch(offset, Wait::Yes)?.map_err(LogError::io(&view.path))
+    }
+
+    /// Durably truncates the log to `offset`, or to the start of the batch that contains it. Blocks, so run it on a
+    /// worker.
+    ///
+    /// First call `prepare_truncation` and durably checkpoint a recovery point no higher than its result, with no flush
+    /// in between. Otherwise, recovery after a machine crash would report the truncated data as lost.
+    pub fn truncate_to(&mut self, offset: Offset) -> Result<(), LogError> {
+        self.check_usable()?;
+        if offset < self.log_start {
+            return Err(self.out_of_range(offset));
+        }
+        self.guard_removal(|log| log.apply_truncation(offset))
+    }
+
+    fn apply_truncation(&mut self, offset: Offset) -> Result<(), LogError> {
+        self.generation += 1;
+        let dir_changes = self.dir_changes;
+        self.drop_staged()?;
+        let (position, end) = self.truncation_point(offset)?;
+        let mut last = None;
+        if let Some(position) = position {
+            let index = self.segment_index(offset);
+            while self.segments.len() > index + 1 {
+                let segment = self.segments.pop().expect("the loop condition ensures a segment exists");
+                self.remove_segment(&segment)?;
+            }
+            last = self.segments[index].truncate(&self.dir, position, end, &self.options)?;
+        }
+        self.log_end = end;
+        self.log_start = self.log_start.min(end);
+        self.recovery_point = self.recovery_point.min(end);
+        self.cleaned_to = self.cleaned_to.min(end);
+        self.cleaning_to = self.cleaning_to.min(end);
+        self.tail.truncate(end);
+        self.epochs.truncate_end(end);
+        if position.is_some() && last.map_or(self.active_base(), |last| last.next_offset()) < end {
+            self.write_gap_batch(last)?;
+        }
+        self.epochs.store(&self.dir)?;
+        self.remove_snapshots_outside()?;
+        if self.dir_changes > dir_changes {
+            self.sync_dir()?;
+        }
+        Ok(())
+    }
+
+    /// Durably writes an empty batch that marks the log end offset after a truncation inside a compaction gap.
+    fn write_gap_batch(&mut self, previous: Option<BatchHeader>) -> Result<(), LogError> {
+        let last = self.log_end.plus(-1);
+        let epoch = match self.epochs.epoch_at(last) {
+            Some(epoch) => epoch,
+            None => self.last_batch_epoch(previous)?,
+        };
+        self.epochs.begin(epoch, last);
+        self.epochs.truncate_start(self.log_start);
+        let mut empty = BatchBuilder::new().record(NO_TIMESTAMP, None, None, &[]).build().without_records();
+        empty.assign(last, epoch);
+        let options = self.options;
+        let (active, dir) = self.active();
+        active.write(dir, slice::from_ref(&empty), &options)?;
+        active.open(dir)?.sync_data().map_err(LogError::io(&dir.path))?;
+        self.tail.push(&empty);
+        Ok(())
+    }
+
+    /// Returns the epoch of `last`, or else of the previous segment's last batch, even if that is before the log start.
+    fn last_batch_epoch(&mut self, last: Option<BatchHeader>) -> Result<LeaderEpoch, LogError> {
+        let last = match last {
+            None if self.segments.len() > 1 => self.find_batch(self.active_base().plus(-1))?.map(|(_, header)| header),
+            header => header,
+        };
+        Ok(last.map_or(LeaderEpoch(0), |last| last.leader_epoch))
+    }
+
+    /// Deletes all data and restarts the log at `offset`, for a follower behind the leader's log start. Blocks.
+    ///
+    /// First call `lower_recovery_point` with the very start of the log. Then durably checkpoint `offset` as the log
+    /// start offset, with no recovery point.
+    pub fn truncate_fully_and_start_at(&mut self, offset: Offset, now: WallMillis) -> Result<(), LogError> {
+        self.check_usable()?;
+        self.guard_removal(|log| log.reset_to(offset, now))
+    }
+
+    pub(super) fn reset_to(&mut self, offset: Offset, now: WallMillis) -> Result<(), LogError> {
+        self.generation += 1;
+        self.drop_staged()?;
+        while let Some(segment) = self.segments.pop() {
+            self.remove_segment(&segment)?;
+        }
+        self.remove_snapshots(|_| true)?;
+        let mut segment = Segment::empty(offset, now);
+        segment.open(&self.dir)?;
+        self.segments.push(segment);
+        self.tail.clear();
+        self.epochs.clear();
+        self.epochs.store(&self.dir)?;
+        (self.log_start, self.log_end, self.recovery_point) = (offset, offset, offset);
+        (self.cleaned_to, self.cleaning_to) = (offset, offset);
+        self.sync_dir()
+    }
+
+    /// Replaces the segment of an empty log with one at `base`, before the log start offset, because a segment is named
+    /// after its first batch.
+    pub(super) fn rebase_empty_log(&mut self, base: Offset, now: WallMillis) -> Result<(), LogError> {
+        self.guard_removal(|log| {
+            let empty = std::mem::replace(&mut log.segments[0], Segment::empty(base, now));
+            log.remove_segment(&empty)
+        })
+    }
+
+    /// Advances the log start offset. The caller must checkpoint it, and delete old files with `delete_segments`.
+    pub fn advance_log_start(&mut self, offset: Offset) -> Result<(), LogError> {
+        self.check_usable()?;
+        if offset > self.log_end {
+            return Err(self.out_of_range(offset));
+        }
+        if offset > self.log_start {
+            self.log_start = offset;
+            self.epochs.truncate_start(offset);
+        }
+        Ok(())
+    }
+
+    /// Removes the segments that end at or before `below`, except the active one, and returns their files for deletion.
+    ///
+    /// The caller should first durably checkpoint a log start offset past these segments.
+    pub fn delete_segments(&mut self, below: Offset) -> Result<DeletedFiles, LogError> {
+        self.check_usable()?;
+        self.guard_write(|log| {
+            let mut deleted = DeletedFiles::new(&log.dir);
+            while let [first, second, ..] = &log.segments[..]
+                && second.base() <= below
+            {
+                let (first, second) = (first.base(), second.base());
+                for kind in FileKind::ALL {
+                    deleted.add(log.dir.mark_deleted(first, kind)?);
+                }
+                log.segments.remove(0);
+                log.dir_changes += 1;
+                log.log_start = log.log_start.max(second);
+            }
+            log.epochs.truncate_start(log.log_start);
+            log.remove_snapshots_outside()?;
+            Ok(deleted)
+        })
+    }
+
+    fn remove_segment(&mut self, segment: &Segment) -> Result<(), LogError> {
+        self.dir_changes += 1;
+        for kind in FileKind::SEGMENT {
+            self.dir.remove(segment.base(), kind)?;
+        }
+        Ok(())
+    }
+
+    fn sync_dir(&mut self) -> Result<(), LogError> {
+        self.dir.sync()?;
+        self.dir_changes_synced = self.dir_changes;
+        Ok(())
+    }
+}

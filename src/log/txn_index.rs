@@ -1,0 +1,199 @@
+//! The transaction index (`<base>.txnindex`), which lists the aborted transactions whose markers are in a segment.
+//!
+//! ```text
+//!  version: i16 = 0, producer id: i64, offset of its first batch: i64, offset of the marker: i64,
+//!  last stable offset once the marker is committed: i64
+//! ```
+//!
+//! A `read_committed` consumer receives the aborted transactions that overlap the fetched records. The search starts at
+//! the fetched segment. It stops at the first entry whose last stable offset is past the fetched records, because no
+//! later entry can start before that offset.
+//!
+//! A marker does not record where its transaction began. The log's owner tracks this and supplies it with each marker
+//! ([`Log::add_aborted`]), including during recovery ([`super::ProducerVisitor`]).
+//!
+//! Entries are sorted by marker offset, and a segment without entries has no index file. Compaction removes an entry
+//! together with its marker. Otherwise, consumers would also skip the producer's later records.
+
+use std::path::PathBuf;
+
+use bytes::{Buf, BufMut};
+
+use super::index::{Index, IndexEntry, IndexFile};
+use super::segment::Segment;
+use super::segment::dir::{FileKind, SegmentDir};
+use super::{Log, LogError};
+use crate::base::ids::{Offset, ProducerId};
+use crate::base::mutants::Mutant;
+use crate::record::AbortedTransaction;
+
+const VERSION: i16 = 0;
+
+impl IndexEntry for AbortedTransaction {
+    const SIZE: usize = 34;
+    const KIND: FileKind = FileKind::TxnIndex;
+
+    fn encode(&self, _base: Offset, out: &mut Vec<u8>) {
+        out.put_i16(VERSION);
+        for number in [self.producer.0, self.first.0, self.last.0, self.last_stable.0] {
+            out.put_i64(number);
+        }
+    }
+
+    fn decode(_base: Offset, mut bytes: &[u8]) -> Self {
+        bytes.advance(2); // skip the version; later versions only add fields
+        Self {
+            producer: ProducerId(bytes.get_i64()),
+            first: Offset(bytes.get_i64()),
+            last: Offset(bytes.get_i64()),
+            last_stable: Offset(bytes.get_i64()),
+        }
+    }
+
+    fn offset(&self) -> Offset {
+        self.last
+    }
+}
+
+/// A search for aborted transactions, which a worker runs without holding the log's mutex.
+#[derive(Default)]
+pub struct AbortedSearch {
+    from: Offset,
+    indexes: Vec<TxnIndexView>,
+}
+
+/// One segment's transaction index: the entries on disk, followed by those that are only in memory.
+struct TxnIndexView {
+    path: PathBuf,
+    stored: Option<IndexFile>,
+    recent: Vec<AbortedTransaction>,
+}
+
+impl Log {
+    /// Indexes an aborted transaction after its marker was appended. Does nothing if it is already indexed.
+    pub fn add_aborted(&mut self, transaction: AbortedTransaction) -> Result<(), LogError> {
+        self.check_usable()?;
+        let index = self.segment_index(transaction.last);
+        let segment = &mut self.segments[index];
+        self.dir_changes += u64::from(!segment.has_aborted());
+        segment.add_aborted(transaction);
+        let stored = segment.store_aborted(&self.dir);
+        // If the disk is full, the entry stays in memory and is written before the next producer snapshot.
+        stored.or_else(|error| if error.is_retriable() { Ok(()) } else { self.guard_write(|_| Err(error)) })
+    }
+
+    /// Prepares a search for the aborted transactions that overlap the offsets `from..until`.
+    pub fn search_aborted(&mut self, from: Offset, until: Offset) -> Result<AbortedSearch, LogError> {
+        self.check_usable()?;
+        let first = self.segment_index(from);
+        let mut indexes = Vec::new();
+        for segment in &mut self.segments[first..] {
+            let Some(last) = segment.last_aborted() else { continue };
+            if last.last >= from {
+                indexes.push(segment.aborted_view(&self.dir)?);
+            }
+            if last.last_stable >= until || Mutant::AbortedInOneSegment.is_enabled() {
+                break;
+            }
+        }
+        Ok(AbortedSearch { from, indexes })
+    }
+}
+
+/// Access to a segment's transaction index, which is created with its first entry.
+impl Segment {
+    pub(super) fn has_aborted(&self) -> bool {
+        self.aborted.is_some()
+    }
+
+    /// Returns the most recently aborted transaction in this segment.
+    pub(super) fn last_aborted(&self) -> Option<AbortedTransaction> {
+        self.aborted.as_ref().and_then(|index| index.last()).copied()
+    }
+
+    /// Adds an aborted transaction to the in-memory index, unless it is already indexed.
+    pub(super) fn add_aborted(&mut self, transaction: AbortedTransaction) {
+        if self.last_aborted().is_none_or(|last| last.last < transaction.last) {
+            self.aborted_index().push(transaction);
+        }
+    }
+
+    pub(super) fn aborted_index(&mut self) -> &mut Index<AbortedTransaction> {
+        let base = self.base();
+        self.aborted.get_or_insert_with(|| Box::new(Index::empty(base)))
+    }
+
+    /// Writes the transaction index entries that are only in memory to disk.
+    pub(super) fn store_aborted(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
+        self.aborted.as_mut().map_or(Ok(()), |index| index.store(dir))
+    }
+
+    /// Removes the index entries whose abort markers are at or after `end`.
+    pub(super) fn truncate_aborted(&mut self, dir: &SegmentDir, end: Offset) -> Result<(), LogError> {
+        self.aborted.as_mut().map_or(Ok(()), |index| index.truncate(dir, end))
+    }
+
+    /// Keeps only the durable entries, below `from`, after a machine crash. The log's owner adds the rest again.
+    pub(super) fn recover_aborted(&mut self, dir: &SegmentDir, from: Offset) -> Result<(), LogError> {
+        let Some(index) = &mut self.aborted else { return Ok(()) };
+        let mut previous = Offset(-1);
+        index.retain_valid(dir, |entry| {
+            let is_valid = entry.last > previous && entry.last < from;
+            previous = entry.last;
+            is_valid
+        })
+    }
+
+    fn aborted_view(&mut self, dir: &SegmentDir) -> Result<TxnIndexView, LogError> {
+        let path = dir.file_path(self.base(), FileKind::TxnIndex);
+        let (stored, recent) = self.aborted_index().entries(dir)?;
+        Ok(TxnIndexView { path, stored, recent })
+    }
+}
+
+impl AbortedSearch {
+    /// Returns whether there are no transaction indexes to search.
+    pub fn is_empty(&self) -> bool {
+        self.indexes.is_empty()
+    }
+
+    /// Returns the aborted transactions that may overlap the fetched records up to `until`, in marker order.
+    pub fn run(self, until: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
+        let mut found = Vec::new();
+        let mut visit = |transaction: AbortedTransaction| {
+            if transaction.last >= self.from && transaction.first < until {
+                found.push(transaction);
+            }
+            transaction.last_stable < until
+        };
+        for TxnIndexView { path, stored, recent } in self.indexes {
+            let is_before = |entry: &AbortedTransaction| entry.last < self.from;
+            let has_more = stored.map_or(Ok(true), |stored| stored.for_each(is_before, &mut visit));
+            if !has_more.map_err(LogError::io(path))? || !recent.into_iter().all(&mut visit) {
+                break;
+            }
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_encoding_matches_kafka() {
+        let aborted = AbortedTransaction {
+            producer: ProducerId(1),
+            first: Offset(2),
+            last: Offset(0x0103),
+            last_stable: Offset(0x0104),
+        };
+        let mut bytes = Vec::new();
+        aborted.encode(Offset(2), &mut bytes);
+        let numbers =
+            [[0, 0, 0, 0, 0, 0, 0, 1], [0, 0, 0, 0, 0, 0, 0, 2], [0, 0, 0, 0, 0, 0, 1, 3], [0, 0, 0, 0, 0, 0, 1, 4]];
+        assert_eq!(bytes, [&[0, 0], numbers.as_flattened()].concat());
+        assert_eq!(AbortedTransaction::decode(Offset(2), &bytes), aborted);
+    }
+}

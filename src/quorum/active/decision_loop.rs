@@ -1,0 +1,329 @@
+//! The active controller's main loop, which turns queued commands into metadata records and commits them.
+//!
+//! ```text
+//!  commands ─► queue ─► draft = image + new records ─► one entry ─► Raft ─► committed and applied ─► responses
+//!                │                                                   │
+//!                └── not active: rejected immediately                └── failed: all commands in the draft fail
+//! ```
+//!
+//! Only one Raft entry is in flight at a time, while commands queue up for the next one. A draft therefore always
+//! starts from the committed image, and a batch of any size costs one Raft round trip.
+//!
+//! - A new leader applies all earlier entries first, and then writes a record that marks its activation.
+//! - Records are proposed only in the term in which they were created.
+//! - A response is sent once the command is committed. If the command changed nothing, the response is sent once a
+//!   quorum has confirmed that this controller is still the leader.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
+use tracing::{info, warn};
+
+use super::dynamic_config;
+use crate::base::World;
+use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
+use crate::base::limits::{
+    ACTIVATION_RETRY_MS, MAX_COMMAND_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_ENTRY_BYTES, MAX_VOTER_SILENCE_MS,
+    VOTER_CHECK_INTERVAL_MS,
+};
+use crate::config::ResolvedConfig;
+use crate::controller::{Command, CreateCluster, Defaults, Env, Rejection, RejectionCode, Reply, decide};
+use crate::metadata::record::{MetadataHeader, RecordOrigin};
+use crate::metadata::{Image, MetadataBatch, MetadataRecord, StateHash, codec};
+use crate::quorum::image::ImageReceiver;
+use crate::quorum::liveness::last_contact::LastContacts;
+use crate::quorum::membership::reconciler::VoterReconciler;
+use crate::quorum::raft::handle::{LeaderTerm, ProposeError, Quorum};
+use crate::quorum::raft::log::RaftLog;
+
+/// The reply to a command, with the metadata log index at which the reply is valid.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CommittedReply {
+    pub reply: Reply,
+    pub index: MetadataIndex,
+}
+
+/// The reason why a command failed or has an unknown outcome.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SubmitError {
+    /// This controller is not the active one, so the command was not executed.
+    #[error("this controller is not active{}", .leader.as_ref().map(|at| format!("; try {at}")).unwrap_or_default())]
+    NotActive { leader: Option<String> },
+    /// The command was rejected, based on the metadata up to `index`.
+    #[error("{rejection}")]
+    Rejected { rejection: Rejection, index: MetadataIndex },
+    /// The command may or may not have been executed. The metadata log will show which.
+    #[error("the outcome of the command is unknown: {0}")]
+    Unknown(String),
+}
+
+impl From<ProposeError> for SubmitError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader { leader } => Self::NotActive { leader },
+            ProposeError::Unknown(reason) => Self::Unknown(reason),
+        }
+    }
+}
+
+/// The configuration that the controller uses to decide commands.
+#[derive(Clone, Debug)]
+pub struct ControllerConfig {
+    pub node: NodeId,
+    /// The command with which the first active controller creates the cluster.
+    pub create_cluster: CreateCluster,
+    /// The settings for new topics that do not specify their own.
+    pub defaults: Defaults,
+    /// The node's static configuration, which sets the bounds for dynamic configuration values.
+    pub settings: ResolvedConfig,
+}
+
+/// A command that is queued for the decision loop.
+pub(crate) struct PendingCommand {
+    pub command: Command,
+    pub origin: RecordOrigin,
+    pub responder: Option<oneshot::Sender<Result<CommittedReply, SubmitError>>>,
+}
+
+impl PendingCommand {
+    /// Creates a command that the controller issues itself, so no caller waits for the response.
+    pub fn internal(command: Command, api: &str) -> Self {
+        Self { command, origin: internal_origin(api), responder: None }
+    }
+
+    fn respond(self, result: Result<CommittedReply, SubmitError>) {
+        // The send fails only if the caller is no longer waiting.
+        let _ = self.responder.map(|waiting| waiting.send(result));
+    }
+}
+
+/// Returns the origin to record for a command that the controller issues itself.
+pub(crate) fn internal_origin(api: &str) -> RecordOrigin {
+    RecordOrigin { api: api.to_owned(), ..RecordOrigin::default() }
+}
+
+/// The task that decides and commits commands. It rejects all commands while another node is the leader.
+pub(crate) struct DecisionLoop {
+    pub world: World,
+    pub quorum: Quorum,
+    pub log: RaftLog,
+    pub image: ImageReceiver,
+    pub contacts: LastContacts,
+    pub session_timeout: Duration,
+    pub reconciler: VoterReconciler,
+    pub controller_config: ControllerConfig,
+    pub commands: mpsc::Receiver<PendingCommand>,
+}
+
+/// The commands and records of a Raft entry that has not been committed yet.
+struct PendingEntry {
+    /// The hash of the committed image on which this entry is based.
+    state_hash: StateHash,
+    /// The committed image with `records` applied.
+    image: Image,
+    records: Vec<MetadataRecord>,
+    origins: Vec<RecordOrigin>,
+    replies: Vec<(PendingCommand, Result<Reply, Rejection>)>,
+    bytes: usize,
+}
+
+impl DecisionLoop {
+    /// Decides commands while this node is the leader and rejects them otherwise, until all senders are dropped.
+    pub async fn run(mut self) {
+        loop {
+            let leader_term = self.quorum.leader_term();
+            let is_running = if leader_term.is_leader {
+                self.lead(leader_term).await
+            } else {
+                self.reject_commands(leader_term).await
+            };
+            if !is_running {
+                return;
+            }
+        }
+    }
+
+    /// Rejects commands with `NotActive` until the leader or term changes. Returns `false` on shutdown.
+    async fn reject_commands(&mut self, leader_term: LeaderTerm) -> bool {
+        loop {
+            tokio::select! {
+                biased;
+                alive = self.quorum.leader_term_changed(leader_term) => return alive,
+                pending = self.commands.recv() => match pending {
+                    Some(pending) => pending.respond(Err(self.not_active())),
+                    None => return false,
+                },
+            }
+        }
+    }
+
+    /// Runs the active controller for one term. On failure, drops the draft and returns `true` for a retry.
+    async fn lead(&mut self, leader_term: LeaderTerm) -> bool {
+        match self.run_term(leader_term).await {
+            Ok(is_running) => is_running,
+            Err(error) => {
+                warn!(
+                    event = "controller.activation_failed",
+                    term = leader_term.term,
+                    %error,
+                    "controller failed to lead, retrying"
+                );
+                while let Ok(pending) = self.commands.try_recv() {
+                    pending.respond(Err(self.not_active()));
+                }
+                sleep(Duration::from_millis(ACTIVATION_RETRY_MS)).await;
+                true
+            }
+        }
+    }
+
+    async fn run_term(&mut self, leader_term: LeaderTerm) -> Result<bool, ProposeError> {
+        self.catch_up(leader_term).await?;
+        let mut initial = VecDeque::from([PendingCommand::internal(
+            Command::Activate { node: self.controller_config.node },
+            "Activate",
+        )]);
+        if self.image.borrow().cluster().id.is_none() {
+            // An initial voter that has not reported its feature level in time is assumed to run the oldest release.
+            drop(timeout(Duration::from_millis(MAX_VOTER_SILENCE_MS), self.quorum.wait_for_all_levels()).await);
+            initial.push_front(PendingCommand::internal(
+                Command::CreateCluster(self.controller_config.create_cluster.clone()),
+                "Found",
+            ));
+        }
+        let first_entry = self.build_entry(&mut initial);
+        let epoch = self.commit(leader_term, 0, first_entry).await?;
+        info!(event = "controller.activated", term = leader_term.term, %epoch, "became the active controller");
+        let mut waiting = VecDeque::new();
+        self.reconciler.on_elected();
+        let mut reviews = interval(Duration::from_millis(VOTER_CHECK_INTERVAL_MS));
+        reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for sequence in 1.. {
+            if !self.collect_commands(leader_term, &mut waiting, &mut reviews).await {
+                return Ok(!self.commands.is_closed());
+            }
+            let entry = self.build_entry(&mut waiting);
+            if let Err(error) = self.commit(leader_term, sequence, entry).await {
+                waiting.into_iter().for_each(|pending| pending.respond(Err(self.not_active())));
+                return Err(error);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Waits for a command, then moves the queued commands to `waiting`. Returns `false` if the term has ended or the
+    /// queue is closed.
+    ///
+    /// Membership changes are made during this wait, when they cannot take the log index of an in-flight entry.
+    async fn collect_commands(
+        &mut self,
+        leader_term: LeaderTerm,
+        waiting: &mut VecDeque<PendingCommand>,
+        reviews: &mut Interval,
+    ) -> bool {
+        while waiting.is_empty() {
+            tokio::select! {
+                biased;
+                _ = self.quorum.leader_term_changed(leader_term) => return false,
+                _ = reviews.tick() => self.reconciler.reconcile().await,
+                pending = self.commands.recv() => match pending {
+                    Some(pending) => waiting.push_back(pending),
+                    None => return false,
+                },
+            }
+        }
+        while waiting.len() < MAX_COMMANDS_PER_ENTRY {
+            let Ok(pending) = self.commands.try_recv() else { break };
+            waiting.push_back(pending);
+        }
+        true
+    }
+
+    /// Decides commands until the entry is full. Each command sees the records of the previous ones.
+    fn build_entry(&self, waiting: &mut VecDeque<PendingCommand>) -> PendingEntry {
+        let image = Image::clone(&self.image.borrow());
+        let (records, origins, replies) = (Vec::new(), Vec::new(), Vec::new());
+        let mut entry = PendingEntry { state_hash: image.hash(), image, records, origins, replies, bytes: 0 };
+        let controllers = self.quorum.levels();
+        while entry.bytes < MAX_ENTRY_BYTES
+            && let Some(pending) = waiting.pop_front()
+        {
+            let mut seed = [0; 16];
+            self.world.entropy.fill(&mut seed);
+            let env = Env {
+                index: self.log.end(),
+                now: self.world.clock.now(),
+                seed: u128::from_le_bytes(seed),
+                defaults: self.controller_config.defaults,
+                recovery: self.quorum.cluster.recovery,
+                controllers: &controllers,
+                is_connected: &|node| self.contacts.is_recent(node.id, node.epoch, self.session_timeout),
+                check_config: &dynamic_config::validate,
+                check_combined: &|scope, set| {
+                    dynamic_config::validate_together(&self.controller_config.settings, scope, set)
+                },
+                list_default: &dynamic_config::list_default,
+            };
+            entry.add(pending, &env);
+        }
+        entry
+    }
+
+    /// Commits an entry through Raft, and responds to each of its commands.
+    async fn commit(
+        &self,
+        leader_term: LeaderTerm,
+        sequence: u64,
+        entry: PendingEntry,
+    ) -> Result<ControllerEpoch, ProposeError> {
+        let PendingEntry { state_hash, image: draft, records, origins, replies, .. } = entry;
+        let epoch = draft.cluster().controller.map(|controller| controller.epoch).unwrap_or_default();
+        let committed = if records.is_empty() {
+            self.catch_up(leader_term).await.map(|()| self.image.borrow().applied())
+        } else {
+            let feature_level = draft.cluster().feature_level;
+            let wall = self.world.clock.now();
+            let header = MetadataHeader { controller_epoch: epoch, sequence, wall, state_hash, feature_level, origins };
+            self.quorum.propose(leader_term, codec::encode(&MetadataBatch { header, records })).await
+        };
+        for (pending, reply) in replies {
+            pending.respond(match &committed {
+                Ok(index) => match reply {
+                    Ok(reply) => Ok(CommittedReply { reply, index: *index }),
+                    Err(rejection) => Err(SubmitError::Rejected { rejection, index: *index }),
+                },
+                Err(error) => Err(error.clone().into()),
+            });
+        }
+        committed.map(|_| epoch)
+    }
+
+    async fn catch_up(&self, leader_term: LeaderTerm) -> Result<(), ProposeError> {
+        let timed_out = |_| ProposeError::Unknown("timed out waiting for a quorum to confirm the leader".to_owned());
+        timeout(self.quorum.commit_timeout(), self.quorum.catch_up(leader_term)).await.map_err(timed_out)?
+    }
+
+    fn not_active(&self) -> SubmitError {
+        SubmitError::NotActive { leader: self.quorum.leader().map(|member| member.address) }
+    }
+}
+
+impl PendingEntry {
+    fn add(&mut self, pending: PendingCommand, env: &Env<'_>) {
+        let decision = decide(&self.image, &pending.command, env);
+        let bytes = codec::encode_chunk(&decision.records).len();
+        if bytes > MAX_COMMAND_BYTES {
+            let message = format!("the change needs {bytes} bytes of metadata, but the limit is {MAX_COMMAND_BYTES}");
+            return self.replies.push((pending, Err(Rejection { code: RejectionCode::PolicyViolation, message })));
+        }
+        if !decision.records.is_empty() {
+            decision.records.iter().for_each(|record| self.image.apply(env.index, record));
+            self.bytes += bytes;
+            self.origins.push(RecordOrigin { record_count: decision.records.len() as u32, ..pending.origin.clone() });
+            self.records.extend(decision.records);
+        }
+        self.replies.push((pending, decision.reply));
+    }
+}

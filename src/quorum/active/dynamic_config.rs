@@ -1,0 +1,157 @@
+//! Validates dynamic configuration changes.
+
+use crate::config::key::{Key, Scope, Value, ValueType};
+use crate::config::{ResolvedConfig, ignore_reason, rejection_reason, table};
+use crate::controller::ConfigValues;
+use crate::metadata::configs::ConfigScope;
+
+/// Checks that the key `name` can be set to `value` in `scope`.
+pub(crate) fn validate(scope: &ConfigScope, name: &str, value: &str) -> Result<(), String> {
+    let key = match scope {
+        ConfigScope::Topic(_) => table::topic_key(name).ok_or_else(|| unknown_key("topic", name, table::topic()))?,
+        ConfigScope::Group(_) => table::group_key(name).ok_or_else(|| unknown_key("group", name, table::group()))?,
+        ConfigScope::Cluster | ConfigScope::Node(_) => dynamic_key(scope, name)?,
+    };
+    let value = key.parse(value).map_err(|error| error.to_kafka_message())?;
+    if let Some(reason) = rejection_reason(key, &value) {
+        return Err(format!("{name} = {value} would have no effect: {reason}"));
+    }
+    if name != key.name && key.name.starts_with("max.connection") && value == Value::Integer(0) {
+        return Err(format!("{name} = 0: expected at least 1, or no client could connect to this listener to undo it"));
+    }
+    Ok(())
+}
+
+fn unknown_key(kind: &str, name: &str, keys: &'static [Key]) -> String {
+    let suggestion = table::nearest(name, keys.iter()).map(|nearest| format!("; did you mean {nearest}?"));
+    format!("Unknown {kind} config name: {name}{}", suggestion.unwrap_or_default())
+}
+
+/// Checks a group's settings together: each value must be within the server's bounds, and each session timeout must
+/// exceed its heartbeat interval.
+pub(crate) fn validate_together(
+    node: &ResolvedConfig,
+    scope: &ConfigScope,
+    set: &ConfigValues<'_>,
+) -> Result<(), String> {
+    let ConfigScope::Group(_) = scope else { return Ok(()) };
+    let keys = set.iter().filter_map(|(name, text)| Some((table::group_key(name)?, text)));
+    for (key, text) in keys {
+        let Ok(Value::Integer(number)) = key.parse(text) else { continue };
+        let [min, max] = key.bounded_by;
+        if let Some(min) = min.filter(|min| number < node.number(min)) {
+            let bound = node.number(min);
+            return Err(format!("{} must be greater than or equal to {min}, which is {bound}", key.name));
+        }
+        if let Some(max) = max.filter(|max| number > node.number(max)) {
+            let bound = node.number(max);
+            return Err(format!("{} must be less than or equal to {max}, which is {bound}", key.name));
+        }
+    }
+    ["consumer", "share", "streams"].iter().try_for_each(|kind| {
+        let names = [format!("{kind}.session.timeout.ms"), format!("{kind}.heartbeat.interval.ms")];
+        let is_set = names.iter().any(|name| set.contains_key(name.as_str()));
+        let [session, heartbeat] = [&names[0], &names[1]].map(|name| {
+            let key = table::group_key(name).expect("both keys exist for every group type");
+            let own = set.get(name.as_str()).and_then(|text| key.parse(text).ok());
+            own.unwrap_or_else(|| node.inherited(key).0)
+        });
+        match (session, heartbeat) {
+            (Value::Integer(session), Value::Integer(heartbeat)) if is_set && session <= heartbeat => {
+                Err(format!("{} must be greater than {}, which is {heartbeat}", names[0], names[1]))
+            }
+            _ => Ok(()),
+        }
+    })
+}
+
+/// Returns the default value of a list-typed key, or `None` for any other key.
+pub(crate) fn list_default(scope: &ConfigScope, name: &str) -> Option<String> {
+    let key = match scope {
+        ConfigScope::Topic(_) => table::topic_key(name),
+        ConfigScope::Group(_) => table::group_key(name),
+        ConfigScope::Cluster | ConfigScope::Node(_) => table::server_key(name),
+    };
+    key.filter(|key| key.kind == ValueType::List).map(|key| key.default().to_string())
+}
+
+fn dynamic_key(scope: &ConfigScope, name: &str) -> Result<&'static Key, String> {
+    let key = table::server_key(name).ok_or_else(|| match ignore_reason(name) {
+        Some(reason) => format!("{name} would have no effect: {reason}"),
+        None => format!("{name} is not a broker configuration"),
+    })?;
+    match key.scope {
+        Scope::ClusterWide => Ok(key),
+        Scope::PerBroker if *scope != ConfigScope::Cluster => Ok(key),
+        Scope::PerBroker => Err(format!("{name} can only be set per broker")),
+        _ => Err(format!("Cannot update these configs dynamically: [{name}]; nodes read it when they start")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{NodeId, TopicId};
+    use crate::config::{RawSetting, load};
+
+    #[test]
+    fn keys_are_validated_for_their_scope() {
+        let (topic, node) = (&ConfigScope::Topic(TopicId::default()), &ConfigScope::Node(NodeId(1)));
+        assert_eq!(validate(topic, "min.insync.replicas", "2"), Ok(()));
+        assert_eq!(validate(&ConfigScope::Cluster, "min.insync.replicas", "2"), Ok(()));
+        assert!(validate(topic, "min.insync.replicas", "none").unwrap_err().contains("Not a number of type INT"));
+        assert!(validate(topic, "node.id", "1").unwrap_err().contains("Unknown topic config name: node.id"));
+        assert_eq!(
+            validate(topic, "retenton.ms", "5").unwrap_err(),
+            "Unknown topic config name: retenton.ms; did you mean retention.ms?"
+        );
+        assert!(validate(node, "no.such.key", "1").unwrap_err().contains("not a broker configuration"));
+        assert_eq!(
+            validate(node, "sasl.kerberos.min.time.before.relogin", "58000"),
+            Ok(()),
+            "a Kafka key that Dohle ignores is accepted"
+        );
+        assert!(validate(node, "zookeeper.connect", "localhost").unwrap_err().contains("dohle.seeds"));
+        assert_eq!(validate(node, "listener.name.outside.max.connections", "1"), Ok(()));
+        assert!(validate(node, "listener.name.outside.max.connections", "0").unwrap_err().contains("at least 1"));
+        assert!(validate(node, "node.id", "1").unwrap_err().contains("nodes read it when they start"));
+        assert_eq!(validate(node, "ssl.client.auth", "none"), Ok(()));
+        assert!(
+            validate(node, "listener.name.a.ssl.client.auth", "required").unwrap_err().contains("need no certificate")
+        );
+        assert_eq!(list_default(topic, "cleanup.policy").as_deref(), Some("delete"));
+        assert_eq!(list_default(topic, "retention.ms"), None);
+    }
+
+    #[test]
+    fn group_settings_must_be_within_the_server_bounds() {
+        let group = &ConfigScope::Group("g".into());
+        let given = ["min.heartbeat.interval.ms=1000", "max.heartbeat.interval.ms=60000"]
+            .map(|setting| RawSetting::from_set_arg(&format!("group.consumer.{setting}")).expect("key=value"));
+        let (settings, _) = load(None, [], &given);
+        let validate_all = |set: &[(&'static str, &'static str)]| {
+            set.iter().try_for_each(|(name, value)| validate(group, name, value))?;
+            validate_together(&settings, group, &set.iter().copied().collect())
+        };
+        assert_eq!(
+            validate_all(&[("consumer.session.timeout.ms", "50000"), ("share.auto.offset.reset", "earliest")]),
+            Ok(())
+        );
+        assert_eq!(validate_all(&[("streams.num.standby.replicas", "2")]), Ok(()));
+        let invalid = [
+            (("retention.ms", "1"), "Unknown group config name"),
+            (("consumer.session.timeout.ms", "0"), "at least 1"),
+            (("consumer.session.timeout.ms", "44999"), "group.consumer.min.session.timeout.ms, which is 45000"),
+            (("consumer.session.timeout.ms", "60001"), "group.consumer.max.session.timeout.ms, which is 60000"),
+            (
+                ("consumer.heartbeat.interval.ms", "45000"),
+                "greater than consumer.heartbeat.interval.ms, which is 45000",
+            ),
+            (("streams.num.standby.replicas", "3"), "group.streams.max.standby.replicas, which is 2"),
+        ];
+        for (set, expected) in invalid {
+            let error = validate_all(&[set]).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Raises the replication factor of the internal topics to the configured value as brokers join.
+//!
+//! These topics are created on first use, possibly while there is only one broker. Without this task, losing that
+//! broker would permanently lose all consumer groups.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::decision_loop::internal_origin;
+use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL_MS};
+use crate::config::ResolvedConfig;
+use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
+use crate::controller::{AlterConfigs, AlterReassignments, Command, ConfigOperation, ConfigTarget, plan_replication};
+use crate::metadata::Image;
+use crate::metadata::configs::MIN_INSYNC_REPLICAS;
+use crate::metadata::topics::Topic;
+use crate::quorum::controller::Controller;
+
+pub(crate) struct InternalTopicExpander {
+    pub controller: Controller,
+    pub settings: ResolvedConfig,
+}
+
+impl InternalTopicExpander {
+    pub async fn run(self) {
+        loop {
+            sleep(Duration::from_millis(REBALANCE_INTERVAL_MS)).await;
+            if self.controller.leader_term().is_leader {
+                self.expand(&CONSUMER_OFFSETS).await;
+                self.expand(&TRANSACTION_STATE).await;
+            }
+        }
+    }
+
+    async fn expand(&self, internal: &InternalTopic) {
+        let command = next_step(&self.controller.image(), internal, &self.settings);
+        let Some(command) = command else { return };
+        info!(
+            event = "internal_topic.replicas_added",
+            topic = internal.name,
+            "started raising an internal topic to its configured replication"
+        );
+        // If the command fails, the next check retries it.
+        if let Err(error) = self.controller.submit(command, internal_origin("GrowInternalTopic")).await {
+            warn!(
+                event = "internal_topic.add_replicas_failed",
+                topic = internal.name,
+                %error,
+                "failed to raise the replication of an internal topic"
+            );
+        }
+    }
+}
+
+/// Returns the next command for the topic: first add replicas, then raise `min.insync.replicas`.
+fn next_step(image: &Image, internal: &InternalTopic, settings: &ResolvedConfig) -> Option<Command> {
+    let topic = image.topics().named(internal.name)?;
+    if topic.partitions().any(|(_, partition)| partition.is_reassigning()) {
+        return None;
+    }
+    let configured = usize::try_from(settings.number(internal.replicas)).unwrap_or(1);
+    let mut partitions = plan_replication(image, topic.id, configured);
+    if partitions.is_empty() {
+        return raise_min_isr(image, internal, topic, settings);
+    }
+    partitions.truncate(REASSIGNMENT_BATCH_SIZE);
+    Some(Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: false }))
+}
+
+fn raise_min_isr(image: &Image, internal: &InternalTopic, topic: &Topic, settings: &ResolvedConfig) -> Option<Command> {
+    let replicas = topic.partitions().map(|(_, partition)| partition.replicas.len()).min()?;
+    let wanted = internal.min_isr_with(replicas, settings)?;
+    // An operator may have lowered the value during an outage, so do not raise it until the outage is over.
+    if topic.partitions().any(|(_, partition)| partition.is_under_replicated()) {
+        return None;
+    }
+    if image.configs().min_insync_replicas(topic.id) >= wanted {
+        return None;
+    }
+    let operations = vec![(MIN_INSYNC_REPLICAS.to_owned(), ConfigOperation::Set(wanted.to_string()))];
+    let target = ConfigTarget::Topic(topic.name.to_string());
+    Some(Command::AlterConfigs(AlterConfigs::new(target, operations)))
+}

@@ -1,0 +1,8 @@
+//! The work of the active controller: deciding commands, and periodic maintenance.
+
+pub(crate) mod decision_loop;
+pub(crate) mod dynamic_config;
+pub(crate) mod internal_topics;
+pub(crate) mod leader_balancer;
+pub(crate) mod maintenance;
+pub(crate) mod partition_balancer;

@@ -1,0 +1,555 @@
+//! Cluster discovery: a new node either bootstraps a cluster with its seeds or joins their existing cluster.
+//!
+//! ```text
+//!   EMPTY ── all seeds empty, we are first ──► persist plan ──► Prepare to all ──► majority has it ──► initialize Raft
+//!     │ └─── a Prepare arrives ──────────────► persist plan ──► wait for Raft; take over if the first seed is down
+//!     └───── a seed has a cluster ───────────► join it, as an initial voter if the plan lists us, else as a broker
+//! ```
+//!
+//! The plan lists the cluster's identity and initial voters. Bootstrapping survives a crash of any node at any time: a
+//! restarted node keeps its directory id, and so its slot in the plan. Once a majority has persisted the plan, neither
+//! its author nor the other voters are needed.
+//!
+//! - A plan is created only while all seeds are reachable and empty, so a wiped voter cannot create a second one.
+//! - A majority persists the plan before Raft is initialized, and each node accepts only one plan. So at most one of
+//!   two competing plans becomes a cluster.
+//! - An initial voter that has not received the plan has never voted.
+//!
+//! A sole seed has no other seed to query, so after a wipe it could bootstrap next to its former cluster. It therefore
+//! waits briefly for calls from that cluster's nodes, and rejoins if it gets one. A call that arrives after the
+//! bootstrap is reported by [`Bootstrap::wait_for_older_cluster`], and the node stops.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::controller_roster::{Roster, decode_directory, encode_uuid};
+use super::join::WaitLogger;
+use super::recovery::find_recovery;
+use super::seeds::Seeds;
+use crate::base::World;
+use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
+use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY_MS, SEED_TIMEOUT_MS, SOLE_SEED_WAIT_MS};
+use crate::base::mutants::Mutant;
+use crate::metadata::record::FeatureLevel;
+use crate::quorum::raft::types::Member;
+use crate::rpc::controller as proto;
+use proto::probe_reply::State;
+
+/// The identity and configuration of this node, as needed for cluster discovery.
+#[derive(Clone, Debug)]
+pub struct LocalNode {
+    pub directory: DirectoryId,
+    /// A number that is unique to this process.
+    pub incarnation: u64,
+    /// The address at which other nodes reach this node.
+    pub address: String,
+    /// The configured node id. Defaults to the node's position in the seed list.
+    pub node: Option<NodeId>,
+    /// The cluster id to use when bootstrapping. Defaults to a random id.
+    pub cluster: Option<ClusterId>,
+    pub seeds: Vec<String>,
+    pub is_controller: bool,
+    /// The highest feature level that this node supports.
+    pub max_level: FeatureLevel,
+}
+
+/// A node's progress towards becoming a cluster member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BootstrapState {
+    Empty,
+    /// The bootstrap plan has been persisted. `is_listening` is set once Raft accepts requests on this node.
+    Bootstrapping {
+        plan: Roster,
+        is_listening: bool,
+    },
+    Member(Roster),
+}
+
+/// The result of cluster discovery.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Discovery {
+    /// This node is an initial voter in a bootstrap plan.
+    Plan(Roster),
+    /// The cluster already exists. `node` is this node's id, if the cluster has already assigned one.
+    Cluster { roster: Roster, node: Option<NodeId> },
+}
+
+/// The result of checking whether the seeds belong to the same cluster as this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SeedCheck {
+    /// A seed belongs to the same cluster, and reported these controllers.
+    SameCluster(Roster),
+    /// The seeds belong to another cluster. `seed` is one of them.
+    OtherCluster { seed: String, cluster: ClusterIdentity },
+    /// This seed was a controller of our cluster, and has since bootstrapped another one.
+    Rebootstrapped { seed: String },
+    /// No seed gave a usable response.
+    NoResponse,
+}
+
+/// A callback that persists the bootstrap plan. The `node` module provides it.
+pub type PersistPlan = Box<dyn Fn(&Roster) -> io::Result<()> + Send + Sync>;
+
+/// Finds or creates this node's cluster, and responds to probes from other nodes. Clones share their state.
+#[derive(Clone)]
+pub struct Bootstrap {
+    me: LocalNode,
+    persist: Arc<PersistPlan>,
+    state: Arc<watch::Sender<BootstrapState>>,
+    /// Whether this process started with an empty data directory.
+    started_empty: bool,
+    /// The address of a node that called while this one had no cluster. Empty if the call did not include one.
+    early_caller: Arc<Mutex<Option<String>>>,
+    /// The address of a caller from a cluster that is older than the one which this node bootstrapped.
+    older_caller: watch::Sender<Option<String>>,
+}
+
+impl Bootstrap {
+    pub fn new(me: LocalNode, state: BootstrapState, persist: PersistPlan) -> Self {
+        let started_empty = state == BootstrapState::Empty;
+        let (persist, state) = (Arc::new(persist), Arc::new(watch::Sender::new(state)));
+        Self { me, persist, state, started_empty, early_caller: Arc::default(), older_caller: watch::Sender::new(None) }
+    }
+
+    /// Creates the identity of a new cluster whose initial voters all support `level`.
+    pub fn new_identity(&self, world: &World, level: FeatureLevel) -> ClusterIdentity {
+        let id = self.me.cluster.unwrap_or_else(|| ClusterId(world.entropy.uuid()));
+        let bootstrap = match level >= FeatureLevel::DATA_PROTECTION && !Mutant::BootstrapIdOmitted.is_enabled() {
+            true => BootstrapId::new(world.clock.now().0, world.entropy.uuid()),
+            false => BootstrapId::default(),
+        };
+        ClusterIdentity { id, bootstrap, ..ClusterIdentity::default() }
+    }
+
+    /// Records that a node with the encoded identity `cluster` called this node as one of its controllers.
+    pub fn record_call(&self, cluster: &[u8], address: &str) {
+        // Older releases send no identity in Raft requests.
+        let theirs = ClusterIdentity::decode(cluster);
+        let is_other_id = |theirs: ClusterIdentity| self.me.cluster.is_some_and(|id| id != theirs.id);
+        if theirs.map_or(!cluster.is_empty(), is_other_id) {
+            return;
+        }
+        let theirs = theirs.unwrap_or_default();
+        match &*self.state.borrow() {
+            BootstrapState::Empty => {
+                let mut caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner);
+                if caller.as_ref().is_none_or(String::is_empty) {
+                    *caller = Some(address.to_owned());
+                }
+            }
+            // A cluster that has gained other voters is not an accident, and must not be stopped from outside.
+            BootstrapState::Bootstrapping { plan: roster, .. } | BootstrapState::Member(roster) => {
+                let is_sole_voter = matches!(&roster.controllers[..], [only] if only.directory == self.me.directory);
+                // After a restart, a caller with another cluster id has probably just met a reused address.
+                let is_related = self.started_empty || theirs.id == roster.cluster.id;
+                if is_sole_voter && is_related && theirs.bootstrap < roster.cluster.bootstrap {
+                    self.older_caller.send_replace(Some(address.to_owned()));
+                }
+            }
+        }
+    }
+
+    /// Waits for a call from a cluster that had a controller at this address before this node bootstrapped its own.
+    /// Returns the caller's address, which may be empty.
+    pub async fn wait_for_older_cluster(&self) -> String {
+        let mut callers = self.older_caller.subscribe();
+        let caller = callers.wait_for(Option::is_some).await.expect("`self` holds the sender");
+        caller.clone().unwrap_or_default()
+    }
+
+    pub fn directory(&self) -> DirectoryId {
+        self.me.directory
+    }
+
+    /// Persists a bootstrap plan and commits this node to it, without contacting other nodes.
+    pub fn adopt_plan(&self, plan: &Roster) -> io::Result<()> {
+        (self.persist)(plan)?;
+        self.state.send_replace(BootstrapState::Bootstrapping { plan: plan.clone(), is_listening: false });
+        Ok(())
+    }
+
+    /// Records that Raft accepts requests on this node, which `on_prepare` waits for.
+    pub fn mark_listening(&self) {
+        self.state.send_if_modified(|state| match state {
+            BootstrapState::Bootstrapping { is_listening, .. } => !std::mem::replace(is_listening, true),
+            BootstrapState::Empty | BootstrapState::Member(_) => false,
+        });
+    }
+
+    /// Records that this node has joined its cluster, so that probe responses report the cluster from now on.
+    pub fn mark_member(&self, roster: Roster) {
+        self.state.send_replace(BootstrapState::Member(roster));
+    }
+
+    /// Returns this node's cluster and its known controllers, or `None` if the node is not a member yet.
+    pub fn roster(&self) -> Option<Roster> {
+        match &*self.state.borrow() {
+            BootstrapState::Member(roster) => Some(roster.clone()),
+            BootstrapState::Bootstrapping { .. } | BootstrapState::Empty => None,
+        }
+    }
+
+    /// Returns the cluster that this node belongs to or is bootstrapping.
+    pub(crate) fn cluster(&self) -> Option<ClusterIdentity> {
+        match &*self.state.borrow() {
+            BootstrapState::Member(roster) | BootstrapState::Bootstrapping { plan: roster, .. } => Some(roster.cluster),
+            BootstrapState::Empty => None,
+        }
+    }
+
+    /// Handles a discovery probe, which may come from this node itself.
+    pub fn on_probe(&self) -> proto::ProbeReply {
+        let uninitialized = |planned: Option<ClusterIdentity>| {
+            State::Uninitialized(proto::Uninitialized {
+                directory_id: encode_uuid(self.me.directory.0),
+                node_id: self.me.node.map(|node| node.0),
+                seeds_hash: hash_seeds(&self.me.seeds),
+                is_controller: self.me.is_controller,
+                pending_cluster_id: planned.map(ClusterIdentity::encode),
+                max_feature_level: self.me.max_level.0,
+            })
+        };
+        let reply_state = match &*self.state.borrow() {
+            BootstrapState::Empty => uninitialized(None),
+            BootstrapState::Bootstrapping { plan, .. } => uninitialized(Some(plan.cluster)),
+            BootstrapState::Member(roster) => State::Initialized(proto::Initialized {
+                cluster_id: roster.cluster.encode(),
+                controllers: roster.controllers.iter().map(Member::to_message).collect(),
+                directory_id: encode_uuid(self.me.directory.0),
+                run_id: self.me.incarnation,
+            }),
+        };
+        proto::ProbeReply { state: Some(reply_state) }
+    }
+
+    /// Accepts or rejects a bootstrap plan. Succeeds once the plan is durable and Raft accepts requests.
+    pub async fn on_prepare(&self, request: proto::PrepareRequest) -> Result<(), String> {
+        let plan =
+            Roster::from_message(&request.cluster_id, &request.members).ok_or("the bootstrap plan is invalid")?;
+        self.check_plan(&plan)?;
+        let state = self.state.borrow().clone();
+        match state {
+            BootstrapState::Empty => {
+                self.adopt_plan(&plan).map_err(|error| format!("failed to persist the bootstrap plan: {error}"))?
+            }
+            BootstrapState::Bootstrapping { plan: adopted, .. } if adopted == plan => {}
+            BootstrapState::Member(Roster { cluster, .. }) if cluster == plan.cluster => {
+                return Err("the cluster already exists; its leader will contact the node".to_owned());
+            }
+            BootstrapState::Bootstrapping { plan: Roster { cluster, .. }, .. }
+            | BootstrapState::Member(Roster { cluster, .. }) => {
+                return Err(format!("this node already belongs to cluster {cluster}"));
+            }
+        }
+        let listening = |state: &BootstrapState| match state {
+            BootstrapState::Bootstrapping { is_listening, .. } => *is_listening,
+            BootstrapState::Empty | BootstrapState::Member(_) => true,
+        };
+        let mut state = self.state.subscribe();
+        let max_wait = Duration::from_millis(SEED_TIMEOUT_MS);
+        match timeout(max_wait, state.wait_for(listening)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err("the bootstrap plan was persisted, but Raft is still starting".to_owned()),
+        }
+    }
+
+    /// Checks that the plan lists this node's directory, with the configured node id if there is one.
+    fn check_plan(&self, plan: &Roster) -> Result<(), String> {
+        let directory = self.me.directory;
+        let not_listed = || format!("directory {directory} is not an initial voter; it can join after the bootstrap");
+        let member = plan.by_directory(directory).ok_or_else(not_listed)?;
+        match self.me.node {
+            Some(configured) if configured != member.node => {
+                Err(format!("the plan assigns node id {}, but the node was started with id {configured}", member.node))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Probes the seeds until there is a bootstrap plan or a cluster. Waits indefinitely for unreachable seeds.
+    pub async fn discover(&self, world: &World) -> io::Result<Discovery> {
+        let seeds = Seeds::new(world, &self.me.seeds);
+        let mut state = self.state.subscribe();
+        let mut wait_log = WaitLogger::default();
+        loop {
+            if let BootstrapState::Bootstrapping { plan, .. } = &*state.borrow_and_update() {
+                return Ok(Discovery::Plan(plan.clone()));
+            }
+            let mut round = self.evaluate_replies(&seeds.probe().await, world);
+            if self.me.seeds.len() == 1 && matches!(round, RoundOutcome::Discovery(Discovery::Plan(_))) {
+                round = self.look_for_former_cluster(world).await.unwrap_or(round);
+            }
+            match round {
+                RoundOutcome::Discovery(Discovery::Plan(plan)) => {
+                    // A plan that arrived from another seed during the probes takes precedence.
+                    if *self.state.borrow() == BootstrapState::Empty {
+                        self.adopt_plan(&plan)?;
+                    }
+                }
+                RoundOutcome::Discovery(found) => return Ok(found),
+                RoundOutcome::Wait(missing) => {
+                    wait_log.log(&missing);
+                    let pause = sleep(Duration::from_millis(SEED_RETRY_MS));
+                    tokio::select! {
+                        biased;
+                        _ = state.changed() => {}
+                        () = pause => {}
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits for calls from a cluster to which this sole seed belonged before it was wiped. Returns `None` if there are
+    /// none.
+    async fn look_for_former_cluster(&self, world: &World) -> Option<RoundOutcome> {
+        sleep(Duration::from_millis(SOLE_SEED_WAIT_MS)).await;
+        let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        if let Some(Ok(State::Initialized(remote))) = Seeds::new(world, &[caller]).probe().await.pop()
+            && let Some(roster) = Roster::from_message(&remote.cluster_id, &remote.controllers)
+        {
+            return Some(RoundOutcome::Discovery(Discovery::Cluster {
+                node: self.node_id_in(&roster, Some(0)),
+                roster,
+            }));
+        }
+        let reason = "the data directory is empty, but nodes of an existing cluster expect a controller at this \
+                      address. Restore the directory, or stop those nodes to bootstrap a new cluster";
+        Some(RoundOutcome::Wait(reason.to_owned()))
+    }
+
+    /// Sends the plan to the initial voters, retrying indefinitely until a majority has persisted it. The remaining
+    /// voters discover the cluster when they come up.
+    pub async fn prepare(&self, world: &World, plan: &Roster) {
+        let addresses: Vec<String> = plan.controllers.iter().map(|member| member.address.clone()).collect();
+        let seeds = Seeds::new(world, &addresses);
+        let majority = addresses.len() / 2 + 1;
+        let mut wait_log = WaitLogger::default();
+        loop {
+            let missing = seeds.prepare(&prepare_request(plan)).await;
+            if addresses.len() - missing.len() >= majority {
+                return;
+            }
+            wait_log.log(&missing.join("; "));
+            sleep(Duration::from_millis(SEED_RETRY_MS)).await;
+        }
+    }
+
+    /// Returns whether another process at `address` has our directory id, which means that a directory was copied.
+    pub async fn has_duplicate_at(&self, world: &World, address: &str) -> bool {
+        let is_duplicate = |reply| {
+            let State::Initialized(remote) = reply else { return false };
+            remote.directory_id.as_ref() == self.me.directory.0.0 && remote.run_id != self.me.incarnation
+        };
+        let peer = Seeds::new(world, &[address.to_owned()]);
+        let replies = timeout(Duration::from_millis(SEED_TIMEOUT_MS), peer.probe()).await;
+        replies.is_ok_and(|replies| replies.into_iter().flatten().any(is_duplicate))
+    }
+
+    /// Probes the seeds once to check that they belong to this node's cluster. One matching seed is enough. This node
+    /// itself and seeds that time out are ignored.
+    pub async fn check_seeds(&self, world: &World, ours: &Roster) -> SeedCheck {
+        let seeds = Seeds::new(world, &self.me.seeds);
+        let mut replies: FuturesUnordered<_> =
+            seeds.iter().map(|seed| async { (&seed.address, seed.probe().await) }).collect();
+        let mut result = SeedCheck::NoResponse;
+        let deadline = Instant::now() + Duration::from_millis(SEED_TIMEOUT_MS);
+        while let Ok(Some((seed, reply))) = timeout_at(deadline, replies.next()).await {
+            let Ok(State::Initialized(remote)) = reply else { continue };
+            let is_me = remote.directory_id.as_ref() == self.me.directory.0.0;
+            match Roster::from_message(&remote.cluster_id, &remote.controllers).filter(|_| !is_me) {
+                Some(roster) if roster.cluster == ours.cluster => return SeedCheck::SameCluster(roster),
+                // One of the two nodes has yet to learn of a recovery.
+                Some(roster) if roster.cluster.has_same_origin(ours.cluster) => {}
+                Some(roster) if has_replaced_controller(ours, &roster, seed) => {
+                    result = SeedCheck::Rebootstrapped { seed: seed.clone() };
+                }
+                Some(roster) => result = SeedCheck::OtherCluster { seed: seed.clone(), cluster: roster.cluster },
+                None => {}
+            }
+        }
+        result
+    }
+
+    /// Looks for a recovery that this node has missed, among its seeds and the controllers in `ours`.
+    pub async fn find_missed_recovery(&self, world: &World, ours: &Roster) -> Option<Roster> {
+        let others = ours.controllers.iter().filter(|member| member.directory != self.me.directory);
+        let addresses = others.map(|member| &member.address).chain(&self.me.seeds);
+        find_recovery(world, ours.cluster, addresses.filter(|it| **it != self.me.address).cloned().collect()).await
+    }
+
+    /// Returns the seeds that are controllers of this node's cluster, each with its self-reported address.
+    pub async fn controllers_among_seeds(&self, world: &World) -> Vec<Member> {
+        let Some(cluster) = self.cluster() else { return Vec::new() };
+        let replies = Seeds::new(world, &self.me.seeds).probe().await;
+        let own_entry = |reply| {
+            let State::Initialized(remote) = reply else { return None };
+            let roster = Roster::from_message(&remote.cluster_id, &remote.controllers)
+                .filter(|remote| remote.cluster == cluster)?;
+            roster.by_directory(decode_directory(&remote.directory_id)?).cloned()
+        };
+        replies.into_iter().flatten().filter_map(own_entry).collect()
+    }
+
+    /// Updates the controllers, and their addresses, that are reported to joining nodes.
+    pub fn update_controllers(&self, controllers: Vec<Member>) {
+        self.state.send_if_modified(|state| match state {
+            BootstrapState::Member(roster) if !controllers.is_empty() && roster.controllers != controllers => {
+                roster.controllers = controllers;
+                true
+            }
+            BootstrapState::Member(_) | BootstrapState::Bootstrapping { .. } | BootstrapState::Empty => false,
+        });
+    }
+
+    /// Waits until the controllers or their addresses differ from `known`, and returns the new list.
+    pub async fn wait_for_new_controllers(&self, known: &[Member]) -> Vec<Member> {
+        let mut state = self.state.subscribe();
+        let has_changed =
+            |state: &BootstrapState| matches!(state, BootstrapState::Member(it) if it.controllers != known);
+        let newer = state.wait_for(has_changed).await.map(|state| state.clone());
+        let Ok(BootstrapState::Member(roster)) = newer else { unreachable!("`self` holds the sender") };
+        roster.controllers
+    }
+
+    /// Decides the next step from one round of probe replies.
+    fn evaluate_replies(&self, replies: &[Result<State, String>], world: &World) -> RoundOutcome {
+        let position = replies.iter().position(|reply| match reply {
+            Ok(State::Uninitialized(it)) => it.directory_id.as_ref() == self.me.directory.0.0,
+            Ok(State::Initialized(_)) | Err(_) => false,
+        });
+        let rosters = replies.iter().flatten().filter_map(|reply| match reply {
+            State::Initialized(remote) => Some(Roster::from_message(&remote.cluster_id, &remote.controllers)),
+            State::Uninitialized(_) => None,
+        });
+        // A seed that has missed a recovery names controllers that no longer exist.
+        match rosters.rev().max_by_key(|roster| roster.as_ref().map(|roster| roster.cluster.recovery)) {
+            Some(Some(roster)) => {
+                return RoundOutcome::Discovery(Discovery::Cluster {
+                    node: self.node_id_in(&roster, position),
+                    roster,
+                });
+            }
+            Some(None) => return RoundOutcome::Wait("a seed sent an invalid description of its cluster".to_owned()),
+            None => {}
+        }
+        match (self.create_plan(replies, world), position) {
+            (Err(missing), _) => RoundOutcome::Wait(missing),
+            (Ok(plan), Some(0)) => RoundOutcome::Discovery(Discovery::Plan(plan)),
+            (Ok(_), Some(_)) => {
+                RoundOutcome::Wait(format!("waiting for {} to bootstrap the cluster", self.me.seeds[0]))
+            }
+            (Ok(_), None) => {
+                RoundOutcome::Wait("this node is not a seed, and the seeds have no cluster yet".to_owned())
+            }
+        }
+    }
+
+    /// Returns this node's id in an existing cluster: that of the controller with our directory or, after a disk
+    /// replacement, with our address. Our position in the seed list cannot be used, because the initial voters may have
+    /// had the seeds in a different order.
+    fn node_id_in(&self, roster: &Roster, position: Option<usize>) -> Option<NodeId> {
+        // A controller is known by its seed address at first, and later by the address that it advertises.
+        let is_ours =
+            |address: &String| position.is_some_and(|at| [&self.me.seeds[at], &self.me.address].contains(&address));
+        let at_our_address = || roster.controllers.iter().find(|member| is_ours(&member.address));
+        roster.by_directory(self.me.directory).or_else(at_our_address).map(|member| member.node)
+    }
+
+    /// Creates a bootstrap plan if all seeds are reachable and empty. Otherwise, returns the list of problems.
+    fn create_plan(&self, replies: &[Result<State, String>], world: &World) -> Result<Roster, String> {
+        let mut voters = Vec::with_capacity(replies.len());
+        let mut problems = Vec::new();
+        for (position, (reply, address)) in replies.iter().zip(&self.me.seeds).enumerate() {
+            match to_initial_voter(position, reply, address, hash_seeds(&self.me.seeds)) {
+                Ok(voter) => voters.push(voter),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        let nodes: BTreeSet<_> = voters.iter().map(|voter| voter.node).collect();
+        let directories: BTreeSet<_> = voters.iter().map(|voter| voter.directory).collect();
+        if nodes.len() < voters.len() {
+            problems.push("two seeds have the same node id".to_owned());
+        }
+        if directories.len() < voters.len() {
+            problems.push("two seeds are the same node".to_owned());
+        }
+        if voters.len() > MAX_INITIAL_VOTERS {
+            problems.push(format!("cannot bootstrap a cluster with more than {MAX_INITIAL_VOTERS} seeds"));
+        }
+        if problems.is_empty() {
+            let levels = replies.iter().flatten().filter_map(|reply| match reply {
+                State::Uninitialized(seed) => Some(FeatureLevel(seed.max_feature_level)),
+                State::Initialized(_) => None,
+            });
+            let cluster = self.new_identity(world, levels.min().unwrap_or_default());
+            return Ok(Roster { cluster, controllers: voters });
+        }
+        Err(problems.join("; "))
+    }
+}
+
+/// The outcome of one round of seed probes.
+enum RoundOutcome {
+    Discovery(Discovery),
+    /// Discovery must be retried, for the given reason.
+    Wait(String),
+}
+
+/// Returns whether `seed` has bootstrapped the cluster `theirs` alone, at the address of one of our controllers.
+fn has_replaced_controller(ours: &Roster, theirs: &Roster, seed: &str) -> bool {
+    let [voter] = &theirs.controllers[..] else { return false };
+    let was_ours = ours.controllers.iter().any(|member| member.address == seed || member.address == voter.address);
+    was_ours && theirs.cluster.bootstrap > ours.cluster.bootstrap
+}
+
+/// Converts a seed's probe reply into an initial voter, or returns why the seed cannot be one.
+fn to_initial_voter(
+    position: usize,
+    reply: &Result<State, String>,
+    address: &str,
+    seeds: u64,
+) -> Result<Member, String> {
+    let seed = match reply {
+        Ok(State::Uninitialized(seed)) => seed,
+        Ok(State::Initialized(_)) => return Err(format!("{address} already belongs to a cluster")),
+        Err(problem) => return Err(problem.clone()),
+    };
+    if seed.seeds_hash != seeds {
+        return Err(format!("{address} was started with different seeds or a different seed order"));
+    }
+    if !seed.is_controller {
+        return Err(format!("{address} does not have the controller role"));
+    }
+    if seed.pending_cluster_id.is_some() {
+        return Err(format!(
+            "{address} is bootstrapping another cluster; if most of its voters are lost, empty its data directory"
+        ));
+    }
+    let directory = decode_directory(&seed.directory_id).ok_or_else(|| format!("{address} has no directory id"))?;
+    let node = seed.node_id.map_or(default_node_id(position), NodeId);
+    Ok(Member { node, directory, address: address.to_owned() })
+}
+
+/// Returns the default node id of a seed, which is its position in the seed list, counted from 1.
+fn default_node_id(position: usize) -> NodeId {
+    NodeId(position as i32 + 1)
+}
+
+/// Returns an order-sensitive FNV-1a hash of the seed list.
+fn hash_seeds(seeds: &[String]) -> u64 {
+    let bytes = seeds.iter().flat_map(|seed| seed.bytes().chain([0]));
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash_seeds, byte| (hash_seeds ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+fn prepare_request(plan: &Roster) -> proto::PrepareRequest {
+    let members = plan.controllers.iter().map(Member::to_message).collect();
+    proto::PrepareRequest { cluster_id: plan.cluster.encode(), members }
+}

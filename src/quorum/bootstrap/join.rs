@@ -1,0 +1,104 @@
+//! The requests with which a joining node obtains a node id and membership in the controller quorum.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info};
+
+use super::controller_roster::{Roster, encode_uuid};
+use super::seeds::{Seed, Seeds, call};
+use crate::base::World;
+use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId};
+use crate::base::limits::{SEED_RETRY_MS, WAIT_LOG_INTERVAL_MS};
+use crate::net::Peer;
+use crate::quorum::raft::types::Member;
+use crate::rpc::controller as proto;
+use proto::controller_client::ControllerClient;
+
+/// Requests a node id from the cluster, retrying until it succeeds. A directory always gets the same id.
+pub async fn allocate_node_id(world: &World, roster: &Roster, directory: DirectoryId) -> NodeId {
+    let addresses: Vec<String> = roster.controllers.iter().map(|member| member.address.clone()).collect();
+    let controllers = Seeds::new(world, &addresses);
+    let mut wait_log = WaitLogger::default();
+    loop {
+        for controller in controllers.iter() {
+            if let Some(node) = request_node_id(&controller.peer, roster.cluster, directory).await {
+                return node;
+            }
+        }
+        wait_log.log(&format!(
+            "no active controller assigned a node id at {}; if these addresses are wrong, set dohle.peer.advertised on \
+             the controllers",
+            addresses.join(", ")
+        ));
+        sleep(Duration::from_millis(SEED_RETRY_MS)).await;
+    }
+}
+
+async fn request_node_id(peer: &Peer, cluster: ClusterIdentity, directory: DirectoryId) -> Option<NodeId> {
+    let request = proto::SubmitRequest {
+        cluster_id: cluster.encode(),
+        origin: None,
+        command: Some(proto::submit_request::Command::AllocateNodeId(proto::AllocateNodeId {
+            directory_id: encode_uuid(directory.0),
+        })),
+    };
+    let send = |channel| async { ControllerClient::new(channel).submit(request).await };
+    match call(peer, send).await {
+        Ok(proto::SubmitReply { result: Some(proto::submit_reply::Result::NodeId(node)), .. }) => Some(NodeId(node)),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+/// Requests to join the quorum, trying each address and following redirects to the active controller.
+///
+/// `runs_raft` means that the node can be added as a learner. Returns whether there is a voter slot for the node, or
+/// `None` if no active controller was reached.
+pub async fn request_join(
+    world: &World,
+    cluster: ClusterIdentity,
+    mut addresses: Vec<String>,
+    me: &Member,
+    runs_raft: bool,
+) -> Option<bool> {
+    use proto::join_quorum_reply::Result as JoinResult;
+    let request = proto::JoinQuorumRequest {
+        cluster_id: cluster.encode(),
+        member: Some(me.to_message()),
+        is_raft_running: runs_raft,
+    };
+    let mut tried = 0;
+    while let Some(address) = addresses.get(tried).cloned() {
+        tried += 1;
+        let controllers = Seeds::new(world, std::slice::from_ref(&address));
+        for Seed { peer, .. } in controllers.iter().filter(|_| address != me.address) {
+            let send = |channel| async { ControllerClient::new(channel).apply(request.clone()).await };
+            match call(peer, send).await.ok().and_then(|reply| reply.result) {
+                Some(JoinResult::HasVoterSlot(has_slot)) => return Some(has_slot),
+                Some(JoinResult::NotActive(proto::NotActive { leader_address }))
+                    if !leader_address.is_empty() && !addresses.contains(&leader_address) =>
+                {
+                    addresses.push(leader_address);
+                }
+                Some(JoinResult::NotActive(_)) | None => {}
+            }
+        }
+    }
+    None
+}
+
+/// A rate limiter for the log message that a node is still waiting for its cluster.
+#[derive(Default)]
+pub(crate) struct WaitLogger {
+    logged_at: Option<Instant>,
+}
+
+impl WaitLogger {
+    pub(crate) fn log(&mut self, missing: &str) {
+        debug!(missing, "waiting for the cluster");
+        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= Duration::from_millis(WAIT_LOG_INTERVAL_MS)) {
+            self.logged_at = Some(Instant::now());
+            info!(event = "bootstrap.waiting", missing, "still waiting for the cluster");
+        }
+    }
+}

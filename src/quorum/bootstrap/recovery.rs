@@ -1,0 +1,165 @@
+//! Reads and creates metadata stores without running Raft, encodes backups, and finds peers that have been recovered.
+//!
+//! `node/recovery.rs` describes the whole procedure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use openraft::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::impls::leader_id_adv::LeaderId;
+use openraft::{EntryPayload, LogId, Membership, Vote};
+use prost::Message;
+use tokio::time::timeout;
+
+use super::controller_roster::Roster;
+use super::seeds::Seeds;
+use crate::base::World;
+use crate::base::clock::WallMillis;
+use crate::base::ids::{ClusterIdentity, MetadataIndex};
+use crate::base::limits::SEED_TIMEOUT_MS;
+use crate::base::store::{Store, StoreBatch, Table};
+use crate::metadata::{self, Image};
+use crate::quorum::image::{decode_image, encode_image, invalid_data};
+use crate::quorum::raft::codec;
+use crate::quorum::raft::log::{PURGED_KEY, VOTE_KEY, parse_entry};
+use crate::quorum::raft::state_machine::SNAPSHOT_KEY;
+use crate::quorum::raft::types::{Member, RaftId, Types};
+use crate::rpc::controller::probe_reply::State;
+use crate::rpc::{controller as proto, raft};
+
+/// The first bytes of a backup file, which are followed by a CRC-32C of the rest.
+const BACKUP_MAGIC: &[u8] = b"dohle metadata backup 1\n";
+
+/// The metadata of one controller or backup.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct StoredMetadata {
+    pub image: Image,
+    pub voters: Vec<Member>,
+    /// The time of the backup, or of the last change in the Raft log if the log has one.
+    pub as_of: Option<WallMillis>,
+}
+
+impl StoredMetadata {
+    /// Reads a store's snapshot and applies its whole log. Entries that this node does not know to be committed are
+    /// included, because the lost majority may have committed them and the brokers may have acted on them.
+    pub fn read(store: &dyn Store) -> io::Result<Self> {
+        let mut stored = Self::default();
+        let mut next = 0;
+        if let Some(bytes) = store.read(Table::Image, SNAPSHOT_KEY)? {
+            let snapshot = codec::decode_snapshot(raft::Snapshot::decode(Bytes::from(bytes))?)?;
+            next = snapshot.meta.last_log_id.map_or(0, |id| id.index() + 1);
+            stored.voters = voters(snapshot.meta.last_membership.membership());
+            stored.image = decode_image(snapshot.snapshot)?;
+        }
+        while let Some(value) = store.read(Table::Log, &next.to_be_bytes())? {
+            match parse_entry(&value)?.payload {
+                EntryPayload::Normal(records) => {
+                    let batch = metadata::codec::decode(MetadataIndex(next), records.0).map_err(invalid_data)?;
+                    stored.image.apply_batch(MetadataIndex(next), &batch).map_err(invalid_data)?;
+                    stored.as_of = Some(batch.header.wall);
+                }
+                EntryPayload::Membership(membership) => stored.voters = voters(&membership),
+                EntryPayload::Blank => {}
+            }
+            next += 1;
+        }
+        Ok(stored)
+    }
+}
+
+fn voters(membership: &Membership<RaftId, Member>) -> Vec<Member> {
+    membership.voter_ids().filter_map(|id| membership.get_node(&id).cloned()).collect()
+}
+
+/// Fills an empty store with a snapshot of `image` in which `voter` is the only member of the quorum.
+pub fn create_store(store: &dyn Store, image: &Image, voter: &Member) -> io::Result<()> {
+    let id = voter.raft_id();
+    let last = LogId::new(LeaderId { term: 1, node_id: id }, image.applied().0);
+    let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, voter.clone())]));
+    let last_membership = StoredMembershipOf::<Types>::new(Some(last), members.map_err(io::Error::other)?);
+    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(last), last_membership };
+    let snapshot = SnapshotOf::<Types, Bytes> { meta, snapshot: encode_image(image) };
+
+    let mut batch = StoreBatch::default();
+    batch.put(Table::Image, SNAPSHOT_KEY, codec::encode_snapshot(snapshot).encode_to_vec());
+    batch.put(Table::HardState, PURGED_KEY, codec::encode_log_id(&last).encode_to_vec());
+    batch.put(Table::HardState, VOTE_KEY, codec::encode_vote(&Vote::new_committed(1, id)).encode_to_vec());
+    store.write(batch)?;
+    store.sync()
+}
+
+/// The content of a backup file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Backup {
+    pub cluster: ClusterIdentity,
+    pub metadata: StoredMetadata,
+}
+
+impl Backup {
+    pub fn encode(&self) -> Vec<u8> {
+        let message = proto::Backup {
+            cluster_id: self.cluster.encode(),
+            created_ms: self.metadata.as_of.map_or(0, |time| time.0),
+            voters: self.metadata.voters.iter().map(Member::to_message).collect(),
+            image: encode_image(&self.metadata.image),
+        };
+        let body = message.encode_to_vec();
+        [BACKUP_MAGIC, &crc32c::crc32c(&body).to_be_bytes(), &body].concat()
+    }
+
+    /// Decodes and verifies the output of [`Self::encode`].
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let framed = bytes.strip_prefix(BACKUP_MAGIC).and_then(<[u8]>::split_first_chunk);
+        let (checksum, body) = framed.ok_or_else(|| invalid_data("the file is not a metadata backup"))?;
+        if crc32c::crc32c(body).to_be_bytes() != *checksum {
+            return Err(invalid_data("checksum mismatch: the backup is corrupt or incomplete"));
+        }
+        let message = proto::Backup::decode(body)?;
+        let cluster =
+            ClusterIdentity::decode(&message.cluster_id).ok_or_else(|| invalid_data("the backup has no cluster id"))?;
+        let metadata = StoredMetadata {
+            image: decode_image(message.image)?,
+            voters: message.voters.iter().filter_map(Member::from_message).collect(),
+            as_of: Some(WallMillis(message.created_ms)),
+        };
+        Ok(Self { cluster, metadata })
+    }
+}
+
+/// Probes `addresses`, and returns the newest recovery of cluster `ours` that this node has missed, if any.
+///
+/// This waits for all replies, because former voters would otherwise only confirm each other.
+pub async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTreeSet<String>) -> Option<Roster> {
+    let peers = Seeds::new(world, &Vec::from_iter(addresses));
+    let probes = peers.iter().map(|peer| timeout(Duration::from_millis(SEED_TIMEOUT_MS), peer.probe()));
+    let rosters = join_all(probes).await.into_iter().filter_map(|reply| match reply {
+        Ok(Ok(State::Initialized(peer))) => Roster::from_message(&peer.cluster_id, &peer.controllers),
+        _ => None,
+    });
+    let later = rosters.filter(|it| it.cluster.has_same_origin(ours) && it.cluster.recovery > ours.recovery);
+    later.max_by_key(|roster| roster.cluster.recovery)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::MetadataRecord;
+
+    #[test]
+    fn a_backup_is_rejected_if_any_byte_is_changed_or_missing() {
+        let (cluster, mut image) = (ClusterIdentity::default(), Image::default());
+        image.apply(MetadataIndex(0), &MetadataRecord::ClusterCreated { cluster: cluster.id });
+        let metadata = StoredMetadata { image, voters: vec![Member::default()], as_of: Some(WallMillis(5)) };
+        let backup = Backup { cluster, metadata };
+        let bytes = backup.encode();
+        assert_eq!(Backup::decode(&bytes).unwrap(), backup);
+        for position in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[position] ^= 1;
+            assert!(Backup::decode(&changed).is_err() && Backup::decode(&bytes[..position]).is_err(), "{position}");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The client for the discovery requests that a node sends to the peer ports of its seeds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+use crate::base::World;
+use crate::base::limits::SEED_TIMEOUT_MS;
+use crate::base::network::Network;
+use crate::net::{Lane, Peer, PeerError};
+use crate::rpc::controller as proto;
+use crate::wire::messages::api_versions::ApiVersionsRequest;
+use crate::wire::{ApiKey, Frame, RequestHeader, Writer};
+use proto::controller_client::ControllerClient;
+use proto::probe_reply::State;
+
+/// Connections to a list of seeds.
+pub(crate) struct Seeds(Vec<Seed>);
+
+/// A connection to one seed.
+pub(crate) struct Seed {
+    pub address: String,
+    pub peer: Peer,
+    network: Arc<dyn Network>,
+}
+
+impl Seeds {
+    pub fn new(world: &World, addresses: &[String]) -> Self {
+        let seed = |address: &String| {
+            let network = Arc::clone(&world.network);
+            let peer = Peer::new(Arc::clone(&network), address.clone(), Lane::Control);
+            Seed { address: address.clone(), peer, network }
+        };
+        Self(addresses.iter().map(seed).collect())
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Seed> {
+        self.0.iter()
+    }
+
+    /// Probes all seeds concurrently, and returns their states in order.
+    pub async fn probe(&self) -> Vec<Result<State, String>> {
+        join_all(self.iter().map(Seed::probe)).await
+    }
+
+    /// Sends the bootstrap plan to all seeds, and returns an error message for each one that did not accept it.
+    pub async fn prepare(&self, plan: &proto::PrepareRequest) -> Vec<String> {
+        let errors = join_all(self.iter().map(|Seed { address, peer, .. }| async move {
+            let send = |channel| async { ControllerClient::new(channel).prepare(plan.clone()).await };
+            match call(peer, send).await {
+                Ok(proto::PrepareReply { rejection_reason: rejection }) => {
+                    rejection.map(|reason| format!("{address} rejected the plan: {reason}"))
+                }
+                Err(error) => Some(error.to_string()),
+            }
+        }));
+        errors.await.into_iter().flatten().collect()
+    }
+}
+
+impl Seed {
+    /// Requests the seed's identity and cluster state.
+    pub async fn probe(&self) -> Result<State, String> {
+        let address = &self.address;
+        let send = |channel| async { ControllerClient::new(channel).probe(proto::ProbeRequest {}).await };
+        match call(&self.peer, send).await {
+            Ok(reply) => reply.state.ok_or_else(|| format!("{address} sent an unrecognized response")),
+            Err(error @ PeerError::Unreachable { .. }) => Err(error.to_string()),
+            Err(_) if serves_kafka(&*self.network, address).await => {
+                Err(format!("{address} is a port for Kafka clients: seeds are peer ports"))
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+/// Makes one RPC to a seed. The timeout is doubled, because `Prepare` also waits for the seed's Raft to start.
+pub(crate) async fn call<T, F>(peer: &Peer, send: impl FnOnce(Channel) -> F) -> Result<T, PeerError>
+where
+    F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+{
+    peer.call(Duration::from_millis(2 * SEED_TIMEOUT_MS), send).await
+}
+
+/// Returns whether `address` speaks the Kafka protocol, by checking that it echoes an ApiVersions correlation id.
+async fn serves_kafka(network: &dyn Network, address: &str) -> bool {
+    const CORRELATION_ID: i32 = 0x5eed;
+    let header = RequestHeader {
+        api: ApiKey::ApiVersions,
+        version: 0,
+        correlation_id: CORRELATION_ID,
+        client_id: None,
+        tagged_fields: Default::default(),
+    };
+    let Ok(frame) = Frame::request(&mut Writer::new(), &header, &ApiVersionsRequest::default()) else { return false };
+    let request: Vec<u8> = frame.segments().flat_map(|segment| segment.bytes().to_vec()).collect();
+    let exchange = async {
+        let mut connection = network.connect(address).await?;
+        connection.write_all(&request).await?;
+        let _length = connection.read_i32().await?;
+        connection.read_i32().await
+    };
+    matches!(timeout(Duration::from_millis(SEED_TIMEOUT_MS), exchange).await, Ok(Ok(CORRELATION_ID)))
+}

@@ -1,0 +1,33 @@
+//! Tracks the time of the last heartbeat from each node, including fenced nodes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::base::ids::{BrokerEpoch, NodeId};
+
+/// The broker epoch and time of each node's last heartbeat. Shared by the session task and the decision loop.
+#[derive(Clone, Default)]
+pub(crate) struct LastContacts(Arc<Mutex<BTreeMap<NodeId, (BrokerEpoch, Instant)>>>);
+
+impl LastContacts {
+    pub fn record(&self, node: NodeId, epoch: BrokerEpoch) {
+        self.lock().insert(node, (epoch, Instant::now()));
+    }
+
+    /// Removes a node whose session stream has closed.
+    pub fn remove(&self, node: NodeId) {
+        self.lock().remove(&node);
+    }
+
+    /// Returns whether the node has an open session with this epoch and sent a heartbeat within `within`.
+    pub fn is_recent(&self, node: NodeId, epoch: BrokerEpoch, within: Duration) -> bool {
+        self.lock().get(&node).is_some_and(|(last_epoch, at)| *last_epoch == epoch && at.elapsed() < within)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (BrokerEpoch, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,169 @@
+//! Changes the Raft membership step by step until it matches the voter policy. Runs on the leader.
+//!
+//! The inputs are join requests from nodes and each node's `dohle.quorum.member` setting. Operators only declare the
+//! desired state, so a change completes even if the leader changes in between.
+//!
+//! Changes are made one at a time, between two metadata entries, when the active controller calls `reconcile`. A leader
+//! that is losing its vote transfers leadership first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
+
+use super::voter_policy::{MemberStatus, VoterMode, VoterPolicy};
+use crate::base::ids::NodeId;
+use crate::base::limits::{MAX_VOTER_SILENCE_MS, VOTER_REPLACEMENT_WAIT_MS};
+use crate::config::ResolvedConfig;
+use crate::metadata::configs::{ConfigScope, QUORUM_MEMBER, QUORUM_VOTERS};
+use crate::quorum::image::ImageReceiver;
+use crate::quorum::raft::handle::{ProposeError, Quorum};
+use crate::quorum::raft::types::{Member, RaftId};
+
+const LOST_AFTER: &str = "dohle.quorum.lost.after.ms";
+
+/// Applies the voter policy to the Raft membership. Clones share the pending join requests.
+#[derive(Clone)]
+pub(crate) struct VoterReconciler {
+    quorum: Quorum,
+    image: ImageReceiver,
+    settings: ResolvedConfig,
+    state: Arc<Mutex<ReconcilerState>>,
+}
+
+/// The state that is kept between reconciliation steps.
+#[derive(Default)]
+struct ReconcilerState {
+    /// When this controller first saw each member in its current term as leader.
+    known_since: BTreeMap<RaftId, Instant>,
+    /// The nodes that run Raft and have requested to join.
+    join_requests: BTreeMap<RaftId, Member>,
+    /// The time since which some voter has been marked for removal.
+    unwanted_since: Option<Instant>,
+}
+
+impl ReconcilerState {
+    fn update_unwanted(&mut self, has_unwanted: bool) {
+        self.unwanted_since = has_unwanted.then(|| self.unwanted_since.unwrap_or_else(Instant::now));
+    }
+}
+
+impl VoterReconciler {
+    pub fn new(quorum: Quorum, image: ImageReceiver, settings: ResolvedConfig) -> Self {
+        Self { quorum, image, settings, state: Arc::default() }
+    }
+
+    /// Handles a join request, and returns whether there is a voter slot for the node. If `runs_raft` is set, the node
+    /// is added at least as a learner, so that it learns its role.
+    pub fn on_join(&self, member: Member, runs_raft: bool) -> bool {
+        let node = member.node;
+        self.quorum.update_addresses(std::slice::from_ref(&member)); // its address may have changed
+        if runs_raft {
+            self.state().join_requests.insert(member.raft_id(), member);
+        }
+        self.with_policy(|policy| policy.has_slot_for(node, &self.members()))
+    }
+
+    /// Resets the silence timers when this controller becomes the leader.
+    pub fn on_elected(&self) {
+        self.state().known_since.clear();
+    }
+
+    fn members(&self) -> Vec<MemberStatus> {
+        self.quorum.member_statuses(&mut self.state().known_since)
+    }
+
+    fn state(&self) -> MutexGuard<'_, ReconcilerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with_policy<T>(&self, f: impl FnOnce(VoterPolicy<'_>) -> T) -> T {
+        let image = self.image.borrow().clone();
+        let configs = image.configs();
+        let set = configs.value(&ConfigScope::Cluster, QUORUM_VOTERS).and_then(|count| count.trim().parse().ok());
+        let configured = || usize::try_from(self.settings.number(QUORUM_VOTERS)).unwrap_or(1);
+        let lost_after_ms = u64::try_from(self.settings.number(LOST_AFTER)).unwrap_or(u64::MAX);
+        let is_removed = |node| image.nodes().get(node).is_none() && image.nodes().last_registration(node).is_some();
+        let mode = |node: NodeId| match configs.value(&ConfigScope::Node(node), QUORUM_MEMBER) {
+            Some("always") => VoterMode::Always,
+            Some("never") => VoterMode::Never,
+            // Removing a node deletes its settings, but the node briefly still counts as responsive.
+            _ if is_removed(node) && self.quorum.voters().iter().all(|voter| voter.node != node) => VoterMode::Never,
+            _ => VoterMode::Auto,
+        };
+        let unwanted_for = self.state().unwanted_since.map_or(Duration::ZERO, |since| since.elapsed());
+        f(VoterPolicy {
+            voter_count: set.unwrap_or_else(configured),
+            lost_after: Duration::from_millis(lost_after_ms),
+            awaits_replacement: unwanted_for < Duration::from_millis(VOTER_REPLACEMENT_WAIT_MS),
+            unresponsive_after: Duration::from_millis(MAX_VOTER_SILENCE_MS) + self.quorum.slack(),
+            mode: &mode,
+            rack: &|node| image.nodes().get(node)?.registration.rack.as_deref(),
+        })
+    }
+
+    /// Makes the next membership change, if one is needed.
+    pub async fn reconcile(&self) {
+        let members = self.members();
+        let max_wait = self.quorum.commit_timeout();
+        let timed_out = || ProposeError::Unknown("timed out waiting for the quorum to commit the change".to_owned());
+        match timeout(max_wait, self.change(&members)).await.unwrap_or_else(|_| Err(timed_out())) {
+            Ok(()) => {}
+            Err(error) => warn!(event = "quorum.change_failed", %error, "failed to change the quorum membership"),
+        }
+    }
+
+    async fn change(&self, members: &[MemberStatus]) -> Result<(), ProposeError> {
+        let is_unwanted =
+            |member: &MemberStatus| self.with_policy(|policy| (policy.mode)(member.id.node()) == VoterMode::Never);
+        let has_unwanted = members.iter().any(|member| member.is_voter && is_unwanted(member));
+        self.state().update_unwanted(has_unwanted);
+        let before: BTreeSet<RaftId> = members.iter().filter(|member| member.is_voter).map(|voter| voter.id).collect();
+        if self.quorum.is_changing() {
+            debug!(event = "quorum.change_resumed", voters = ?before, "resumed an interrupted voter change");
+            return self.quorum.change_voters(before).await;
+        }
+        if let Some(member) = self.next_join_request(members) {
+            info!(
+                event = "quorum.learner_added",
+                member = %member.raft_id(),
+                "started adding a controller as a learner"
+            );
+            return self.quorum.add_learner(member).await;
+        }
+        let (voters, expired) =
+            self.with_policy(|policy| (policy.next_voters(members), policy.expired_learners(members)));
+        if voters != before {
+            return self.step_towards(&before, voters).await;
+        }
+        if !expired.is_empty() {
+            info!(event = "quorum.learners_removed", ?expired, "started removing unresponsive learners");
+            return self.quorum.remove_learners(expired).await;
+        }
+        Ok(())
+    }
+
+    /// Moves towards the voter set `voters`. If that excludes this leader, transfers leadership to one of them first.
+    /// If none of them is a voter yet, adds them while keeping this node as a voter.
+    async fn step_towards(&self, before: &BTreeSet<RaftId>, mut voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
+        let me = self.quorum.me();
+        if !voters.contains(&me) && self.quorum.transfer_leadership_to(|target| voters.contains(&target)).await {
+            return Ok(()); // the next leader continues the change
+        }
+        voters.insert(me);
+        if voters == *before {
+            return Ok(());
+        }
+        info!(event = "quorum.voters_changing", ?before, after = ?voters, "started changing the voters");
+        self.quorum.change_voters(voters).await
+    }
+
+    /// Removes and returns the next join request from a node that is not a member yet.
+    fn next_join_request(&self, members: &[MemberStatus]) -> Option<Member> {
+        let mut state = self.state();
+        state.join_requests.retain(|id, _| members.iter().all(|member| member.id != *id));
+        state.join_requests.pop_first().map(|(_, member)| member)
+    }
+}

@@ -1,0 +1,505 @@
+//! The handle to this node's Raft instance: proposes records, reports the leader, and handles Raft RPCs.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::Stream;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::error::{ClientWriteError, InitializeError, RaftError};
+use openraft::impls::ProgressResponder;
+use openraft::impls::leader_id_adv::LeaderId;
+use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest, VoteResponse};
+use openraft::{Config, Instant as _, ReadPolicy, ServerState, SnapshotPolicy, Vote};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::codec;
+use super::freshness::Freshness;
+use super::log::RaftLog;
+use super::network::{RaftConnections, check_recipient, invalid_request, receive_snapshot};
+use super::state_machine::StateMachine;
+use super::timeouts::{SharedTimeouts, Timeouts};
+use super::timers;
+use super::types::{EncodedRecords, Member, Raft, RaftId, Runtime, members_by_id};
+use crate::base::World;
+use crate::base::executor::Task;
+use crate::base::ids::{ClusterIdentity, MetadataIndex};
+use crate::base::limits::{
+    ELECTION_STAGGER_MS, LEADER_TRANSFER_TIMEOUT_MS, MAX_QUORUM_ACK_AGE_MS, MAX_STALENESS_MS, MAX_VOTER_SILENCE_MS,
+};
+use crate::base::mutants::Mutant;
+use crate::metadata::record::FeatureLevel;
+use crate::quorum::membership::raft_members::transfer_target;
+use crate::rpc::raft as proto;
+
+/// A cloneable handle to this node's Raft instance.
+#[derive(Clone)]
+pub struct Quorum {
+    pub(crate) cluster: ClusterIdentity,
+    pub(crate) me: RaftId,
+    /// This node with its current address. The Raft membership may still contain an older one.
+    pub(crate) myself: Arc<Member>,
+    pub(crate) raft: Raft,
+    pub(crate) log: RaftLog,
+    pub(crate) connections: RaftConnections,
+    /// The highest feature level that this node advertises.
+    pub(crate) max_level: FeatureLevel,
+    freshness: Arc<Mutex<Freshness>>,
+    /// Stops the timers when the last clone is dropped. This is `None` in the timer task's own clone.
+    _timers: Option<Arc<Task>>,
+}
+
+/// Raft's timeouts and log retention settings.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RaftTuning {
+    pub heartbeat_ms: u64,
+    /// The minimum time without a leader after which a voter stands for election.
+    pub election_ms: u64,
+    /// The minimum timeout of a request to another controller.
+    pub request_ms: u64,
+    /// The number of new entries that triggers a snapshot.
+    pub snapshot_after_entries: u64,
+    /// The number of entries retained before the snapshot, so that a briefly absent follower needs no snapshot.
+    pub kept_entries: u64,
+}
+
+impl Default for RaftTuning {
+    /// Returns settings for a single data centre. Fast failover comes from crash detection, not short timeouts.
+    fn default() -> Self {
+        Self {
+            heartbeat_ms: 100,
+            election_ms: 600,
+            request_ms: 1_000,
+            snapshot_after_entries: 10_000,
+            kept_entries: 200_000,
+        }
+    }
+}
+
+/// The current Raft term and leader, as known to this node.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct LeaderTerm {
+    pub term: u64,
+    pub leader: Option<RaftId>,
+    /// Whether this node is the leader.
+    pub is_leader: bool,
+}
+
+/// An error from starting or initializing Raft.
+#[derive(Debug, thiserror::Error)]
+pub enum QuorumError {
+    #[error("failed to start Raft: {0}")]
+    Start(String),
+    #[error("failed to bootstrap the quorum: {0}")]
+    Bootstrap(String),
+}
+
+/// The reason why a proposal failed or has an unknown outcome.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ProposeError {
+    /// This node is not the leader, so the records were not committed.
+    #[error("not the quorum leader{}", .leader.as_ref().map(|at| format!("; the leader is {at}")).unwrap_or_default())]
+    NotLeader { leader: Option<String> },
+    /// The records may or may not have been committed. The log will show which.
+    #[error("the outcome of the proposal is unknown: {0}")]
+    Unknown(String),
+}
+
+impl Quorum {
+    /// Starts Raft on this node, resuming from `log`.
+    pub async fn start(
+        world: &World,
+        cluster: ClusterIdentity,
+        myself: Member,
+        log: RaftLog,
+        machine: StateMachine,
+        tuning: RaftTuning,
+    ) -> Result<Self, QuorumError> {
+        let config = raft_config(tuning).map_err(|error| QuorumError::Start(error.to_string()))?;
+        let [heartbeat, election, request] =
+            [tuning.heartbeat_ms, tuning.election_ms, tuning.request_ms].map(Duration::from_millis);
+        let timeouts = SharedTimeouts::new(Timeouts::new(heartbeat, election, request, Instant::now()));
+        let sender = codec::RequestSender { cluster: cluster.encode(), address: myself.address.clone() };
+        let connections = RaftConnections::new(Arc::clone(&world.network), sender, timeouts);
+        let me = myself.raft_id();
+        let raft = Raft::new(me, Arc::new(config), connections.clone(), log.clone(), machine);
+        let raft = Runtime::scope(world.entropy.next_u64(), raft).await;
+        let raft = raft.map_err(|error| QuorumError::Start(error.to_string()))?;
+        let (myself, max_level, freshness) = (Arc::new(myself), FeatureLevel::MAX, Arc::default());
+        let quorum = Self { cluster, me, myself, raft, log, connections, max_level, freshness, _timers: None };
+        let timers = timers::run(quorum.clone(), tuning, Arc::clone(&world.entropy));
+        Ok(Self { _timers: Some(Arc::new(world.executor.spawn("quorum.timers", Box::pin(timers)))), ..quorum })
+    }
+
+    /// Limits the feature level that this node advertises.
+    pub fn with_max_level(self, max_level: FeatureLevel) -> Self {
+        Self { max_level, ..self }
+    }
+
+    /// Initializes Raft with `members` as the voters. Only one member calls this. Repeating the call has no effect.
+    pub async fn initialize(&self, members: impl IntoIterator<Item = Member>) -> Result<(), QuorumError> {
+        self.connections.timeouts.lock().on_election(Instant::now());
+        match self.raft.initialize(members_by_id(members)).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(error) => Err(QuorumError::Bootstrap(error.to_string())),
+        }
+    }
+
+    /// Returns whether Raft has been initialized, which is the case once the log has an entry.
+    pub async fn is_initialized(&self) -> Result<bool, QuorumError> {
+        self.raft.is_initialized().await.map_err(|error| QuorumError::Bootstrap(error.to_string()))
+    }
+
+    /// Starts an election immediately if this node is the only voter.
+    pub async fn campaign_if_alone(&self) {
+        let alone = self.raft.voter_ids().eq([self.me]);
+        if alone && !self.leader_term().is_leader {
+            self.campaign().await;
+        }
+    }
+
+    /// Starts an election without a pre-vote.
+    pub(crate) async fn campaign(&self) {
+        self.connections.timeouts.lock().on_election(Instant::now());
+        // This fails only when Raft has stopped, which `stopped` reports.
+        let _ = self.raft.trigger().elect(false).await;
+    }
+
+    /// Returns the extra time that a deadline needs because of the observed latency.
+    pub(crate) fn slack(&self) -> Duration {
+        self.connections.timeouts.lock().slack(Instant::now())
+    }
+
+    /// Returns how long the leader waits for the quorum to confirm its term or a membership change.
+    pub(crate) fn commit_timeout(&self) -> Duration {
+        self.connections.timeouts.lock().request(Instant::now()) + 3 * self.log.sync_latency()
+    }
+
+    /// Proposes records, and waits until they are committed and applied on this node.
+    ///
+    /// Fails if `leader_term` has ended, even if this node leads again, because another leader may have written since.
+    pub async fn propose(&self, leader_term: LeaderTerm, records: Bytes) -> Result<MetadataIndex, ProposeError> {
+        let leader = self.leader_id(leader_term)?;
+        // A leader that has lost its quorum fails fast, so that the caller tries another controller.
+        if self.raft.as_leader().is_ok_and(|leader| leader.last_quorum_acked().is_some()) && !self.is_confirmed_leader()
+        {
+            return Err(self.not_leader());
+        }
+        let (responder, committed) = ProgressResponder::complete_only();
+        let unknown = |error: String| ProposeError::Unknown(error);
+        self.raft
+            .write(EncodedRecords(records.clone()))
+            .with_leader(leader)
+            .responder(responder)
+            .await
+            .map_err(|error| unknown(error.to_string()))?;
+        match committed.await.map_err(|_| unknown("the controller is shutting down".to_owned()))? {
+            Ok(committed) => Ok(MetadataIndex(committed.log_id.index())),
+            Err(ClientWriteError::ForwardToLeader(_)) if Mutant::StaleProposal.is_enabled() => {
+                Box::pin(self.propose(self.next_term_as_leader(leader_term).await, records)).await
+            }
+            Err(ClientWriteError::ForwardToLeader(_)) => Err(self.not_leader()),
+            Err(error) => Err(unknown(error.to_string())),
+        }
+    }
+
+    /// Waits for the next term in which this node is the leader. Only the `StaleProposal` mutant uses this.
+    async fn next_term_as_leader(&self, last: LeaderTerm) -> LeaderTerm {
+        let mut leader_term = self.leader_term();
+        while !(leader_term.is_leader && leader_term.term > last.term) && self.leader_term_changed(leader_term).await {
+            leader_term = self.leader_term();
+        }
+        leader_term
+    }
+
+    /// Waits until a quorum has confirmed this node's leadership and all earlier commits have been applied.
+    pub async fn catch_up(&self, leader_term: LeaderTerm) -> Result<(), ProposeError> {
+        let leader = self.leader_id(leader_term)?;
+        let read = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+        let read = read.map_err(|_| self.not_leader())?;
+        if *read.read_log_id().log_id().committed_leader_id() != leader {
+            return Err(self.not_leader());
+        }
+        read.await_ready(&self.raft).await.map_err(|error| ProposeError::Unknown(error.to_string()))?;
+        Ok(())
+    }
+
+    /// Returns openraft's leader id for `leader_term`, or an error if this node is not its leader.
+    fn leader_id(&self, leader_term: LeaderTerm) -> Result<LeaderId<u64, RaftId>, ProposeError> {
+        match leader_term.leader {
+            Some(leader) if leader_term.is_leader => Ok(LeaderId { term: leader_term.term, node_id: leader }),
+            _ => Err(self.not_leader()),
+        }
+    }
+
+    fn not_leader(&self) -> ProposeError {
+        // A leader that has just lost its quorum may still list itself, and must not redirect callers to itself.
+        let leader = self.leader().filter(|member| member.raft_id() != self.me);
+        ProposeError::NotLeader { leader: leader.map(|member| member.address) }
+    }
+
+    /// Returns the leader with its current address.
+    pub fn leader(&self) -> Option<Member> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader?;
+        if leader == self.me {
+            return Some(Member::clone(&self.myself));
+        }
+        metrics.membership_config.membership().get_node(&leader).map(|member| self.with_current_address(leader, member))
+    }
+
+    /// Returns a copy of `member` with its latest known address.
+    pub(crate) fn with_current_address(&self, id: RaftId, member: &Member) -> Member {
+        Member { address: self.connections.address(id, &member.address), ..member.clone() }
+    }
+
+    /// Returns whether a quorum has acknowledged this node as leader after `since`. Always true for a sole voter.
+    pub fn confirmed_since(&self, since: Instant) -> bool {
+        let is_alone = self.raft.voter_ids().eq([self.me]);
+        let acked_at = self.raft.as_leader().ok().and_then(|leader| leader.last_quorum_acked());
+        is_alone || acked_at.is_some_and(|acked_at| acked_at.elapsed() < since.elapsed())
+    }
+
+    /// Returns whether this node is the leader and a quorum has recently acknowledged that.
+    pub fn is_confirmed_leader(&self) -> bool {
+        let window = Duration::from_millis(MAX_QUORUM_ACK_AGE_MS) + self.slack();
+        let is_confirmed = || Instant::now().checked_sub(window).is_some_and(|since| self.confirmed_since(since));
+        self.leader_term().is_leader && is_confirmed()
+    }
+
+    /// Returns whether this node is a confirmed leader or has had recent contact with the leader. Knowing the leader is
+    /// not enough, because an unreachable node remembers its last leader indefinitely.
+    pub fn is_participating(&self) -> bool {
+        let window = Duration::from_millis(MAX_VOTER_SILENCE_MS) + self.slack();
+        if self.leader_term().is_leader {
+            self.is_confirmed_leader()
+        } else {
+            self.freshness().had_contact_within(window, Instant::now())
+        }
+    }
+
+    /// Returns whether the local metadata includes all but the latest commits. False if the quorum is lost.
+    pub(crate) fn is_fresh(&self) -> bool {
+        let window = Duration::from_millis(MAX_STALENESS_MS) + self.slack();
+        if self.leader_term().is_leader {
+            self.is_confirmed_leader()
+        } else {
+            self.freshness().is_fresh_within(window, Instant::now())
+        }
+    }
+
+    fn freshness(&self) -> MutexGuard<'_, Freshness> {
+        self.freshness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns this node's Raft id.
+    pub fn me(&self) -> RaftId {
+        self.me
+    }
+
+    pub fn myself(&self) -> &Member {
+        &self.myself
+    }
+
+    /// Waits until Raft stops, and returns the reason, such as a store failure or an entry that cannot be applied.
+    pub async fn stopped(&self) -> String {
+        let mut metrics = self.raft.metrics();
+        loop {
+            if let Err(fatal) = &metrics.borrow_watched().running_state {
+                return fatal.to_string();
+            }
+            if metrics.changed().await.is_err() {
+                return "Raft has stopped".to_owned();
+            }
+        }
+    }
+
+    /// Returns the current term and leader.
+    pub fn leader_term(&self) -> LeaderTerm {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        LeaderTerm {
+            term: metrics.vote.leader_id.term,
+            leader: metrics.current_leader,
+            is_leader: metrics.state == ServerState::Leader,
+        }
+    }
+
+    /// Waits until the term or the leader differs from `since`. Returns `false` if Raft has stopped.
+    pub async fn leader_term_changed(&self, since: LeaderTerm) -> bool {
+        let mut metrics = self.raft.server_metrics();
+        while self.leader_term() == since {
+            if metrics.changed().await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Checks that a request is addressed to this voter, and records the sender's address.
+    fn accept_request(
+        &self,
+        cluster: &[u8],
+        to: u64,
+        vote: Option<&proto::Vote>,
+        address: &str,
+    ) -> Result<(), tonic::Status> {
+        check_recipient(self.cluster, self.me, cluster, to)?;
+        if let Some(sender) = vote.map(|vote| RaftId(vote.voted_for)) {
+            self.connections.record_address(sender, address.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Handles an AppendEntries request from the leader.
+    pub async fn on_append(&self, request: proto::AppendRequest) -> Result<proto::AppendReply, tonic::Status> {
+        self.accept_request(&request.cluster_id, request.to, request.vote.as_ref(), &request.sender_address)?;
+        let committed = request.committed.as_ref().map_or(0, |committed| committed.index);
+        let request = codec::decode_append(request).map_err(invalid_request)?;
+        let term = request.vote.leader_id.term;
+        // The contact is recorded before and after the append, because a slow disk can take longer than the timeout.
+        if Some(request.vote) >= self.log.vote_and_last_id().0 {
+            self.connections.timeouts.lock().on_leader_contact(term, Instant::now());
+        }
+        let reply = self.raft.append_entries(request).await.map_err(unavailable)?;
+        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            self.connections.timeouts.lock().on_leader_contact(term, Instant::now());
+            let applied = self.raft.metrics().borrow_watched().last_applied.map_or(0, |last| last.index());
+            self.freshness().on_leader_message(committed, applied, Instant::now());
+        }
+        Ok(codec::encode_append_reply(&reply, self.max_level))
+    }
+
+    /// Handles a vote request from a candidate.
+    pub async fn on_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
+        self.accept_request(&request.cluster_id, request.to, request.vote.as_ref(), &request.sender_address)?;
+        let mut request = codec::decode_vote_request(request).map_err(invalid_request)?;
+        // This flag overrides openraft's leader lease, which is far longer than ours.
+        request.leadership_transfer |= !self.has_live_leader();
+        let (vote, last) = self.log.vote_and_last_id();
+        // The timer restarts before the vote is synced, so that this node does not compete with the candidate.
+        if request.leadership_transfer && request.last_log_id >= last && Some(request.vote) > vote {
+            self.connections.timeouts.lock().on_election(Instant::now());
+        }
+        Ok(codec::encode_vote_reply(&self.raft.vote(request).await.map_err(unavailable)?))
+    }
+
+    /// Handles a pre-vote without waiting for the disk.
+    ///
+    /// The candidate's term is ignored. If it is too low, the candidate learns ours in the real election.
+    pub fn on_pre_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
+        self.accept_request(&request.cluster_id, request.to, request.vote.as_ref(), &request.sender_address)?;
+        let request = codec::decode_vote_request(request).map_err(invalid_request)?;
+        let (vote, last) = self.log.vote_and_last_id();
+        let is_granted = !self.has_live_leader() && request.last_log_id >= last;
+        Ok(codec::encode_vote_reply(&VoteResponse::new(
+            vote.unwrap_or_else(|| Vote::new(0, self.me)),
+            last,
+            is_granted,
+        )))
+    }
+
+    fn has_live_leader(&self) -> bool {
+        match self.leader_term().is_leader {
+            true => self.is_confirmed_leader(),
+            false => self.connections.timeouts.lock().has_live_leader(Instant::now()),
+        }
+    }
+
+    /// Installs a snapshot from the leader, which has purged the entries that this node needs.
+    pub async fn on_install(
+        &self,
+        parts: impl Stream<Item = Result<proto::InstallPart, tonic::Status>> + Unpin,
+    ) -> Result<proto::InstallReply, tonic::Status> {
+        let (vote, snapshot) = receive_snapshot(self.cluster, self.me, parts).await?;
+        let reply = self.raft.install_full_snapshot(vote, snapshot).await;
+        let reply = reply.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        Ok(proto::InstallReply { vote: Some(codec::encode_vote(&reply.vote)) })
+    }
+
+    /// Handles a leadership transfer request from the outgoing leader.
+    pub async fn on_transfer(&self, request: proto::TransferRequest) -> Result<proto::TransferReply, tonic::Status> {
+        check_recipient(self.cluster, self.me, &request.cluster_id, request.to)?;
+        if request.target == self.me.0 {
+            self.connections.timeouts.lock().on_election(Instant::now());
+        }
+        let reply = self.raft.handle_transfer_leader(codec::decode_transfer(request).map_err(invalid_request)?).await;
+        let reply = reply.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        Ok(codec::encode_transfer_reply(&reply))
+    }
+
+    /// Starts an election to replace a dead leader, ignoring its lease. Does nothing if there is a later vote.
+    ///
+    /// All voters detect the crash at the same time, so they are staggered by id to avoid a split vote.
+    pub(crate) async fn campaign_against(&self, dead: RaftId) {
+        let LeaderTerm { term, leader: Some(leader), is_leader: false } = self.leader_term() else { return };
+        if leader != dead || !self.is_voter() {
+            return;
+        }
+        let rank = self.raft.voter_ids().filter(|voter| *voter != dead && *voter < self.me).count();
+        sleep(Duration::from_millis(ELECTION_STAGGER_MS) * u32::try_from(rank).unwrap_or(u32::MAX)).await;
+        let vote = Vote { leader_id: LeaderId { term, node_id: dead }, committed: true };
+        if self.leader_term().leader == Some(dead) {
+            self.connections.timeouts.lock().on_election(Instant::now());
+        }
+        // This fails if Raft has stopped or this node has no entries from that leader. The timers then take over.
+        let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, self.me, None)).await;
+    }
+
+    /// Transfers leadership to another voter, if this node is the leader. Takes no longer than an election.
+    pub async fn transfer_leadership(&self) {
+        self.transfer_leadership_to(|_| true).await;
+    }
+
+    /// Transfers leadership to a voter that `may_lead` accepts. Returns whether there was such a voter.
+    pub(crate) async fn transfer_leadership_to(&self, may_lead: impl Fn(RaftId) -> bool) -> bool {
+        let (leader_term, mut members) = (self.leader_term(), self.progress());
+        members.retain(|it| may_lead(it.member.raft_id()));
+        let Some(target) = transfer_target(self.me, &members).filter(|_| leader_term.is_leader) else { return false };
+        // This fails only if Raft has already stopped.
+        let _ = self.raft.trigger().transfer_leader(target).await;
+        let _ = timeout(Duration::from_millis(LEADER_TRANSFER_TIMEOUT_MS), self.leader_term_changed(leader_term)).await;
+        true
+    }
+
+    /// Shuts down Raft. Everything that was acknowledged is already durable.
+    pub async fn stop(&self) {
+        // This fails only if Raft has panicked, which the panic hook has already reported.
+        let _ = self.raft.shutdown().await;
+    }
+}
+
+/// The adaptive timeout of a request can grow to this multiple of its configured minimum.
+const RPC_DEADLINE_FACTOR: u64 = 7;
+
+/// The number of entries to purge at a time, because each purge costs a write.
+const PURGE_BATCH_ENTRIES: u64 = 256;
+
+fn raft_config(tuning: RaftTuning) -> Result<Config, openraft::ConfigError> {
+    // openraft uses these values as RPC deadlines and as the leader lease. `timers` triggers heartbeats and elections.
+    let deadline_ms = RPC_DEADLINE_FACTOR * tuning.request_ms.max(tuning.election_ms);
+    Config {
+        cluster_name: "dohle".to_owned(),
+        heartbeat_interval: deadline_ms,
+        election_timeout_min: deadline_ms + 1,
+        election_timeout_max: 2 * deadline_ms,
+        enable_heartbeat: false,
+        enable_pre_vote: Some(true),
+        // A restarted leader must win a new election, because its state may be out of date.
+        enable_leader_restore: Some(false),
+        // If a follower's disk was restored to an older state, the leader catches it up instead of stopping.
+        allow_log_reversion: Some(true),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_after_entries),
+        max_in_snapshot_log_to_keep: tuning.kept_entries,
+        purge_batch_size: PURGE_BATCH_ENTRIES.min(tuning.snapshot_after_entries),
+        // A returning peer must not wait for the default's 200 ms steps.
+        backoff: "20ms 50ms 100ms 200ms 500ms".to_owned(),
+        ..Config::default()
+    }
+    .validate()
+}
+
+fn unavailable(error: RaftError<crate::quorum::Types>) -> tonic::Status {
+    tonic::Status::unavailable(error.to_string())
+}

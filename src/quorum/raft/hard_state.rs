@@ -1,0 +1,179 @@
+//! A second copy of this node's vote and last log id, used to detect a metadata store that has lost data.
+//!
+//! A store can lose synced data through a restored backup, a disk that ignores syncs, a journal truncated after
+//! corruption, or a deleted directory. A node that has lost its vote can vote twice in one term, and a node that has
+//! lost entries can elect a leader that lacks them. Both lose acknowledged data, so such a node must not rejoin under
+//! its old identity. The file is therefore stored outside the store's directory.
+//!
+//! ```text
+//! hard_state   two 4 KiB slots, written alternately, so that one is always intact after a crash
+//!   slot       magic u32, crc32c u32 of all that follows, sequence u64, length u32, HardState (raft.proto)
+//! ```
+//!
+//! A vote is written here before it is acknowledged, and the last log id lags by at most a second. A lost vote is thus
+//! always detected, and lost entries nearly always. The file is never ahead of the store.
+
+use std::io::{self, IoSlice};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut};
+use openraft::alias::{LogIdOf, VoteOf};
+use prost::Message;
+use tokio::time::Instant;
+
+use super::codec;
+use super::types::Types;
+use crate::base::disk::{Disk, File, OpenMode};
+use crate::rpc::raft as proto;
+
+/// The name of the hard state file, which is stored next to the metadata store's directory.
+pub const HARD_STATE_FILE: &str = "hard_state";
+
+const SLOT_BYTES: usize = 4096;
+const MAGIC: u32 = 0xd041_f100;
+/// The offset of the checksummed part of a slot, which follows the magic number and the checksum.
+const CHECKSUMMED_OFFSET: usize = 8;
+const HEADER_BYTES: usize = CHECKSUMMED_OFFSET + 12;
+
+/// The maximum time by which the recorded last log id may lag behind the store.
+const MAX_LAG: Duration = Duration::from_secs(1);
+
+/// The vote and log position that a node has acknowledged to the quorum.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct AckedState {
+    pub vote: Option<VoteOf<Types>>,
+    /// The id of the last log entry.
+    pub last: Option<LogIdOf<Types>>,
+}
+
+/// The file that records this node's vote and last log id outside the metadata store.
+pub struct HardState {
+    file: Arc<dyn File>,
+    acked: AckedState,
+    /// The sequence number of the next write. Even numbers go to the first slot, and odd ones to the second.
+    sequence: u64,
+    written_at: Option<Instant>,
+}
+
+impl HardState {
+    /// Opens or creates the hard state file for the store in directory `store`. Blocks, so call it only at startup.
+    pub fn open(disk: &dyn Disk, store: &Path) -> io::Result<Self> {
+        let path = store.with_file_name(HARD_STATE_FILE);
+        migrate_file(disk, store, &path)?;
+        let file = disk.open(&path, OpenMode::Create)?;
+        let mut bytes = vec![0; 2 * SLOT_BYTES];
+        let read = file.read_at(&mut bytes, 0)?;
+        bytes.truncate(read);
+        let newest = bytes.chunks(SLOT_BYTES).filter_map(decode_slot).max_by_key(|(sequence, _)| *sequence);
+        let (sequence, acked) = match newest {
+            Some((sequence, acked)) => (sequence + 1, acked),
+            None => {
+                // The file's directory entry must be durable before any vote is recorded in it.
+                disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
+                (0, AckedState::default())
+            }
+        };
+        Ok(Self { file, acked, sequence, written_at: None })
+    }
+
+    /// Fails if the store's vote or log is behind the recorded state.
+    pub(crate) fn check(&self, store: AckedState) -> io::Result<()> {
+        if store.vote >= self.acked.vote && store.last >= self.acked.last {
+            return Ok(());
+        }
+        let describe = |acked: AckedState| {
+            let vote = acked.vote.map_or("no vote".to_owned(), |vote| format!("vote {vote}"));
+            let last = acked.last.map_or("no entry".to_owned(), |last| format!("last entry {last}"));
+            format!("{vote}, {last}")
+        };
+        Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!(
+                "the store has lost data: it has {}, but this node has acknowledged {} to the quorum. The node must \
+                 not vote with this store. Restore its directory or, if there are other controllers, start with an \
+                 empty data directory to rejoin as a new voter. Emptying the only controller's directory loses \
+                 everything",
+                describe(store),
+                describe(self.acked)
+            ),
+        ))
+    }
+
+    /// Moves the recorded log end back to `last`. Must be called before the store truncates its log.
+    pub(crate) fn rewind(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
+        if self.acked.last <= last {
+            return Ok(());
+        }
+        self.write(AckedState { last, ..self.acked })
+    }
+
+    /// Records state that the store has synced. Changes to the log end alone are written at most once per `MAX_LAG`.
+    pub(crate) fn advance(&mut self, acked: AckedState) -> io::Result<()> {
+        let is_due = || self.written_at.is_none_or(|written_at| written_at.elapsed() >= MAX_LAG);
+        if acked.vote != self.acked.vote || acked.last != self.acked.last && is_due() {
+            self.write(acked)?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, acked: AckedState) -> io::Result<()> {
+        let slot = encode_slot(self.sequence, acked);
+        self.file.write_at(&[IoSlice::new(&slot)], (self.sequence % 2) * SLOT_BYTES as u64)?;
+        self.file.sync_data()?;
+        self.sequence += 1;
+        self.acked = acked;
+        self.written_at = Some(Instant::now());
+        Ok(())
+    }
+}
+
+/// Moves the file from its former location inside the store's directory. A file that is still there is the newest copy,
+/// because it is durably removed before the new location is updated.
+fn migrate_file(disk: &dyn Disk, store: &Path, path: &Path) -> io::Result<()> {
+    let former = store.join(HARD_STATE_FILE);
+    let Some(bytes) = disk.read(&former)? else { return Ok(()) };
+    disk.replace(path, &bytes)?;
+    disk.remove_file(&former)?;
+    disk.sync_dir(store)
+}
+
+fn encode_slot(sequence: u64, acked: AckedState) -> Vec<u8> {
+    let hard_state = proto::HardState {
+        vote: acked.vote.as_ref().map(codec::encode_vote),
+        last_log_id: acked.last.as_ref().map(codec::encode_log_id),
+    };
+    let hard_state = hard_state.encode_to_vec();
+    let mut slot = Vec::with_capacity(SLOT_BYTES);
+    slot.put_u32(MAGIC);
+    slot.put_u32(0);
+    slot.put_u64(sequence);
+    slot.put_u32(u32::try_from(hard_state.len()).expect("a vote and a log id take only a few dozen bytes"));
+    slot.put_slice(&hard_state);
+    slot.resize(SLOT_BYTES, 0);
+    let checksum = crc32c::crc32c(&slot[CHECKSUMMED_OFFSET..]);
+    slot[4..CHECKSUMMED_OFFSET].copy_from_slice(&checksum.to_be_bytes());
+    slot
+}
+
+/// Decodes a slot into its sequence number and state. Returns `None` if the slot is unwritten or torn.
+fn decode_slot(slot: &[u8]) -> Option<(u64, AckedState)> {
+    if slot.len() < SLOT_BYTES {
+        return None;
+    }
+    let (mut head, rest) = slot.split_at(HEADER_BYTES);
+    let (magic, checksum) = (head.get_u32(), head.get_u32());
+    if magic != MAGIC || checksum != crc32c::crc32c(&slot[CHECKSUMMED_OFFSET..]) {
+        return None;
+    }
+    let (sequence, length) = (head.get_u64(), head.get_u32());
+    let hard_state = proto::HardState::decode(rest.get(..length as usize)?).ok()?;
+    Some((
+        sequence,
+        AckedState {
+            vote: hard_state.vote.map(codec::decode_vote),
+            last: hard_state.last_log_id.map(codec::decode_log_id),
+        },
+    ))
+}

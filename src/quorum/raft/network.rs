@@ -1,0 +1,321 @@
+//! The gRPC transport for Raft requests to other controllers.
+//!
+//! All of openraft's clients for a member share one connection. `crash_election` keeps it open, because connecting
+//! takes more round trips than an election does. Large appends and snapshots use a second connection.
+//!
+//! Requests carry the sender's address, so a member that restarts at a new address is located as soon as it requests
+//! votes. A wrong address is harmless, because each request also names its intended recipient.
+//!
+//! Request timeouts come from `timeouts`. Appends and snapshots get extra time for each byte, because a member that
+//! returns after a long absence would otherwise never catch up over a slow link.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{Stream, StreamExt, stream};
+use openraft::OptionalSend;
+use openraft::alias::{SnapshotOf, VoteOf};
+use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
+use prost::Message;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::codec;
+use super::timeouts::SharedTimeouts;
+use super::types::{Member, RaftId, Types};
+use crate::base::ids::ClusterIdentity;
+use crate::base::limits::{
+    MAX_PEER_MESSAGE_BYTES, MIN_INSTALL_BYTES_PER_SECOND, MIN_RAFT_BULK_BYTES, MIN_RAFT_BYTES_PER_SECOND,
+    SNAPSHOT_STALL_TIMEOUT_MS,
+};
+use crate::base::network::Network;
+use crate::metadata::record::FeatureLevel;
+use crate::net::{Lane, Peer};
+use crate::rpc::raft as proto;
+use proto::install_part::Part;
+use proto::raft_client::RaftClient;
+
+/// The connections to the other quorum members. Clones share them.
+#[derive(Clone)]
+pub(crate) struct RaftConnections {
+    network: Arc<dyn Network>,
+    pub(crate) sender: Arc<codec::RequestSender>,
+    pub(crate) timeouts: SharedTimeouts,
+    peers: Arc<Mutex<PeerMap>>,
+    /// Separate connections for large appends and snapshots.
+    bulk: Arc<Mutex<PeerMap>>,
+    /// The latest reported address of each member, which overrides the one in the Raft membership.
+    addresses: watch::Sender<BTreeMap<RaftId, String>>,
+    /// The highest feature level that each member supports, according to its last response.
+    pub(crate) levels: watch::Sender<BTreeMap<RaftId, FeatureLevel>>,
+}
+
+/// Connections, keyed by member and address.
+type PeerMap = BTreeMap<(RaftId, String), Arc<Peer>>;
+
+impl RaftConnections {
+    pub(crate) fn new(network: Arc<dyn Network>, sender: codec::RequestSender, timeouts: SharedTimeouts) -> Self {
+        Self {
+            network,
+            sender: Arc::new(sender),
+            timeouts,
+            peers: Arc::default(),
+            bulk: Arc::default(),
+            addresses: watch::Sender::default(),
+            levels: watch::Sender::default(),
+        }
+    }
+
+    /// Records the address that a member has reported.
+    pub(crate) fn record_address(&self, member: RaftId, address: String) {
+        self.addresses.send_if_modified(|addresses| {
+            let is_new = !address.is_empty() && addresses.get(&member) != Some(&address);
+            if is_new {
+                addresses.insert(member, address);
+            }
+            is_new
+        });
+    }
+
+    /// Returns the member's latest reported address, or `default` if it has not reported one.
+    pub(crate) fn address(&self, member: RaftId, default: &str) -> String {
+        self.addresses.borrow().get(&member).map_or(default, String::as_str).to_owned()
+    }
+
+    /// Returns a receiver that is notified when a member's address changes.
+    pub(crate) fn watch_addresses(&self) -> watch::Receiver<BTreeMap<RaftId, String>> {
+        self.addresses.subscribe()
+    }
+
+    /// Returns the main connection to a member.
+    pub(crate) fn peer(&self, to: RaftId, address: &str) -> Arc<Peer> {
+        self.get_or_connect(&self.peers, to, address)
+    }
+
+    /// Sends a pre-vote request to a voter.
+    pub(crate) async fn pre_vote(
+        &self,
+        to: RaftId,
+        peer: &Peer,
+        request: &VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let request = codec::encode_vote_request(to, request, &self.sender);
+        // Without a leader, pre-votes are the only source of latency samples, so they must not time out early.
+        let (timeout, sent_at) = (3 * self.timeouts.lock().request(Instant::now()), Instant::now());
+        let reply = call(peer, timeout, |mut client| async move { client.pre_vote(request).await }).await?;
+        self.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
+        or_unreachable(codec::decode_vote_reply(reply))
+    }
+
+    /// Returns the connection to a member that is used for large messages.
+    fn bulk(&self, to: RaftId, address: &str) -> Arc<Peer> {
+        self.get_or_connect(&self.bulk, to, address)
+    }
+
+    fn get_or_connect(&self, peers: &Mutex<PeerMap>, to: RaftId, address: &str) -> Arc<Peer> {
+        let mut peers = peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || Arc::new(Peer::new(Arc::clone(&self.network), address, Lane::Control));
+        Arc::clone(peers.entry((to, address.to_owned())).or_insert_with(new))
+    }
+}
+
+impl RaftNetworkFactory<Types> for RaftConnections {
+    type Network = MemberClient;
+
+    async fn new_client(&mut self, to: RaftId, member: &Member) -> MemberClient {
+        MemberClient { to, address: member.address.clone(), connections: self.clone() }
+    }
+}
+
+/// The Raft RPC client for one member.
+pub(crate) struct MemberClient {
+    to: RaftId,
+    /// The member's address according to the Raft membership.
+    address: String,
+    connections: RaftConnections,
+}
+
+impl MemberClient {
+    fn peer(&self) -> Arc<Peer> {
+        self.connections.peer(self.to, &self.connections.address(self.to, &self.address))
+    }
+
+    /// Returns the connection for large messages, which would delay heartbeats on the main one.
+    fn bulk(&self) -> Arc<Peer> {
+        self.connections.bulk(self.to, &self.connections.address(self.to, &self.address))
+    }
+}
+
+/// Returns a timeout of `ms` plus the time needed to transfer `bytes` at the given rate.
+fn transfer_timeout(ms: u64, bytes: usize, min_bytes_per_second: u64) -> Duration {
+    Duration::from_millis(ms + bytes as u64 * 1_000 / min_bytes_per_second)
+}
+
+/// Makes one RPC. Every failure is reported as `Unreachable`, so that Raft backs off before it retries.
+async fn call<T, F>(peer: &Peer, max_wait: Duration, call: impl FnOnce(Client) -> F) -> Result<T, Unreachable<Types>>
+where
+    F: Future<Output = Result<tonic::Response<T>, Status>>,
+{
+    let result = peer.call(max_wait, |channel| call(client(channel))).await;
+    result.map_err(|error| Unreachable::new(&error))
+}
+
+type Client = RaftClient<Channel>;
+
+fn client(channel: Channel) -> Client {
+    RaftClient::new(channel)
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
+}
+
+fn or_unreachable<T>(result: io::Result<T>) -> Result<T, RPCError<Types>> {
+    result.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
+}
+
+impl RaftNetworkV2<Types> for MemberClient {
+    type SnapshotData = Bytes;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let is_heartbeat = request.entries.is_empty();
+        let request = codec::encode_append(self.to, request, &self.connections.sender);
+        let bytes = request.encoded_len();
+        let peer = if bytes < MIN_RAFT_BULK_BYTES { self.peer() } else { self.bulk() };
+        let max_wait = self.connections.timeouts.lock().request(Instant::now())
+            + transfer_timeout(0, bytes, MIN_RAFT_BYTES_PER_SECOND);
+        let sent_at = Instant::now();
+        let reply = call(&peer, max_wait, |mut client| async move { client.append(request).await }).await?;
+        if is_heartbeat {
+            self.connections.timeouts.lock().record_latency(sent_at.elapsed(), Instant::now());
+        }
+        let level = FeatureLevel(reply.max_feature_level).max(FeatureLevel::FIRST);
+        self.connections.levels.send_if_modified(|levels| levels.insert(self.to, level) != Some(level));
+        or_unreachable(codec::decode_append_reply(reply))
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let request = codec::encode_vote_request(self.to, &request, &self.connections.sender);
+        // A voter syncs twice before it replies, so a vote gets the longest timeout that openraft allows.
+        let (peer, max_wait) = (self.peer(), option.soft_ttl());
+        let reply = call(&peer, max_wait, |mut client| async move { client.vote(request).await }).await?;
+        or_unreachable(codec::decode_vote_reply(reply))
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.connections.pre_vote(self.to, &self.peer(), &request).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        let message = codec::encode_transfer(self.to, &request, &self.connections.sender);
+        let (peer, max_wait) = (self.peer(), option.soft_ttl());
+        let reply = call(&peer, max_wait, |mut client| async move { client.transfer(message).await }).await?;
+        or_unreachable(codec::decode_transfer_reply(&request, reply))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, Bytes>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let unreachable = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
+        let (progress, stalled) = watch_for_stall(snapshot.snapshot.len());
+        // The stream is polled only when the connection has capacity, so each poll shows progress.
+        let parts = codec::encode_install(self.to, &vote, snapshot, &self.connections.sender)
+            .inspect(move |_| progress.send_replace(()));
+        let install = |mut client: Client| async move { client.install(stream::iter(parts)).await };
+        let bulk = self.bulk();
+        let reply = tokio::select! {
+            biased;
+            reply = call(&bulk, Duration::MAX, install) => reply?,
+            error = stalled => {
+                bulk.disconnect();
+                return Err(unreachable(error));
+            }
+            closed = cancel => return Err(closed.into()),
+        };
+        codec::decode_install_reply(reply).map_err(unreachable)
+    }
+}
+
+/// Returns a sender for reporting progress, and a future that completes when a snapshot transfer stalls: either no part
+/// is sent for too long, or the installation times out after the last part.
+fn watch_for_stall(bytes: usize) -> (watch::Sender<()>, impl Future<Output = io::Error>) {
+    let (progress, mut progress_rx) = watch::channel(());
+    let stalled = async move {
+        let max_pause = Duration::from_millis(SNAPSHOT_STALL_TIMEOUT_MS);
+        while let Ok(changed) = timeout(max_pause, progress_rx.changed()).await {
+            if changed.is_err() {
+                sleep(transfer_timeout(SNAPSHOT_STALL_TIMEOUT_MS, bytes, MIN_INSTALL_BYTES_PER_SECOND)).await;
+                return io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a snapshot to be installed");
+            }
+        }
+        io::Error::new(io::ErrorKind::TimedOut, "timed out sending a snapshot")
+    };
+    (progress, stalled)
+}
+
+/// Receives and reassembles a snapshot, after checking that it is addressed to this voter.
+pub(crate) async fn receive_snapshot(
+    cluster: ClusterIdentity,
+    me: RaftId,
+    mut parts: impl Stream<Item = Result<proto::InstallPart, Status>> + Unpin,
+) -> Result<(VoteOf<Types>, SnapshotOf<Types, Bytes>), Status> {
+    let mut next = async || {
+        let part = timeout(Duration::from_millis(SNAPSHOT_STALL_TIMEOUT_MS), parts.next()).await;
+        let part = part.map_err(|_| Status::deadline_exceeded("timed out receiving a snapshot"))?;
+        Ok::<_, Status>(part.transpose()?.and_then(|part| part.part))
+    };
+    let Some(Part::Header(head)) = next().await? else {
+        return Err(invalid_request(codec::missing_field("head of a snapshot")));
+    };
+    check_recipient(cluster, me, &head.cluster_id, head.to)?;
+    let mut state = BytesMut::new();
+    while let Some(Part::State(piece)) = next().await? {
+        state.extend_from_slice(&piece);
+    }
+    codec::decode_install(head, state.freeze()).map_err(invalid_request)
+}
+
+/// Checks that a request comes from our cluster and is addressed to this voter.
+pub(crate) fn check_recipient(ours: ClusterIdentity, me: RaftId, cluster: &[u8], to: u64) -> Result<(), Status> {
+    // Releases below feature level 3 send no identity, and their clusters have no bootstrap id.
+    if !(cluster.is_empty() && ours.bootstrap.0.is_zero()) {
+        ours.check_peer(cluster).map_err(Status::failed_precondition)?;
+    }
+    if to == me.0 {
+        return Ok(());
+    }
+    let wanted = RaftId(to);
+    Err(Status::failed_precondition(format!("this is voter {me}, not {wanted}: its disk was replaced or wiped")))
+}
+
+/// Returns the gRPC status for a malformed request.
+pub(crate) fn invalid_request(error: io::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}

@@ -1,0 +1,251 @@
+//! The leader side of replication. Serves each follower connection and all partition streams opened on it.
+//!
+//! ```text
+//!   FollowerFrames ─► receive ──acks, credit──► partitions                      (separate task)
+//!                        └────opens, closes──► Outgoing ─► LeaderFrames         (polled by the connection)
+//!                                                 ▲
+//!                            SendQueue ───────────┘ partitions with data to send
+//! ```
+//!
+//! Acknowledgements are processed even while sending is blocked, so bulk data cannot delay the high watermark.
+//!
+//! The leader assigns stream ids and never reuses them, whichever handles the followers choose. When a connection ends,
+//! its streams are removed from all partitions. Records are sent only while the follower has granted credit.
+
+mod sender;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::timeout;
+use tonic::Status;
+use tracing::debug;
+
+use super::frames::{self, MalformedFrame, StreamHandle};
+use crate::base::executor::Worker;
+use crate::base::ids::{BrokerEpoch, NodeId};
+use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_HELLO_TIMEOUT_MS};
+use crate::base::mutants::Mutant;
+use crate::partition::{BrokerContext, Partition};
+use crate::replica::StreamId;
+use crate::replica::effect::{Ack, FollowerId};
+use crate::replication::BrokerView;
+use crate::rpc::replication as proto;
+use crate::rpc::replication::follower_frame::Frame as FollowerMessage;
+
+use sender::FrameSender;
+
+/// The server that replicates this broker's leader partitions to their followers.
+pub struct ReplicationLeader {
+    context: Arc<BrokerContext>,
+    pub(super) broker_view: Arc<dyn BrokerView>,
+    /// The worker that runs blocking disk reads.
+    read_worker: Arc<dyn Worker>,
+    connections: Mutex<Vec<Weak<FollowerConnection>>>,
+}
+
+/// The state shared by the receiving and sending halves of a follower's connection.
+struct FollowerConnection {
+    follower: FollowerId,
+    /// The record bytes that the leader may still send. Negative after a batch larger than the remaining credit.
+    credit: AtomicI64,
+    streams: Mutex<StreamTable>,
+    /// A signal that credit was granted or a stream was queued for rejection.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct StreamTable {
+    by_handle: BTreeMap<StreamHandle, (StreamId, Arc<Partition>)>,
+    handles: BTreeMap<StreamId, StreamHandle>,
+    /// The streams that the leader has rejected and has yet to report to the follower.
+    rejected: VecDeque<StreamId>,
+}
+
+/// A follower's request that the sending half handles, to keep it ordered with the outgoing frames.
+enum StreamRequest {
+    Open(proto::Open),
+    Close(StreamHandle),
+}
+
+impl ReplicationLeader {
+    pub fn new(context: Arc<BrokerContext>, broker_view: Arc<dyn BrokerView>) -> Arc<Self> {
+        let read_worker = context.world.executor.worker("replication.read");
+        Arc::new(Self { context, broker_view, read_worker, connections: Mutex::default() })
+    }
+
+    /// Serves one follower connection: consumes the follower's `frames` and returns the stream of frames to send back.
+    pub async fn serve<S>(
+        self: &Arc<Self>,
+        mut frames: S,
+    ) -> Result<impl Stream<Item = Result<proto::LeaderFrame, Status>> + Send + use<S>, Status>
+    where
+        S: Stream<Item = Result<proto::FollowerFrame, Status>> + Send + Unpin + 'static,
+    {
+        let hello_timeout = Duration::from_millis(REPLICATION_HELLO_TIMEOUT_MS);
+        let first = timeout(hello_timeout, frames.next()).await;
+        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the follower's Hello"))?;
+        let Some(proto::FollowerFrame { frame: Some(FollowerMessage::Hello(hello)) }) = first.transpose()? else {
+            return Err(Status::invalid_argument("the first frame must be a Hello"));
+        };
+        let (follower, hello_ack) = self.validate_hello(&hello)?;
+        let connection = Arc::new(FollowerConnection {
+            follower,
+            credit: AtomicI64::new(hello.credit.into()),
+            streams: Mutex::default(),
+            changed: Notify::new(),
+        });
+        self.register(&connection);
+        let (requests, request_rx) = mpsc::channel(MAX_PENDING_STREAM_OPENS);
+        let receiving = Box::pin(receive(Arc::clone(&connection), frames, requests));
+        let receiving = self.context.world.executor.spawn("replication.receive", receiving);
+        let outgoing = FrameSender::new(Arc::clone(self), connection, hello_ack, request_rx, receiving);
+        Ok(futures_util::stream::unfold(outgoing, |mut outgoing| async move {
+            outgoing.next().await.map(|frame| (Ok(frame), outgoing))
+        }))
+    }
+
+    /// Executes a [`crate::partition::PartitionEffect::RejectStream`], after which the follower reopens the stream.
+    pub fn reject_stream(&self, stream: StreamId) {
+        let connections: Vec<_> = lock(&self.connections).iter().filter_map(Weak::upgrade).collect();
+        for connection in connections {
+            if connection.reject_stream(stream) {
+                return;
+            }
+        }
+    }
+
+    /// Validates a follower's Hello against its registration in the metadata. Returns its identity and the HelloAck.
+    fn validate_hello(&self, hello: &proto::Hello) -> Result<(FollowerId, proto::HelloAck), Status> {
+        let image = self.broker_view.image();
+        let retriable = |message| Err(Status::unavailable(message));
+        let fatal = |message: String| Err(Status::failed_precondition(message));
+        let Some(cluster) = image.cluster().id else { return retriable("the leader has no cluster id yet") };
+        if hello.cluster_id.as_ref() != cluster.0.0.as_slice() {
+            return fatal(format!("the follower does not belong to the leader's cluster {cluster}"));
+        }
+        let node = NodeId(hello.node_id);
+        let Some(known) = image.nodes().get(node) else {
+            return retriable("the leader's metadata does not contain the follower yet");
+        };
+        let epoch = BrokerEpoch(hello.broker_epoch);
+        if epoch > known.epoch {
+            return retriable("the leader's metadata does not contain the follower's broker epoch yet");
+        }
+        if epoch < known.epoch || hello.incarnation.as_ref() != known.registration.incarnation.0.0.as_slice() {
+            return fatal(format!("stale registration of broker {node}; its current broker epoch is {}", known.epoch));
+        }
+        let me = self.context.me;
+        let hello_ack = proto::HelloAck {
+            node_id: me.0,
+            broker_epoch: image.nodes().get(me).map_or(-1, |me| me.epoch.0),
+            protocol_version: frames::PROTOCOL_VERSION,
+        };
+        Ok((FollowerId { id: node, broker_epoch: epoch }, hello_ack))
+    }
+
+    fn register(&self, connection: &Arc<FollowerConnection>) {
+        let mut connections = lock(&self.connections);
+        connections.retain(|known| known.strong_count() > 0);
+        connections.push(Arc::downgrade(connection));
+    }
+}
+
+/// Processes a follower's frames until the stream ends or a frame is malformed. Either case closes the connection.
+async fn receive<S>(connection: Arc<FollowerConnection>, mut frames: S, requests: mpsc::Sender<StreamRequest>)
+where
+    S: Stream<Item = Result<proto::FollowerFrame, Status>> + Unpin,
+{
+    let follower = connection.follower.id;
+    while let Some(Ok(frame)) = frames.next().await {
+        let result = match frame.frame {
+            Some(FollowerMessage::Acks(acks)) => connection.on_acks(&acks),
+            Some(FollowerMessage::Credit(credit)) => {
+                connection.on_credit(credit.bytes);
+                Ok(())
+            }
+            Some(FollowerMessage::Open(open)) => {
+                drop(requests.send(StreamRequest::Open(open)).await);
+                Ok(())
+            }
+            Some(FollowerMessage::Close(close)) => {
+                drop(requests.send(StreamRequest::Close(close.handle)).await);
+                Ok(())
+            }
+            Some(FollowerMessage::Hello(_)) => Err(MalformedFrame("duplicate Hello")),
+            None => Ok(()), // ignore unknown frame types from newer versions
+        };
+        if let Err(error) = result {
+            return debug!(
+                event = "replication.protocol_error",
+                %follower,
+                %error,
+                "closed a follower's connection after a malformed frame"
+            );
+        }
+    }
+}
+
+impl FollowerConnection {
+    fn on_acks(&self, acks: &proto::Acks) -> Result<(), MalformedFrame> {
+        let rows = frames::decode_acks(acks)?;
+        let known: Vec<_> = {
+            let streams = lock(&self.streams);
+            rows.filter_map(|(handle, ends)| Some((streams.by_handle.get(&handle)?.clone(), ends))).collect()
+        };
+        for ((stream, partition), ends) in known {
+            partition.on_ack(self.follower.id, &Ack { stream, offsets: ends });
+        }
+        Ok(())
+    }
+
+    fn on_credit(&self, bytes: u32) {
+        self.credit.fetch_add(bytes.into(), Ordering::Relaxed);
+        self.changed.notify_one();
+    }
+
+    /// Queues `stream` for rejection if it belongs to this connection, and returns whether it does.
+    fn reject_stream(&self, stream: StreamId) -> bool {
+        let mut streams = lock(&self.streams);
+        let is_ours = streams.handles.contains_key(&stream);
+        if is_ours {
+            streams.rejected.push_back(stream);
+            self.changed.notify_one();
+        }
+        is_ours
+    }
+}
+
+impl StreamTable {
+    fn insert(&mut self, handle: StreamHandle, stream: StreamId, partition: Arc<Partition>) {
+        self.handles.insert(stream, handle);
+        self.by_handle.insert(handle, (stream, partition));
+    }
+
+    fn remove(&mut self, handle: StreamHandle) -> Option<(StreamId, Arc<Partition>)> {
+        let removed = self.by_handle.remove(&handle)?;
+        self.handles.remove(&removed.0);
+        Some(removed)
+    }
+
+    /// Removes the next rejected stream that is still open, and returns its handle.
+    fn pop_rejected(&mut self) -> Option<StreamHandle> {
+        while let Some(stream) = self.rejected.pop_front() {
+            if let Some(handle) = self.handles.remove(&stream) {
+                if !Mutant::AckOfOldStream.is_enabled() {
+                    self.by_handle.remove(&handle);
+                }
+                return Some(handle);
+            }
+        }
+        None
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

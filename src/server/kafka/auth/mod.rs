@@ -1,0 +1,4 @@
+//! Authorizes requests.
+
+pub(crate) mod access;
+pub(crate) mod operations;

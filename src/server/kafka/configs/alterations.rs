@@ -1,0 +1,136 @@
+//! Applies configuration changes, for both AlterConfigs and IncrementalAlterConfigs.
+//!
+//! Topics and groups are identified by name, a broker by its id, and all brokers by an empty name. A group's settings
+//! can be changed before the group exists. Any broker accepts a change; the active controller validates it against the
+//! table of keys and appends it to the metadata log. Only log levels are changed locally (`loggers.rs`). Client metrics
+//! configuration is not supported.
+//!
+//! Errors per resource: INVALID_REQUEST for a duplicate resource, an invalid name or an invalid broker setting;
+//! INVALID_CONFIG for an invalid topic or group setting; UNKNOWN_TOPIC_OR_PARTITION; BROKER_ID_NOT_REGISTERED;
+//! REQUEST_TIMED_OUT when no controller is active.
+
+use super::loggers;
+use super::resource_types::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
+use crate::base::ids::NodeId;
+use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
+use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
+use crate::server::kafka::auth::access::Resource;
+use crate::server::kafka::request::api_error;
+use crate::server::kafka::request::api_error::{ApiError, error_fields};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::duplicates::find_duplicates;
+use crate::wire::{ErrorCode, Text};
+
+/// The requested configuration changes for one resource.
+pub struct Alteration {
+    pub resource_type: i8,
+    pub resource_name: Text,
+    pub operations: Result<Vec<(String, ConfigOperation)>, ApiError>,
+    /// Whether keys that the request omits are reset to their defaults.
+    pub replaces: bool,
+}
+
+/// The result for one resource, with the fields common to the responses of both APIs.
+pub struct AlterResult {
+    pub error_code: ErrorCode,
+    pub error_message: Option<Text>,
+    pub resource_type: i8,
+    pub resource_name: Text,
+}
+
+/// Submits configuration changes to the active controller, and returns the results in request order.
+pub async fn alter(
+    context: &RequestContext,
+    changes: Vec<Alteration>,
+    validate_only: bool,
+) -> impl Iterator<Item = AlterResult> {
+    let outcomes = apply_changes(context, &changes, validate_only).await;
+    changes.into_iter().zip(outcomes).map(|(Alteration { resource_type, resource_name, .. }, outcome)| {
+        let (error_code, error_message) = error_fields(outcome);
+        AlterResult { error_code, error_message, resource_type, resource_name }
+    })
+}
+
+async fn apply_changes(
+    context: &RequestContext,
+    changes: &[Alteration],
+    validate_only: bool,
+) -> Vec<Result<(), ApiError>> {
+    let name = |change: &Alteration| (change.resource_type, change.resource_name.clone());
+    let duplicates = find_duplicates(changes.iter().map(name));
+    let check_unique = |change: &Alteration| match duplicates.contains(&name(change)) {
+        true => Err(invalid("Each resource must appear at most once.")),
+        false => Ok(()),
+    };
+    let stored = changes.iter().filter(|change| change.resource_type != BROKER_LOGGER);
+    let parsed = stored.map(|change| check_unique(change).and_then(|()| parse(change))).collect();
+    let mut submitted = submit(context, parsed, validate_only).await.into_iter();
+    let outcome = |change: &Alteration| match change.resource_type {
+        BROKER_LOGGER => check_unique(change).and_then(|()| loggers::alter(context, change, validate_only)),
+        _ => submitted.next().expect("each submitted change has an outcome"),
+    };
+    changes.iter().map(outcome).collect()
+}
+
+async fn submit(
+    context: &RequestContext,
+    parsed: Vec<Result<ConfigAlteration, ApiError>>,
+    validate_only: bool,
+) -> Vec<Result<(), ApiError>> {
+    let (parsed, authorized) = context.authorize(parsed, resource);
+    let resources: Vec<ConfigAlteration> = parsed.iter().flatten().cloned().collect();
+    let results = if resources.is_empty() {
+        Ok(Vec::new())
+    } else {
+        let command = Command::AlterConfigs(AlterConfigs { resources, validate_only });
+        match context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await {
+            Ok(Reply::AlteredConfigs(altered)) => Ok(altered),
+            Ok(other) => unreachable!("unexpected reply to AlterConfigs: {other:?}"),
+            Err(error) => Err(error),
+        }
+    };
+    let altered = api_error::merge_results(parsed, results);
+    altered.map(|altered| altered.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
+}
+
+/// Returns the resource that the client must be authorized to configure for this change.
+fn resource(alteration: &ConfigAlteration) -> Resource<'_> {
+    match &alteration.target {
+        ConfigTarget::Topic(name) => Resource::Topic(name),
+        ConfigTarget::Group(name) => Resource::Group(name),
+        ConfigTarget::Cluster | ConfigTarget::Node(_) => Resource::Cluster,
+    }
+}
+
+fn parse(change: &Alteration) -> Result<ConfigAlteration, ApiError> {
+    let target = parse_target(change.resource_type, &change.resource_name)?;
+    Ok(ConfigAlteration { target, operations: change.operations.clone()?, replace_all: change.replaces })
+}
+
+fn parse_target(resource_type: i8, name: &Text) -> Result<ConfigTarget, ApiError> {
+    match resource_type {
+        TOPIC if name.is_empty() => Err(invalid("Default topic resources are not allowed.")),
+        TOPIC => Ok(ConfigTarget::Topic(name.to_string())),
+        BROKER if name.is_empty() => Ok(ConfigTarget::Cluster),
+        BROKER => {
+            let number =
+                name.parse::<i32>().map_err(|_| invalid(format!("Node id must be an integer, but it is: {name}")))?;
+            Ok(ConfigTarget::Node(NodeId(number)))
+        }
+        GROUP if name.is_empty() => Err(invalid("Default group resources are not allowed.")),
+        GROUP => Ok(ConfigTarget::Group(name.to_string())),
+        CLIENT_METRICS => {
+            Err(invalid(format!("{} {name:?} has no configuration that can be changed", type_name(CLIENT_METRICS))))
+        }
+        other => Err(invalid(format!("Unknown resource type {other}"))),
+    }
+}
+
+pub fn invalid(message: impl Into<Text>) -> ApiError {
+    ApiError::new(ErrorCode::InvalidRequest, message)
+}
+
+/// Returns Kafka's error for an operation that requires a value but has none.
+pub fn null_value_error(name: &Text) -> ApiError {
+    invalid(format!("Null value not supported for : {name}"))
+}

@@ -1,0 +1,139 @@
+//! Looks up a configuration key in every source that sets it, in order of precedence.
+//!
+//! ```text
+//! topic or group > this broker > all brokers > static configuration > default
+//! ```
+//! This module does not apply the values; partitions read their own configuration.
+
+use std::borrow::Cow;
+
+use crate::base::ids::{NodeId, TopicId};
+use crate::config::key::{Key, Scope, Value};
+use crate::config::{CLUSTER_SETTING_KEYS, ResolvedConfig, problem::Origin, table};
+use crate::metadata::configs::{ConfigScope, Configs};
+
+/// The source of a configuration value. The discriminants are the codes used by DescribeConfigs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(i8)]
+pub enum ConfigSource {
+    Topic = 1,
+    ThisBroker = 2,
+    AllBrokers = 3,
+    Static = 4,
+    Default = 5,
+    Logger = 6,
+    Group = 8,
+}
+
+/// A configuration value together with the source that sets it.
+#[derive(Clone, PartialEq, Debug)]
+pub struct SourcedValue {
+    /// The key's name in that source, since a topic can inherit its value from a server key with another name. `None`
+    /// for a default that does not come from a server key.
+    pub name: Option<Cow<'static, str>>,
+    pub value: Value,
+    pub source: ConfigSource,
+}
+
+/// The sources in which one broker looks up configuration values.
+pub struct ConfigLookup<'a> {
+    pub configs: &'a Configs,
+    pub settings: &'a ResolvedConfig,
+    pub node: NodeId,
+}
+
+impl ConfigLookup<'_> {
+    /// Returns every entry for a topic key, in order of precedence. The last one is the default.
+    pub fn for_topic(&self, topic: Option<TopicId>, key: &'static Key) -> Vec<SourcedValue> {
+        let own = topic.and_then(|topic| self.dynamic(&ConfigScope::Topic(topic), key, key.name, ConfigSource::Topic));
+        self.with_inherited(own, key)
+    }
+
+    /// Returns every entry for a group key, in order of precedence.
+    pub fn for_group(&self, group: &ConfigScope, key: &'static Key) -> Vec<SourcedValue> {
+        self.with_inherited(self.dynamic(group, key, key.name, ConfigSource::Group), key)
+    }
+
+    /// Returns a topic's or group's own entry, followed by the entries that it inherits from server keys.
+    fn with_inherited(&self, own: Option<SourcedValue>, key: &'static Key) -> Vec<SourcedValue> {
+        let servers = key.synonyms.iter().filter_map(|synonym| table::server_key(synonym.name));
+        let dynamic = servers.flat_map(|from| self.broker_entries(key, from.name));
+        let (value, origin) = self.settings.inherited(key);
+        let static_entry = (*origin != Origin::Default && !key.synonyms.iter().any(|it| self.ignores_static(it.name)))
+            .then(|| {
+                let is_set = |name: &&str| self.settings.setting(name).is_some_and(|it| it.origin != Origin::Default);
+                let name = key.synonyms.iter().map(|synonym| synonym.name).find(is_set).unwrap_or(key.name);
+                SourcedValue { name: Some(name.into()), value, source: ConfigSource::Static }
+            });
+        let name = match key.synonyms.first().and_then(|synonym| table::server_key(synonym.name)) {
+            Some(server) => Some(server).filter(|server| server.default() != Value::Unset).map(|server| server.name),
+            None => (key.scope == Scope::Group).then_some(key.name), // Kafka names the default only for groups
+        };
+        let name = name.map(Cow::Borrowed);
+        let default = SourcedValue { name, ..default_entry(key) };
+        own.into_iter().chain(dynamic).chain(static_entry).chain([default]).collect()
+    }
+
+    /// Returns the effective value and its source for a topic that does not override the key.
+    pub fn topic_default(&self, key: &'static Key) -> (Value, ConfigSource) {
+        let first = self.for_topic(None, key).swap_remove(0);
+        (first.value, first.source)
+    }
+
+    /// Returns every entry for a server key, in order of precedence. The last one is the default.
+    pub fn for_server(&self, key: &'static Key) -> Vec<SourcedValue> {
+        self.broker_entries(key, key.name).chain(self.static_entry(key.name)).chain([default_entry(key)]).collect()
+    }
+
+    /// Returns the entries for a listener-prefixed `name`, followed by those for the unprefixed server key.
+    pub fn for_listener(&self, key: &'static Key, name: &str) -> Vec<SourcedValue> {
+        self.broker_entries(key, name).chain(self.static_entry(name)).chain(self.for_server(key)).collect()
+    }
+
+    /// Returns the dynamic cluster-wide entry for a server key, if there is one.
+    pub fn for_all_brokers(&self, key: &'static Key, name: &str) -> Vec<SourcedValue> {
+        self.dynamic(&ConfigScope::Cluster, key, name, ConfigSource::AllBrokers).into_iter().collect()
+    }
+
+    fn broker_entries(&self, key: &'static Key, from: &str) -> impl Iterator<Item = SourcedValue> + use<> {
+        let own = self.dynamic(&ConfigScope::Node(self.node), key, from, ConfigSource::ThisBroker);
+        let common = self.dynamic(&ConfigScope::Cluster, key, from, ConfigSource::AllBrokers);
+        own.into_iter().chain(common)
+    }
+
+    /// Returns the dynamic entry named `from` in `scope`, parsed as a value of `key`.
+    fn dynamic(
+        &self,
+        scope: &ConfigScope,
+        key: &'static Key,
+        from: &str,
+        source: ConfigSource,
+    ) -> Option<SourcedValue> {
+        let value = key.parse(self.configs.value(scope, from)?).ok()?;
+        Some(SourcedValue { name: Some(from.to_owned().into()), value, source })
+    }
+
+    /// Returns whether the default applies regardless of this node's static configuration
+    /// (`config/cluster_settings.rs`).
+    fn ignores_static(&self, name: &str) -> bool {
+        CLUSTER_SETTING_KEYS.contains(&name) && self.configs.value(&ConfigScope::Cluster, name).is_none()
+    }
+
+    /// Returns the entry from the node's static configuration, if it is in effect.
+    fn static_entry(&self, name: &str) -> Option<SourcedValue> {
+        let setting = self
+            .settings
+            .setting(name)
+            .filter(|setting| setting.origin != Origin::Default && !self.ignores_static(name))?;
+        Some(SourcedValue {
+            name: Some(name.to_owned().into()),
+            value: setting.value.clone(),
+            source: ConfigSource::Static,
+        })
+    }
+}
+
+fn default_entry(key: &'static Key) -> SourcedValue {
+    let value = key.default();
+    SourcedValue { name: (value != Value::Unset).then_some(key.name.into()), value, source: ConfigSource::Default }
+}

@@ -1,0 +1,131 @@
+//! Makes one pass over the due partitions of a fetch session, and collects the results to send to the consumer.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::session::{FetchSession, PartitionRequest, SessionPartition};
+use crate::log::ReadLocation;
+use crate::partition::{FetchResult, FetchSpec, Isolation, Partition, PartitionError, Watch};
+use crate::server::kafka::request::context::RequestContext;
+use crate::server::kafka::request::partitions;
+
+/// The parameters of a fetch request that apply to all its partitions.
+#[derive(Clone, Copy)]
+pub struct FetchParams {
+    pub isolation: Isolation,
+    pub max_bytes: usize,
+    /// The time until which not-leader errors are delayed if the leader may have just failed.
+    pub hold_errors_until: Instant,
+}
+
+/// The result of one pass over the due partitions of a session.
+#[derive(Default)]
+pub struct FetchPass {
+    /// The outcome for each partition tag, in response order. Unchanged partitions are omitted.
+    pub outcomes: Vec<(u32, Result<FetchResult, PartitionError>)>,
+    pub bytes: usize,
+    /// Whether there is an error or a diverging epoch, which must be returned without waiting for more data.
+    pub is_urgent: bool,
+    /// Whether any outcome is OFFSET_OUT_OF_RANGE.
+    pub has_out_of_range: bool,
+    /// Whether some records must first be located on disk, so that their size is not known yet.
+    pub has_cold: bool,
+    /// Whether a worker has to complete some of the outcomes.
+    pub is_incomplete: bool,
+    /// Whether some errors are being delayed, see [`FetchParams::hold_errors_until`].
+    pub has_held_errors: bool,
+}
+
+impl FetchSession {
+    /// Reads each due partition once. If `watch` is set, later changes to these partitions wake `changed`.
+    pub fn read_due(&mut self, context: &RequestContext, params: &FetchParams, watch: bool) -> FetchPass {
+        for tag in self.changes.take() {
+            self.mark_due(tag); // a reused tag only causes an unnecessary read
+        }
+        let view = context.view();
+        let mut pass = FetchPass::default();
+        let mut due = std::mem::take(&mut self.due);
+        due.retain(|tag| {
+            let Some(entry) = self.entries[*tag as usize].as_mut() else {
+                self.free_tags.push(*tag); // the tag was not reusable while `due` contained it
+                return false;
+            };
+            if watch && entry.watch.is_none() {
+                entry.watch = Some(Watch::new(*tag, &self.changes));
+            }
+            let from = entry.read_params(params, pass.bytes);
+            let topic_ref = entry.key.topic_ref(self.uses_ids);
+            let found = view.topic(topic_ref);
+            let partition = found.and_then(|topic| partitions::partition(context, topic, entry.key.index));
+            let outcome = match &partition {
+                Ok(partition) => partition.fetch(&from, entry.watch.as_ref()),
+                Err(error) => Err(error.clone()),
+            };
+            if should_hold_error(&partition, &outcome, params) {
+                pass.has_held_errors = true;
+            } else {
+                pass.record(&outcome, from.max_bytes);
+            }
+            if watch && let Some(fetched) = entry.unchanged(&outcome, params.isolation) {
+                entry.is_due = entry.request.offset < fetched.readable_end(params.isolation); // the records did not fit
+                return entry.is_due;
+            }
+            pass.outcomes.push((*tag, outcome));
+            true
+        });
+        self.due = due;
+        pass
+    }
+}
+
+impl SessionPartition {
+    /// Builds this partition's read parameters, given that `bytes_read` bytes were already read from other partitions.
+    fn read_params(&self, params: &FetchParams, bytes_read: usize) -> FetchSpec {
+        let PartitionRequest { offset, max_bytes: limit, leader_epoch, last_fetched_epoch } = self.request;
+        let max_bytes = limit.min(params.max_bytes.saturating_sub(bytes_read));
+        let (min_one, isolation) = (bytes_read == 0, params.isolation);
+        FetchSpec { offset, max_bytes, at_least_one: min_one, leader_epoch, last_fetched_epoch, isolation }
+    }
+
+    /// Returns the fetch result if it contains nothing that is new to the consumer.
+    fn unchanged<'a>(
+        &self,
+        outcome: &'a Result<FetchResult, PartitionError>,
+        isolation: Isolation,
+    ) -> Option<&'a FetchResult> {
+        let fetched = outcome.as_ref().ok().filter(|fetched| fetched.diverging.is_none())?;
+        let is_empty = fetched.records.size() == 0 && !matches!(fetched.records, ReadLocation::Cold(_));
+        (is_empty && self.last_sent == Some((fetched.readable_end(isolation), fetched.log_start))).then_some(fetched)
+    }
+}
+
+impl FetchPass {
+    fn record(&mut self, outcome: &Result<FetchResult, PartitionError>, max_bytes: usize) {
+        match outcome {
+            Err(error) => {
+                self.is_urgent = true;
+                self.has_out_of_range |= *error == PartitionError::OffsetOutOfRange;
+            }
+            Ok(fetched) => {
+                self.is_urgent |= fetched.diverging.is_some();
+                self.is_incomplete |= fetched.is_incomplete();
+                self.bytes += fetched.records.size();
+                if matches!(fetched.records, ReadLocation::Cold(_)) {
+                    self.has_cold = true;
+                    self.bytes += max_bytes.max(1); // an upper bound, and never 0: there are records
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether to delay an error because it would send the client to a leader that may have just failed.
+fn should_hold_error(
+    partition: &Result<Arc<Partition>, PartitionError>,
+    outcome: &Result<FetchResult, PartitionError>,
+    params: &FetchParams,
+) -> bool {
+    let (Ok(partition), Err(PartitionError::NotLeader { .. })) = (partition, outcome) else { return false };
+    partition.awaits_leader() && Instant::now() < params.hold_errors_until
+}

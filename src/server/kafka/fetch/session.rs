@@ -1,0 +1,230 @@
+//! The state of one fetch session: its partitions, what was last sent for each, and which are due to be read.
+//!
+//! A partition that is not due is watched, and the consumer has received everything it contained at the last read. A
+//! partition stays due if it returned an error or had more data than fit in the response.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use crate::base::ids::{LeaderEpoch, Offset, Uuid};
+use crate::partition::{Watch, WatchQueue};
+use crate::server::kafka::auth::access::TopicRef;
+use crate::server::kafka::request::fields;
+use crate::wire::Text;
+use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
+
+/// Requests with at most this many partitions are not deduplicated, which would cost more than the extra reads.
+const DEDUP_THRESHOLD: usize = 64;
+
+/// A partition as the consumer identifies it, by topic name or topic id.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct PartitionKey {
+    pub topic: Text,
+    pub topic_id: Uuid,
+    pub index: i32,
+}
+
+/// The partitions that one consumer fetches.
+#[derive(Default)]
+pub struct FetchSession {
+    /// The partitions, indexed by tag. Removed partitions leave a `None`.
+    pub(super) entries: Vec<Option<SessionPartition>>,
+    pub(super) free_tags: Vec<u32>,
+    pub(super) count: usize,
+    /// The tag of each partition. Only filled for sessions that are cached.
+    pub(super) tags: HashMap<PartitionKey, u32>,
+    /// The tags of the partitions to read, in order. Partitions that returned records move to the end.
+    pub(super) due: Vec<u32>,
+    pub(super) changes: Arc<WatchQueue>,
+    /// Whether topics are identified by id instead of by name.
+    pub(super) uses_ids: bool,
+}
+
+/// The state of one partition in a fetch session.
+pub(super) struct SessionPartition {
+    pub(super) key: PartitionKey,
+    pub(super) request: PartitionRequest,
+    /// The end of the readable range and the log start offset that were last sent to the consumer.
+    pub(super) last_sent: Option<(Offset, Offset)>,
+    pub(super) is_due: bool,
+    /// Whether the last response contained records from this partition.
+    pub(super) was_served: bool,
+    pub(super) watch: Option<Arc<Watch>>,
+}
+
+/// The fetch offset, size limit and epochs that the consumer requested for a partition.
+#[derive(Clone, Copy)]
+pub(super) struct PartitionRequest {
+    pub(super) offset: Offset,
+    pub(super) max_bytes: usize,
+    pub(super) leader_epoch: Option<LeaderEpoch>,
+    pub(super) last_fetched_epoch: Option<LeaderEpoch>,
+}
+
+impl FetchSession {
+    pub fn new(topics: &[FetchTopic], uses_ids: bool) -> Self {
+        let mut session = Self { uses_ids, ..Self::default() };
+        let count = topics.iter().map(|topic| topic.partitions.len()).sum();
+        session.entries.reserve_exact(count);
+        session.due.reserve_exact(count);
+        for topic in topics {
+            for partition in &topic.partitions {
+                session.add(key(&topic.topic, topic.topic_id, partition.partition), partition);
+            }
+        }
+        if count > DEDUP_THRESHOLD {
+            session.remove_duplicates();
+        }
+        session
+    }
+
+    /// Keeps only the last entry of each partition. A waiting fetch would read every entry again after each append.
+    fn remove_duplicates(&mut self) {
+        let mut tags = HashMap::with_capacity(self.entries.len());
+        let entries = self.entries.iter().flatten().zip(0..);
+        let duplicates: Vec<u32> = entries.filter_map(|(entry, tag)| tags.insert(&entry.key, tag)).collect();
+        duplicates.into_iter().for_each(|tag| self.remove(tag));
+    }
+
+    /// Indexes the partitions by key, so that the session can be cached for later requests.
+    pub fn build_index(&mut self) {
+        let mut name = Text::default();
+        for tag in 0..self.entries.len() {
+            let Some(entry) = &mut self.entries[tag] else { continue };
+            if entry.key.topic != name {
+                name = entry.key.topic.detached(); // a slice would keep the whole request in memory
+            }
+            entry.key.topic = name.clone();
+            if let Some(before) = self.tags.insert(entry.key.clone(), tag as u32) {
+                self.remove(before); // of two duplicates, the later one wins
+            }
+        }
+    }
+
+    /// Adds, updates and removes partitions as an incremental fetch request specifies.
+    pub fn update(&mut self, topics: &[FetchTopic], forgotten: &[ForgottenTopic]) {
+        for topic in topics {
+            let mut name = None; // copied once, because a slice would keep the whole request in memory
+            for partition in &topic.partitions {
+                let key = key(&topic.topic, topic.topic_id, partition.partition);
+                match self.tags.get(&key) {
+                    Some(tag) => self.update_partition(*tag, partition),
+                    None => {
+                        let key =
+                            PartitionKey { topic: name.get_or_insert_with(|| topic.topic.detached()).clone(), ..key };
+                        let tag = self.add(key.clone(), partition);
+                        self.tags.insert(key, tag);
+                    }
+                }
+            }
+        }
+        for topic in forgotten {
+            for index in &topic.partitions {
+                if let Some(tag) = self.tags.remove(&key(&topic.topic, topic.topic_id, *index)) {
+                    self.remove(tag);
+                }
+            }
+        }
+    }
+
+    pub fn uses_ids(&self) -> bool {
+        self.uses_ids
+    }
+
+    /// Returns the number of partitions in the session.
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn key(&self, tag: u32) -> &PartitionKey {
+        &self.entry(tag).expect("the tag belongs to a partition in the session").key
+    }
+
+    /// Waits until a watched partition changes. Spurious wakeups are possible.
+    pub async fn changed(&self) {
+        self.changes.wait().await;
+    }
+
+    /// Records the readable end and log start offsets sent to the consumer. `None` means an error, which is sent again.
+    pub fn sent(&mut self, tag: u32, sent: Option<(Offset, Offset)>, has_records: bool) {
+        if let Some(entry) = self.entries[tag as usize].as_mut() {
+            entry.last_sent = sent;
+            entry.was_served = has_records;
+        }
+    }
+
+    /// Moves partitions that returned records behind the others, so that none is starved when responses are full.
+    pub fn rotate(&mut self) {
+        let was_served = |tag: &u32| self.entries[*tag as usize].as_ref().is_some_and(|entry| entry.was_served);
+        self.due.sort_by_key(was_served);
+    }
+
+    fn add(&mut self, key: PartitionKey, partition: &FetchPartition) -> u32 {
+        let request = PartitionRequest::from(partition);
+        let entry = SessionPartition { key, request, last_sent: None, is_due: true, was_served: false, watch: None };
+        self.count += 1;
+        let tag = match self.free_tags.pop() {
+            Some(tag) => {
+                self.entries[tag as usize] = Some(entry);
+                tag
+            }
+            None => {
+                self.entries.push(Some(entry));
+                (self.entries.len() - 1) as u32
+            }
+        };
+        self.due.push(tag);
+        tag
+    }
+
+    fn update_partition(&mut self, tag: u32, partition: &FetchPartition) {
+        if let Some(entry) = self.entries[tag as usize].as_mut() {
+            entry.request = PartitionRequest::from(partition);
+        }
+        self.mark_due(tag);
+    }
+
+    fn remove(&mut self, tag: u32) {
+        let Some(entry) = self.entries[tag as usize].take() else { return };
+        self.count -= 1;
+        if !entry.is_due {
+            self.free_tags.push(tag);
+        }
+    }
+
+    pub(super) fn mark_due(&mut self, tag: u32) {
+        if let Some(entry) = self.entries[tag as usize].as_mut().filter(|entry| !entry.is_due) {
+            entry.is_due = true;
+            self.due.push(tag);
+        }
+    }
+
+    fn entry(&self, tag: u32) -> Option<&SessionPartition> {
+        self.entries.get(tag as usize)?.as_ref()
+    }
+}
+
+impl PartitionKey {
+    pub(super) fn topic_ref(&self, uses_ids: bool) -> TopicRef<'_> {
+        if uses_ids { TopicRef::Id(self.topic_id) } else { TopicRef::Name(&self.topic) }
+    }
+}
+
+impl From<&FetchPartition> for PartitionRequest {
+    fn from(partition: &FetchPartition) -> Self {
+        Self {
+            offset: Offset(partition.fetch_offset),
+            max_bytes: usize::try_from(partition.partition_max_bytes).unwrap_or(0),
+            leader_epoch: fields::parse_epoch(partition.current_leader_epoch),
+            last_fetched_epoch: fields::parse_epoch(partition.last_fetched_epoch),
+        }
+    }
+}
+
+fn key(topic: &Text, topic_id: Uuid, index: i32) -> PartitionKey {
+    PartitionKey { topic: topic.clone(), topic_id, index }
+}

@@ -1,0 +1,244 @@
+//! Appends the batches of produce requests to their partitions, and waits for the outcomes.
+//!
+//! Pipelined requests often arrive together. Their batches for one partition are appended in a single write, so the
+//! fixed costs of a write and of the work that follows it are paid only once.
+//!
+//! A partition's batches are appended in the order in which they were pushed, even if a worker has to decompress some
+//! of them first. Each append has the outcome that it would have had alone, unless it would overtake a rejected batch
+//! (`sequence_gaps.rs`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::base::limits::{MAX_BATCHED_APPENDS, MAX_PARKED_MS};
+use crate::partition::{AppendResult, NotLeaderReason, ParkedAppend, Partition, PartitionError};
+use crate::record::check::{DeferredBatch, Validation};
+use crate::record::{Batch, BatchHeader, RecordError};
+use crate::replica::leader::Acks;
+use crate::server::kafka::auth::access::TopicRef;
+use crate::server::kafka::produce::decompression::DecompressionPool;
+use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
+use crate::wire::ErrorCode;
+
+/// Batches to be appended to partitions.
+pub struct Appends {
+    appends: Vec<Append>,
+    /// The batches that still have to be decompressed and validated, each with its index in `appends`.
+    compressed: Vec<(usize, DeferredBatch)>,
+}
+
+struct Append {
+    partition: Arc<Partition>,
+    header: BatchHeader,
+    /// The validated batch, or the reason for rejecting it.
+    batch: Result<Batch, AppendError>,
+    acks: Acks,
+}
+
+/// The reason why a batch was not appended.
+pub enum AppendError {
+    Partition(PartitionError),
+    Code(ErrorCode),
+}
+
+impl AppendError {
+    /// Returns whether clients retry the batch after this error.
+    pub fn is_retriable(&self) -> bool {
+        match self {
+            Self::Partition(error) => error.code().is_retriable(),
+            Self::Code(code) => code.is_retriable(),
+        }
+    }
+}
+
+impl From<PartitionError> for AppendError {
+    fn from(error: PartitionError) -> Self {
+        Self::Partition(error)
+    }
+}
+
+impl From<RecordError> for AppendError {
+    fn from(error: RecordError) -> Self {
+        Self::Partition(error.into())
+    }
+}
+
+impl Appends {
+    pub fn with_capacity(appends: usize) -> Self {
+        Self { appends: Vec::with_capacity(appends), compressed: Vec::new() }
+    }
+
+    /// Returns the index that the next pushed append will have.
+    pub fn next_index(&self) -> usize {
+        self.appends.len()
+    }
+
+    pub fn push(&mut self, partition: Arc<Partition>, batch: Validation, acks: Acks) {
+        let header = *batch.header();
+        let batch = match batch {
+            Validation::Done(batch) => Ok(batch),
+            Validation::Deferred(compressed) => {
+                self.compressed.push((self.appends.len(), compressed));
+                Err(RecordError::Compressed.into()) // a placeholder until the batch is decompressed
+            }
+        };
+        self.appends.push(Append { partition, header, batch, acks });
+    }
+
+    /// Returns whether `decompress` must be called before the batches can be appended.
+    pub fn has_compressed(&self) -> bool {
+        !self.compressed.is_empty()
+    }
+
+    /// Decompresses and validates the batches on the pool, one at a time so that other connections get a turn.
+    pub async fn decompress(&mut self, pool: &DecompressionPool) {
+        for (index, compressed) in std::mem::take(&mut self.compressed) {
+            self.appends[index].batch = pool.decompress(compressed).await.map_err(AppendError::from);
+        }
+    }
+
+    /// Fails the append at this index with `code`.
+    pub fn reject(&mut self, index: usize, code: ErrorCode) {
+        self.appends[index].batch = Err(AppendError::Code(code));
+    }
+}
+
+/// The immediate outcome of an append.
+pub enum AppendOutcome {
+    Done(AppendResult),
+    Pending(PendingAppend),
+}
+
+/// The event that an unfinished append is waiting for.
+pub enum PendingAppend {
+    /// The records were appended and are waiting to be committed.
+    Commit(AppendResult, oneshot::Receiver<Result<(), PartitionError>>),
+    /// The records are parked until this replica becomes the leader, and must then be appended and committed.
+    Leadership(ParkedAppend),
+}
+
+/// The deadlines of a produce request.
+#[derive(Clone, Copy)]
+pub struct ProduceDeadlines {
+    commit: Instant,
+    /// The deadline for this replica to become the leader.
+    leadership: Instant,
+}
+
+impl ProduceDeadlines {
+    pub fn new(timeout_ms: i32) -> Self {
+        let now = Instant::now();
+        Self {
+            commit: now + Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)),
+            leadership: now + Duration::from_millis(MAX_PARKED_MS),
+        }
+    }
+}
+
+/// Appends all batches, grouped by partition. Returns the outcomes in the order in which the batches were pushed.
+pub fn append_all(
+    Appends { appends, .. }: Appends,
+    gaps: &mut SequenceGaps,
+) -> impl Iterator<Item = Result<AppendOutcome, AppendError>> + use<> {
+    let mut outcomes: Vec<_> = appends.iter().map(|_| None).collect();
+    let mut appends: Vec<_> = appends.into_iter().enumerate().collect();
+    appends.sort_by_key(|(_, append)| (append.partition.topic, append.partition.index)); // a stable sort
+    let mut appends = appends.into_iter().peekable();
+    while let Some((index, Append { partition, header, batch, acks })) = appends.next() {
+        // With acks=0 there is no response to delay, so the batch is never parked.
+        let parks = acks != Acks::None && partition.awaits_leader();
+        // The sequence number of a parked batch is checked later, when the batch is appended.
+        let mut check_gap = |batch: &Batch| if parks { Ok(()) } else { gaps.check(&partition, batch) };
+        let batch = match batch.and_then(|batch| Ok(check_gap(&batch).map(|()| batch)?)) {
+            Ok(batch) => batch,
+            Err(failure) => {
+                outcomes[index] = Some(track_gap(Err(failure), &partition, &header, gaps));
+                continue;
+            }
+        };
+        let (mut headers, mut batches) = (vec![(index, header)], vec![batch]);
+        let mut can_join = |next: &Append| {
+            let is_same_target = Arc::ptr_eq(&next.partition, &partition) && next.acks == acks;
+            is_same_target && next.batch.as_ref().is_ok_and(|batch| check_gap(batch).is_ok())
+        };
+        while headers.len() < MAX_BATCHED_APPENDS
+            && let Some((index, Append { header, batch: Ok(batch), .. })) = appends.next_if(|(_, next)| can_join(next))
+        {
+            headers.push((index, header));
+            batches.push(batch);
+        }
+        let appended = if parks { park(&partition, batches, acks) } else { append(&partition, batches, acks) };
+        for ((index, header), outcome) in headers.into_iter().zip(appended) {
+            outcomes[index] = Some(track_gap(outcome.map_err(AppendError::from), &partition, &header, gaps));
+        }
+    }
+    outcomes.into_iter().map(|outcome| outcome.expect("every append has an outcome"))
+}
+
+/// Records a sequence gap if the batch failed with a retriable error or was parked. Returns `outcome` unchanged.
+fn track_gap(
+    outcome: Result<AppendOutcome, AppendError>,
+    partition: &Partition,
+    header: &BatchHeader,
+    gaps: &mut SequenceGaps,
+) -> Result<AppendOutcome, AppendError> {
+    if outcome
+        .as_ref()
+        .map_or_else(AppendError::is_retriable, |it| matches!(it, AppendOutcome::Pending(PendingAppend::Leadership(_))))
+    {
+        gaps.record(TopicRef::Id(partition.topic.0), partition.index, header);
+    }
+    outcome
+}
+
+fn park(partition: &Arc<Partition>, batches: Vec<Batch>, acks: Acks) -> Vec<Result<AppendOutcome, PartitionError>> {
+    let park = |batch| Ok(AppendOutcome::Pending(PendingAppend::Leadership(partition.park(vec![batch], acks)?)));
+    batches.into_iter().map(park).collect()
+}
+
+fn append(partition: &Arc<Partition>, batches: Vec<Batch>, acks: Acks) -> Vec<Result<AppendOutcome, PartitionError>> {
+    let produced = partition.produce_each(batches, acks).into_iter();
+    produced.map(|produced| produced.map(AppendOutcome::new)).collect()
+}
+
+impl AppendOutcome {
+    fn new(mut produced: AppendResult) -> Self {
+        match produced.committed.take() {
+            Some(committed) => Self::Pending(PendingAppend::Commit(produced, committed)),
+            None => Self::Done(produced),
+        }
+    }
+}
+
+impl PendingAppend {
+    pub async fn wait(self, deadlines: ProduceDeadlines) -> Result<AppendResult, PartitionError> {
+        match self {
+            Self::Commit(produced, committed) => wait_for_commit(committed, deadlines).await.map(|()| produced),
+            Self::Leadership(mut parked) => {
+                let result = timeout_at(deadlines.leadership, parked.outcome()).await;
+                let mut produced = result.unwrap_or_else(|_| parked.cancel())?;
+                if let Some(committed) = produced.committed.take() {
+                    wait_for_commit(committed, deadlines).await?;
+                }
+                Ok(produced)
+            }
+        }
+    }
+}
+
+async fn wait_for_commit(
+    committed: oneshot::Receiver<Result<(), PartitionError>>,
+    deadlines: ProduceDeadlines,
+) -> Result<(), PartitionError> {
+    tokio::select! {
+        biased;
+        // The sender is dropped when the partition is removed from this broker.
+        outcome = committed => {
+            outcome.unwrap_or(Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Removed }))
+        }
+        () = sleep_until(deadlines.commit) => Err(PartitionError::RequestTimedOut),
+    }
+}

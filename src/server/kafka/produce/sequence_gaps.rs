@@ -1,0 +1,101 @@
+//! Prevents an idempotent producer's batch from overtaking an earlier one that was not appended.
+//!
+//! ```text
+//!   sequence 0 ──► rejected, because this broker is not the leader yet; the producer will retry it
+//!   sequence 1 ──► already in flight; arrives after this broker has become the leader
+//! ```
+//!
+//! A partition that does not know the producer would accept the second batch, and librdkafka would then report the
+//! first as delivered too. A partition that knows it would return OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka
+//! renumbers all unacknowledged batches and writes some twice. So the second batch is rejected like the first.
+//!
+//! Only batches that follow a gap are rejected, and a connection without gaps has no overhead.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, Uuid};
+use crate::base::limits::{MAX_SEQUENCE_GAPS, PRODUCER_RETRY_WINDOW_MS};
+use crate::metadata::topics::check_name;
+use crate::partition::{Partition, PartitionError};
+use crate::record::{Batch, BatchHeader};
+use crate::replica::producers::Sequence;
+use crate::server::kafka::auth::access::TopicRef;
+
+/// The sequence gaps of the producers on one connection.
+#[derive(Default)]
+pub struct SequenceGaps {
+    gaps: BTreeMap<(ProducerId, ProducerEpoch, PartitionIndex, TopicKey), Gap>,
+    /// The time when expired gaps were last removed.
+    swept_at: Option<Instant>,
+}
+
+/// A topic as the request identified it, since this broker may not have known the topic at that time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum TopicKey {
+    Id(Uuid),
+    Name(Arc<str>),
+}
+
+#[derive(Clone, Copy)]
+struct Gap {
+    first: Sequence,
+    /// The expiry time. By then the batch was abandoned or appended elsewhere, and its producer's state may be gone.
+    expiry: Instant,
+}
+
+/// The minimum interval between two removals of expired gaps.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+impl SequenceGaps {
+    /// Records a gap for a batch that was rejected and will be retried, or that is waiting for a leader.
+    pub fn record(&mut self, topic: TopicRef<'_>, index: PartitionIndex, header: &BatchHeader) {
+        let topic = match topic {
+            _ if !header.has_producer() => return,
+            TopicRef::Id(id) => TopicKey::Id(id),
+            TopicRef::Name(name) if check_name(name).is_ok() => TopicKey::Name(name.as_str().into()),
+            TopicRef::Name(_) => return,
+        };
+        let now = self.sweep();
+        if self.gaps.len() < MAX_SEQUENCE_GAPS {
+            let (first, expiry) =
+                (Sequence(header.base_sequence), now + Duration::from_millis(PRODUCER_RETRY_WINDOW_MS));
+            let key = (header.producer_id, header.producer_epoch, index, topic);
+            let gap = self.gaps.entry(key).or_insert(Gap { first, expiry });
+            if !gap.first.is_before(first) {
+                *gap = Gap { first, expiry };
+            }
+        }
+    }
+
+    /// Rejects a batch that follows a gap, unless the gap has been filled in some other way.
+    pub fn check(&mut self, partition: &Partition, batch: &Batch) -> Result<(), PartitionError> {
+        if self.gaps.is_empty() {
+            return Ok(());
+        }
+        self.sweep();
+        let (header, sequence) = (batch.header(), Sequence(batch.header().base_sequence));
+        for topic in [TopicKey::Id(partition.topic.0), TopicKey::Name(Arc::clone(&partition.name))] {
+            let key = (header.producer_id, header.producer_epoch, partition.index, topic);
+            let Some(gap) = self.gaps.get(&key).filter(|gap| !sequence.is_before(gap.first)) else { continue };
+            if gap.first != sequence {
+                partition.check_order(batch)?;
+            }
+            self.gaps.remove(&key);
+        }
+        Ok(())
+    }
+
+    /// Removes expired gaps, at most once per `SWEEP_INTERVAL`. Returns the current time.
+    fn sweep(&mut self) -> Instant {
+        let now = Instant::now();
+        if self.swept_at.is_none_or(|at| at + SWEEP_INTERVAL <= now) {
+            self.gaps.retain(|_, gap| now < gap.expiry);
+            self.swept_at = Some(now);
+        }
+        now
+    }
+}

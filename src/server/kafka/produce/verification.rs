@@ -1,0 +1,114 @@
+//! Verifies a transaction with its coordinator before its first batch is appended to a partition. See
+//! `broker/transactions/verification.rs` for why this is needed.
+//!
+//! Verification blocks all later requests on the connection, so a producer's batches stay in order. Partitions remember
+//! verified transactions, so only the first batch pays this cost.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use crate::broker::{Broker, TransactionClaim};
+use crate::partition::Partition;
+use crate::record::BatchHeader;
+use crate::replica::producers::Sequence;
+use crate::server::kafka::listener_context::ListenerContext;
+use crate::wire::{ErrorCode, Text};
+
+/// The first Produce version whose clients understand TRANSACTION_ABORTABLE.
+const MIN_ABORTABLE_VERSION: i16 = 11;
+
+/// The first Produce version in which the leader, not the client, adds partitions to the transaction.
+const MIN_AUTO_ADD_VERSION: i16 = 12;
+
+/// The appends whose transactions have not been verified yet.
+#[derive(Default)]
+pub struct UnverifiedAppends(Vec<UnverifiedAppend>);
+
+struct UnverifiedAppend {
+    /// The index of this append in its produce group.
+    index: usize,
+    partition: Arc<Partition>,
+    claim: TransactionClaim,
+    /// The version of the Produce request.
+    version: i16,
+}
+
+impl UnverifiedAppends {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds a transactional batch, unless the partition has already verified its transaction.
+    pub fn add(&mut self, index: usize, partition: &Arc<Partition>, batch: &BatchHeader, (id, version): (&Text, i16)) {
+        let (producer, epoch) = (batch.producer_id, batch.producer_epoch);
+        if partition.begin_verification(producer, epoch, Some(Sequence(batch.base_sequence))).is_some() {
+            let claim = TransactionClaim {
+                transactional_id: id.clone(),
+                producer,
+                epoch,
+                add_partitions: version >= MIN_AUTO_ADD_VERSION,
+            };
+            self.0.push(UnverifiedAppend { index, partition: Arc::clone(partition), claim, version });
+        }
+    }
+
+    /// Verifies the transactions with their coordinators. Returns the index and error code of each rejected append.
+    pub async fn verify(self, listener: &ListenerContext) -> Vec<(usize, ErrorCode)> {
+        let groups = self.0.chunk_by(|one, next| one.claim == next.claim);
+        join_all(groups.map(|appends| verify(listener.raw_broker(), appends))).await.concat()
+    }
+}
+
+/// Verifies the appends of one transaction, and returns those that were rejected.
+async fn verify(broker: &Broker, appends: &[UnverifiedAppend]) -> Vec<(usize, ErrorCode)> {
+    let Some(UnverifiedAppend { claim, .. }) = appends.first() else { return Vec::new() };
+    let partitions: Vec<_> = appends.iter().map(|append| Arc::clone(&append.partition)).collect();
+    let codes = broker.verify_transaction(claim, &partitions).await;
+    let rejected = appends.iter().zip(codes).filter(|(_, code)| code.is_error());
+    rejected.map(|(append, code)| (append.index, client_error(append.version, code))).collect()
+}
+
+/// Maps a verification error to the code for the client. Transient errors become NOT_ENOUGH_REPLICAS, which every
+/// client retries in the knowledge that nothing was written.
+fn client_error(version: i16, code: ErrorCode) -> ErrorCode {
+    match code {
+        ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable => unknown_transaction(version),
+        ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
+        ErrorCode::ConcurrentTransactions if version >= MIN_AUTO_ADD_VERSION => code,
+        ErrorCode::ConcurrentTransactions
+        | ErrorCode::CoordinatorLoadInProgress
+        | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::NotCoordinator
+        | ErrorCode::UnknownTopicOrPartition
+        // Another partition in the request was rejected, so a retry of this one alone may succeed.
+        | ErrorCode::OperationNotAttempted => ErrorCode::NotEnoughReplicas,
+        code => code,
+    }
+}
+
+/// Returns the error code for a batch that does not belong to an open transaction.
+pub fn unknown_transaction(version: i16) -> ErrorCode {
+    if version >= MIN_ABORTABLE_VERSION { ErrorCode::TransactionAbortable } else { ErrorCode::InvalidTxnState }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_codes_match_the_request_version() {
+        use ErrorCode::*;
+        for (code, old, v11, v12) in [
+            (TransactionAbortable, InvalidTxnState, TransactionAbortable, TransactionAbortable),
+            (InvalidTxnState, InvalidTxnState, TransactionAbortable, TransactionAbortable),
+            (ConcurrentTransactions, NotEnoughReplicas, NotEnoughReplicas, ConcurrentTransactions),
+            (OperationNotAttempted, NotEnoughReplicas, NotEnoughReplicas, NotEnoughReplicas),
+            (NotCoordinator, NotEnoughReplicas, NotEnoughReplicas, NotEnoughReplicas),
+            (ProducerFenced, InvalidProducerEpoch, InvalidProducerEpoch, InvalidProducerEpoch),
+            (InvalidProducerIdMapping, InvalidProducerIdMapping, InvalidProducerIdMapping, InvalidProducerIdMapping),
+        ] {
+            assert_eq!([10, 11, 12].map(|version| client_error(version, code)), [old, v11, v12], "{code}");
+        }
+    }
+}

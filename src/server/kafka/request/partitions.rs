@@ -1,0 +1,64 @@
+//! Resolves the topics and partitions in a request to this broker's replicas.
+//!
+//! Every API represents partition errors as [`PartitionError`]. Lookup errors come from this module and the rest from
+//! the partition. Handlers convert them with `report_error`, which logs the details that the error code omits.
+
+use std::sync::Arc;
+
+use super::context::RequestContext;
+use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex};
+use crate::base::limits::MAX_LOGGED_REJECTIONS;
+use crate::metadata::nodes::Node;
+use crate::metadata::partitions::Partition as PartitionMetadata;
+use crate::metadata::topics::{Topic, check_name};
+use crate::partition::{Partition, PartitionError};
+use crate::server::kafka::auth::access::{MetadataView, TopicRef};
+use crate::wire::ErrorCode;
+
+/// Returns this broker's replica of the topic's partition.
+pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<Arc<Partition>, PartitionError> {
+    let index = PartitionIndex(index);
+    topic.partition(index).ok_or(PartitionError::UnknownTopicOrPartition)?;
+    context.listener_context().raw_broker().partition(topic.id, index)
+}
+
+/// Looks up a topic and its partition in one step, for handlers that access each partition once.
+pub fn find(context: &RequestContext, topic: TopicRef<'_>, index: i32) -> Result<Arc<Partition>, PartitionError> {
+    partition(context, context.view().topic(topic)?, index)
+}
+
+/// Returns the code for a partition error, and logs the details of the first few errors in each request.
+pub fn report_error(context: &RequestContext, topic: &str, index: i32, error: &PartitionError) -> ErrorCode {
+    if context.logged_errors.get() == MAX_LOGGED_REJECTIONS {
+        return error.code();
+    }
+    context.logged_errors.update(|count| count + 1);
+    error.logged_code(context.header.api, context.client_id(), topic, index)
+}
+
+/// Returns the code for a failed topic lookup, which is INVALID_TOPIC_EXCEPTION if the name is not a legal one.
+pub fn topic_error_code(name: &str, error: &PartitionError) -> ErrorCode {
+    match error {
+        PartitionError::UnknownTopicOrPartition if check_name(name).is_err() => ErrorCode::InvalidTopicException,
+        error => error.code(),
+    }
+}
+
+/// Checks the client's leader epoch against the partition's.
+pub fn check_epoch(partition: &Partition, client_epoch: Option<LeaderEpoch>) -> Result<(), PartitionError> {
+    // not the leader: the partition reports that
+    let Some(current) = partition.epoch_if_leader() else { return Ok(()) };
+    match client_epoch {
+        Some(epoch) if epoch < current => Err(PartitionError::FencedLeaderEpoch { current }),
+        Some(epoch) if epoch > current => Err(PartitionError::UnknownLeaderEpoch { current }),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the replicas that are marked offline, or whose broker is fenced or unregistered.
+pub fn offline_replicas(view: &MetadataView, partition: &PartitionMetadata) -> Vec<i32> {
+    let is_down = |node: NodeId| view.nodes().get(node).is_none_or(Node::is_fenced);
+    let is_offline = |slot: usize, node: NodeId| partition.state.offline.contains(slot) || is_down(node);
+    let replicas = partition.replicas.iter().enumerate();
+    replicas.filter(|(slot, node)| is_offline(*slot, **node)).map(|(_, node)| node.0).collect()
+}

@@ -1,0 +1,82 @@
+//! Changes whether a node is a voter and waits for the change to take effect, for AddRaftVoter and RemoveRaftVoter.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::api_error::ApiError;
+use super::context::RequestContext;
+use crate::base::ids::{DirectoryId, NodeId};
+use crate::base::limits::{KAFKA_QUORUM_TIMEOUT_MS, MAX_COMMAND_TIMEOUT_MS, VOTER_CHECK_INTERVAL_MS};
+use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, Reply};
+use crate::metadata::configs::QUORUM_MEMBER;
+use crate::rpc::controller::Member;
+use crate::server::kafka::auth::access::Authorized;
+use crate::wire::ErrorCode;
+
+/// A controller as Kafka identifies it, by node id and directory id.
+#[derive(Clone, Copy)]
+pub struct RaftVoter {
+    pub node: NodeId,
+    pub directory: DirectoryId,
+}
+
+impl RaftVoter {
+    /// Returns whether this node is currently a voter. Accepts the id of a log directory, which Kafka's tool sends, or
+    /// of the metadata directory, which DescribeQuorum reports.
+    pub async fn is_voter(self, context: &RequestContext) -> Result<bool, ApiError> {
+        let timeout = Duration::from_millis(KAFKA_QUORUM_TIMEOUT_MS);
+        let state = context.listener_context().raw_broker().describe_quorum(timeout).await?;
+        let is_same_dir = |it: &Member| it.directory_id[..] == self.directory.0.0 || self.is_registered(context);
+        let mut voters = state.voters.iter().filter_map(|voter| voter.member.as_ref());
+        Ok(voters.any(|it| it.node_id == self.node.0 && is_same_dir(it)))
+    }
+
+    /// Returns whether the directory belongs to the node.
+    pub fn is_registered(self, context: &RequestContext) -> bool {
+        let view = context.view();
+        let is_own_dir =
+            view.nodes().is_allocated_only(self.node) && view.nodes().id_of(self.directory) == Some(self.node);
+        is_own_dir
+            || view.nodes().get(self.node).is_some_and(|it| it.registration.directories.contains(&self.directory))
+    }
+
+    /// Sets the node's quorum membership setting to `always` or `never`.
+    pub async fn set_membership(
+        self,
+        context: &RequestContext,
+        membership: &str,
+        authorized: Authorized,
+    ) -> Result<(), ApiError> {
+        let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(membership.to_owned()))];
+        let command = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Node(self.node), operations));
+        let wait_ms = i32::try_from(KAFKA_QUORUM_TIMEOUT_MS).unwrap_or(i32::MAX);
+        let Reply::AlteredConfigs(altered) = context.submit(&command, authorized, wait_ms).await? else {
+            unreachable!("unexpected reply to AlterConfigs");
+        };
+        altered.into_iter().try_for_each(|altered| altered.outcome.map_err(|rejection| ApiError::from(&rejection)))
+    }
+
+    /// Waits until the node's voter status equals `should_vote`, or the timeout expires.
+    pub async fn wait_for_status(
+        self,
+        context: &RequestContext,
+        should_vote: bool,
+        timeout_ms: i32,
+    ) -> Result<(), ApiError> {
+        let wait_ms = u64::try_from(timeout_ms).unwrap_or(0).min(MAX_COMMAND_TIMEOUT_MS);
+        let deadline = Instant::now() + Duration::from_millis(wait_ms);
+        let changed = async {
+            while self.is_voter(context).await? != should_vote {
+                sleep(Duration::from_millis(VOTER_CHECK_INTERVAL_MS)).await;
+            }
+            Ok(())
+        };
+        timeout_at(deadline, changed).await.unwrap_or_else(|_| {
+            Err(ApiError::with_reason(
+                ErrorCode::RequestTimedOut,
+                "the voter set has not changed yet; the change is still pending",
+            ))
+        })
+    }
+}

@@ -1,0 +1,280 @@
+//! Serves one client connection: reads request frames and writes the responses in request order.
+//!
+//! ```text
+//!  socket ─► read buffer ─► handler ─► response queue ─► write buffer ─► socket
+//! ```
+//!
+//! A single task does all of this and spawns no others. Each request goes to the handler as soon as it is complete, so
+//! its effects (such as an append) happen in arrival order, batched with those of requests that arrived with it. A
+//! response that has to wait is a future in the response queue, which this task polls.
+//!
+//! - Buffers grow with the bytes received, never with the size that a frame declares. Beyond a small allowance, they
+//!   grow only within the shared budget (`memory.rs`).
+//! - The number and size of in-flight requests are limited. At the limit, reading stops and TCP applies backpressure.
+//! - A misbehaving client loses its own connection and affects no other.
+//!
+//! Requests are decoded and routed in `dispatch.rs`.
+
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use tokio::time::Instant;
+
+use super::disconnect::DisconnectReason;
+use super::memory::MemoryReservation;
+use super::read_buffer::ReadBuffer;
+use super::response_queue::ResponseQueue;
+use super::timeouts::{ConnectionState, ConnectionTimeouts, LastUse};
+use super::write_buffer::WriteBuffer;
+use crate::base::executor::Worker;
+use crate::base::limits::{MAX_IN_FLIGHT_BYTES, MAX_IN_FLIGHT_REQUESTS};
+use crate::base::network::Connection;
+
+#[cfg(test)]
+pub mod tests;
+
+/// The size of an ordinary read. The buffer is on the stack, so that an idle connection holds none. It fits five
+/// requests of 16 KiB, as many as Kafka's clients pipeline, so that they are read and appended together.
+const CHUNK_BYTES: usize = 128 * 1024;
+/// Reads larger than this go directly into the buffer of the incomplete request.
+const MIN_DIRECT_READ_BYTES: usize = 64 * 1024;
+
+/// The handler of one connection's requests.
+pub trait RequestHandler {
+    /// Starts handling a request. Effects that must happen in arrival order may be postponed until `flush`. After
+    /// `flush`, the response has been pushed behind those of all earlier requests, unless `is_busy` is true.
+    fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason>;
+
+    /// Executes the requests that `handle` postponed for batching; called when there are no more requests for now. If
+    /// that takes time, `is_busy` stays true and the task is woken to call `flush` again.
+    fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason>;
+
+    /// Returns whether earlier requests must finish executing before the next one can be handled.
+    fn is_busy(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the connection should close once it has sent a response and has no request in flight.
+    fn is_closing(&self) -> bool {
+        false
+    }
+
+    /// Called while no request is in flight and none is arriving. Returning an error closes the connection.
+    fn poll_idle(&mut self, _cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        Ok(())
+    }
+
+    /// Called when responses start to be sent, with the API key and arrival time of each request.
+    fn on_responses(&self, _requests: impl Iterator<Item = (i16, Instant)>) {}
+}
+
+/// Limits that apply to every connection.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionConfig {
+    /// `socket.request.max.bytes`
+    pub max_request_bytes: usize,
+    /// `connections.max.idle.ms`, or `None` for no limit.
+    pub max_idle: Option<Duration>,
+}
+
+/// Serves a connection until it closes, and returns the reason. `loader` reads uncached file data into the page cache
+/// before it is sent.
+pub async fn serve(
+    stream: Connection,
+    handler: impl RequestHandler,
+    memory: MemoryReservation,
+    config: ConnectionConfig,
+    last_use: LastUse,
+    loader: Arc<dyn Worker>,
+) -> DisconnectReason {
+    let mut connection = ClientConnection::new(stream, handler, memory, config, last_use, loader);
+    match poll_fn(|cx| connection.poll(cx)).await {
+        Ok(never) => match never {},
+        Err(reason) => reason,
+    }
+}
+
+/// An uninhabited type: a connection only ever finishes with a [`DisconnectReason`].
+enum Never {}
+
+struct ClientConnection<A> {
+    stream: Connection,
+    handler: A,
+    memory: MemoryReservation,
+    timeouts: ConnectionTimeouts,
+    config: ConnectionConfig,
+    /// The bytes received but not yet passed to the handler.
+    read_buffer: ReadBuffer,
+    responses: ResponseQueue,
+    write_buffer: WriteBuffer,
+}
+
+impl<A: RequestHandler> ClientConnection<A> {
+    fn new(
+        stream: Connection,
+        handler: A,
+        memory: MemoryReservation,
+        config: ConnectionConfig,
+        last_use: LastUse,
+        loader: Arc<dyn Worker>,
+    ) -> Self {
+        Self {
+            stream,
+            handler,
+            memory,
+            timeouts: ConnectionTimeouts::new(config.max_idle, last_use),
+            config,
+            read_buffer: ReadBuffer::default(),
+            responses: ResponseQueue::default(),
+            write_buffer: WriteBuffer::new(loader),
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Never, DisconnectReason>> {
+        let written = loop {
+            self.handle_requests(cx)?;
+            self.collect_responses(cx)?;
+            // Read further requests before writing, so that their responses share one write.
+            match if self.write_buffer.can_batch_more() { self.poll_read(cx) } else { Ok(Poll::Pending) } {
+                Ok(Poll::Ready(())) => continue,
+                Ok(Poll::Pending) => {}
+                Err(reason) => {
+                    self.write_buffer.poll_write(&mut self.stream, cx)?; // the client may still be reading
+                    return Poll::Ready(Err(reason));
+                }
+            }
+            let written = self.write_buffer.poll_write(&mut self.stream, cx)?;
+            if written > 0 {
+                self.timeouts.record_activity();
+            }
+            self.update_response_bytes();
+            if self.memory.exceeds_response_limit() {
+                return Poll::Ready(Err(DisconnectReason::TooManyUnreadResponses));
+            }
+            if self.read_buffer.has_next() && self.can_handle() {
+                continue; // writing has freed capacity for the next request
+            }
+            if self.poll_read(cx)?.is_pending() {
+                break written;
+            }
+        };
+        let state = self.state();
+        if written > 0 && state == ConnectionState::Idle && self.handler.is_closing() {
+            return Poll::Ready(Err(DisconnectReason::Stopping));
+        }
+        if state == ConnectionState::Idle {
+            self.handler.poll_idle(cx)?;
+        }
+        ready!(self.timeouts.poll(cx, state))?;
+        unreachable!("the timeout either stays pending or returns an error")
+    }
+
+    /// Passes complete requests to the handler until an in-flight limit is reached.
+    fn handle_requests(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        let mut now = None;
+        while self.can_handle() {
+            let Some(frame) = self.read_buffer.next() else { break };
+            self.timeouts.on_request();
+            // The first two bytes of a request are its API key.
+            let api = frame.first_chunk().map_or(-1, |number| i16::from_be_bytes(*number));
+            self.responses.add_request(api, frame.len(), *now.get_or_insert_with(Instant::now));
+            self.handler.handle(frame, &mut self.responses)?;
+            self.update_response_bytes(); // `can_handle` depends on it
+        }
+        self.handler.flush(&mut self.responses, cx)?;
+        self.update_response_bytes();
+        Ok(())
+    }
+
+    fn update_response_bytes(&mut self) {
+        self.memory.set_response_bytes(self.responses.ready_memory() + self.write_buffer.memory);
+    }
+
+    /// Moves ready responses to the write buffer, in request order.
+    fn collect_responses(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        while let Some(frame) = self.responses.poll_next(cx)? {
+            self.write_buffer.push(&frame);
+        }
+        self.handler.on_responses(self.responses.drain_completed());
+        self.memory.shrink_to(self.request_memory());
+        Ok(())
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Result<Poll<()>, DisconnectReason> {
+        if !self.can_handle() {
+            return Ok(Poll::Pending); // the task is woken when a write, a response or a flush completes
+        }
+        let size = self.read_buffer.direct_read_size(MIN_DIRECT_READ_BYTES);
+        let buffer = self.read_buffer.memory_bytes() + size.unwrap_or(CHUNK_BYTES);
+        if self.memory.poll_reserve(buffer + self.responses.request_bytes(), cx).is_pending() {
+            return Ok(Poll::Pending);
+        }
+        let read = match size {
+            None => self.poll_read_chunk(cx)?,
+            Some(size) => self.poll_read_direct(size, cx),
+        };
+        match read {
+            Poll::Pending => Ok(Poll::Pending),
+            Poll::Ready(Ok(0)) if self.read_buffer.is_empty() => Err(DisconnectReason::ClosedByClient),
+            Poll::Ready(Ok(0)) => Err(DisconnectReason::TruncatedRequest { received: self.read_buffer.partial_len() }),
+            Poll::Ready(Ok(_)) => {
+                self.timeouts.record_activity();
+                Ok(Poll::Ready(()))
+            }
+            Poll::Ready(Err(error)) => Err(error.into()),
+        }
+    }
+
+    /// Reads up to `CHUNK_BYTES` from the socket.
+    fn poll_read_chunk(&mut self, cx: &mut Context<'_>) -> Result<Poll<io::Result<usize>>, DisconnectReason> {
+        let mut chunk = [MaybeUninit::uninit(); CHUNK_BYTES];
+        let mut chunk = ReadBuf::uninit(&mut chunk);
+        let read = Pin::new(&mut self.stream).poll_read(cx, &mut chunk);
+        self.read_buffer.extend(chunk.filled(), self.config.max_request_bytes)?;
+        Ok(read.map_ok(|()| chunk.filled().len()))
+    }
+
+    /// Reads the rest of a large request directly into its buffer.
+    fn poll_read_direct(&mut self, size: usize, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let buffer = self.read_buffer.buffer();
+        buffer.reserve(size);
+        let mut buffer = buffer.limit(size);
+        let read = ready!(pin!(self.stream.read_buf(&mut buffer)).poll(cx));
+        self.read_buffer.finish_frame();
+        Poll::Ready(read)
+    }
+
+    fn request_memory(&self) -> usize {
+        self.read_buffer.memory_bytes() + self.responses.request_bytes()
+    }
+
+    /// Returns whether the in-flight limits and the handler allow another request.
+    fn can_handle(&self) -> bool {
+        let bytes = self.responses.request_bytes() + self.responses.ready_bytes() + self.write_buffer.bytes;
+        self.responses.len() < MAX_IN_FLIGHT_REQUESTS
+            && bytes < MAX_IN_FLIGHT_BYTES
+            && self.memory.can_respond()
+            && !self.handler.is_busy()
+    }
+
+    fn state(&self) -> ConnectionState {
+        if self.write_buffer.bytes > 0 {
+            ConnectionState::Sending
+        } else if !self.responses.is_empty() {
+            ConnectionState::Handling
+        } else if self.memory.is_waiting() {
+            ConnectionState::AwaitingMemory
+        } else if self.read_buffer.is_empty() {
+            ConnectionState::Idle
+        } else {
+            ConnectionState::Receiving { received: self.read_buffer.partial_len() }
+        }
+    }
+}

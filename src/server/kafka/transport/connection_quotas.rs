@@ -1,0 +1,235 @@
+//! Limits on the number of connections (in total, per listener, per address) and on the rate of accepting them.
+//!
+//! As in Kafka, a connection over the broker's or the listener's limit waits until another one closes, and one over the
+//! rate limit is delayed. In both cases the listener stops accepting other connections. A connection over the limit for
+//! its IP address is closed; `max.connections.per.ip.overrides` sets that limit for specific addresses.
+//!
+//! All limits can change at runtime. If the broker's limit, which covers all listeners, drops below the number of open
+//! connections, those idle for longest are closed. Listener and address limits apply only to new connections.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, warn};
+
+use super::timeouts::LastUse;
+
+mod limits;
+mod rate_limiter;
+#[cfg(test)]
+mod tests;
+
+pub use limits::{ConnectionLimits, MAX_CONNECTIONS, MAX_PER_IP};
+use rate_limiter::RateLimiter;
+
+/// The connection limits of a broker, and the connections that count against them. Clones share their state.
+#[derive(Clone)]
+pub struct ConnectionQuotas(Arc<Shared>);
+
+/// The connection quotas as they apply to one listener.
+pub struct ListenerQuota {
+    listener: String,
+    quotas: ConnectionQuotas,
+}
+
+/// A permit for one open connection. Dropping it frees capacity for another connection.
+pub struct ConnectionSlot {
+    id: u64,
+    ip: IpAddr,
+    listener: String,
+    handle: Arc<SlotHandle>,
+    quotas: ConnectionQuotas,
+}
+
+/// The error returned when an IP address has reached its connection limit.
+#[derive(PartialEq, Eq, Debug)]
+pub struct AddressLimitReached;
+
+struct Shared {
+    state: Mutex<QuotaState>,
+    /// Notified when a connection has closed or the limits have changed.
+    changed: Notify,
+}
+
+/// The limits, the open connections, and their counts per listener and per address.
+struct QuotaState {
+    limits: ConnectionLimits,
+    connections: BTreeMap<u64, OpenConnection>,
+    next_id: u64,
+    listeners: BTreeMap<String, ListenerState>,
+    per_address: BTreeMap<IpAddr, usize>,
+    rate: RateLimiter,
+}
+
+#[derive(Default)]
+struct ListenerState {
+    open: usize,
+    rate: RateLimiter,
+}
+
+struct OpenConnection {
+    handle: Arc<SlotHandle>,
+    is_evicted: bool,
+}
+
+struct SlotHandle {
+    last_use: LastUse,
+    evict: Notify,
+}
+
+impl ConnectionQuotas {
+    pub fn new(limits: ConnectionLimits) -> Self {
+        limits.warn_about_host_names();
+        let listeners = limits.listeners().map(|name| (name.to_owned(), ListenerState::default())).collect();
+        let state = QuotaState {
+            limits,
+            connections: BTreeMap::new(),
+            next_id: 0,
+            listeners,
+            per_address: BTreeMap::new(),
+            rate: RateLimiter::default(),
+        };
+        Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
+    }
+
+    /// Returns the quota of a listener, which must be one that the limits were created for.
+    pub fn for_listener(&self, listener: &str) -> ListenerQuota {
+        assert!(self.state().listeners.contains_key(listener), "no connection limits exist for this listener");
+        ListenerQuota { listener: listener.to_owned(), quotas: self.clone() }
+    }
+
+    /// Replaces the limits, and closes connections if there are too many now.
+    pub fn set_limits(&self, limits: ConnectionLimits) {
+        let mut state = self.state();
+        if state.limits != limits {
+            limits.warn_about_host_names();
+            state.limits = limits;
+            state.evict_excess();
+            self.0.changed.notify_waiters();
+        }
+    }
+
+    /// Returns the number of open connections of each listener.
+    pub fn open_connections(&self) -> Vec<(String, usize)> {
+        self.state().listeners.iter().map(|(name, listener)| (name.clone(), listener.open)).collect()
+    }
+
+    fn state(&self) -> MutexGuard<'_, QuotaState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ListenerQuota {
+    /// Waits until the rate and connection limits allow another connection, and returns its slot.
+    pub async fn acquire(&self, ip: IpAddr) -> Result<ConnectionSlot, AddressLimitReached> {
+        let listener = &self.listener;
+        let delay = self.quotas.state().delay(listener, Instant::now());
+        if !delay.is_zero() {
+            debug!(
+                event = "kafka.accept_delayed",
+                listener,
+                ms = delay.as_millis(),
+                "delayed a connection to enforce the rate limit"
+            );
+            sleep(delay).await;
+        }
+        let mut has_warned = false;
+        loop {
+            let mut changed = pin!(self.quotas.0.changed.notified());
+            changed.as_mut().enable(); // registers now, so that no later change is missed
+            if let Some(outcome) = self.try_acquire(ip.to_canonical()) {
+                return outcome;
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                warn!(
+                    event = "kafka.connection_limit_reached",
+                    listener, "stopped accepting connections: reached {MAX_CONNECTIONS}"
+                );
+            }
+            changed.await;
+        }
+    }
+
+    /// Tries to acquire a slot. Returns `None` while the broker or the listener is at its connection limit.
+    fn try_acquire(&self, ip: IpAddr) -> Option<Result<ConnectionSlot, AddressLimitReached>> {
+        let mut state = self.quotas.state();
+        if !state.has_capacity(&self.listener) {
+            return None;
+        }
+        if state.per_address.get(&ip).copied().unwrap_or(0) >= state.limits.for_address(ip) {
+            return Some(Err(AddressLimitReached));
+        }
+        let (id, handle) = state.register(&self.listener, ip);
+        Some(Ok(ConnectionSlot { id, ip, listener: self.listener.clone(), handle, quotas: self.quotas.clone() }))
+    }
+}
+
+impl ConnectionSlot {
+    /// Returns the connection's last-use timestamp, which determines the order of eviction.
+    pub fn last_use(&self) -> LastUse {
+        self.handle.last_use.clone()
+    }
+
+    /// Waits until this connection must close because `max.connections` was lowered.
+    pub async fn evicted(&self) {
+        self.handle.evict.notified().await;
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        self.quotas.state().unregister(self.id, &self.listener, self.ip);
+        self.quotas.0.changed.notify_waiters();
+    }
+}
+
+impl QuotaState {
+    /// Counts a new connection against the rate limits, and returns how long it must wait.
+    fn delay(&mut self, listener: &str, now: Instant) -> Duration {
+        let own = self.listeners.get_mut(listener).expect("the listener is registered");
+        let [broker_rate, listener_rate] = self.limits.max_rates(listener);
+        self.rate.delay(broker_rate, now).max(own.rate.delay(listener_rate, now))
+    }
+
+    fn has_capacity(&self, listener: &str) -> bool {
+        self.connections.len() < self.limits.for_broker()
+            && self.listeners[listener].open < self.limits.for_listener(listener)
+    }
+
+    fn register(&mut self, listener: &str, ip: IpAddr) -> (u64, Arc<SlotHandle>) {
+        let handle = Arc::new(SlotHandle { last_use: LastUse::now(), evict: Notify::new() });
+        let id = self.next_id;
+        self.next_id += 1;
+        self.connections.insert(id, OpenConnection { handle: Arc::clone(&handle), is_evicted: false });
+        self.listeners.get_mut(listener).expect("the listener is registered").open += 1;
+        *self.per_address.entry(ip).or_default() += 1;
+        (id, handle)
+    }
+
+    fn unregister(&mut self, id: u64, listener: &str, ip: IpAddr) {
+        self.connections.remove(&id);
+        self.listeners.get_mut(listener).expect("a listener outlives its connections").open -= 1;
+        if let Some(count) = self.per_address.get_mut(&ip) {
+            *count -= 1;
+            if *count == 0 {
+                self.per_address.remove(&ip);
+            }
+        }
+    }
+
+    /// Signals the connections over the broker's limit to close, starting with those idle for longest.
+    fn evict_excess(&mut self) {
+        let mut open: Vec<_> = self.connections.values_mut().filter(|connection| !connection.is_evicted).collect();
+        let excess = open.len().saturating_sub(self.limits.for_broker());
+        open.sort_by_key(|connection| connection.handle.last_use.get());
+        for connection in open.into_iter().take(excess) {
+            connection.is_evicted = true;
+            connection.handle.evict.notify_one();
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Reads the connection limits from the configuration, with the usual precedence of dynamic settings (`lookup.rs`).
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use tracing::warn;
+
+use crate::base::limits::MAX_KAFKA_CONNECTIONS;
+use crate::config::{Value, table};
+use crate::server::kafka::configs::lookup::{ConfigLookup, SourcedValue};
+
+pub const MAX_CONNECTIONS: &str = "max.connections";
+pub const MAX_PER_IP: &str = "max.connections.per.ip";
+const MAX_PER_IP_OVERRIDES: &str = "max.connections.per.ip.overrides";
+const MAX_CREATION_RATE: &str = "max.connection.creation.rate";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConnectionLimits {
+    broker: Quota,
+    per_address: usize,
+    /// The per-address overrides, as the setting's raw text and in parsed form.
+    overrides: (String, BTreeMap<IpAddr, usize>),
+    listeners: BTreeMap<String, Quota>,
+}
+
+/// The maximum number of open connections, and of connections accepted per second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Quota {
+    connections: usize,
+    per_second: u32,
+}
+
+impl ConnectionLimits {
+    pub fn from_config(values: &ConfigLookup<'_>, listeners: &[String]) -> Self {
+        let server_value =
+            |name| effective_value(values.for_server(table::server_key(name).expect("the key is in the config table")));
+        let listener_quota = |listener: &String| {
+            let listener_value = |name| {
+                let key = table::server_key(name).expect("the key is in the config table");
+                effective_value(values.for_listener(key, &format!("listener.name.{}.{name}", listener.to_lowercase())))
+            };
+            (listener.clone(), Quota::read(listener_value))
+        };
+        let overrides = server_value(MAX_PER_IP_OVERRIDES).to_string();
+        let addresses = parse_addresses(&overrides);
+        Self {
+            broker: Quota::read(server_value),
+            per_address: to_count(&server_value(MAX_PER_IP)),
+            overrides: (overrides, addresses),
+            listeners: listeners.iter().map(listener_quota).collect(),
+        }
+    }
+
+    /// Logs a warning for each override that uses a host name. Kafka resolves host names, but Dohle ignores them.
+    pub fn warn_about_host_names(&self) {
+        for (host, _) in parse_overrides(&self.overrides.0).filter(|(host, _)| host.parse::<IpAddr>().is_err()) {
+            warn!(
+                event = "kafka.override_ignored",
+                host, "ignored a host name in {MAX_PER_IP_OVERRIDES}; use an IP address"
+            );
+        }
+    }
+
+    pub fn listeners(&self) -> impl Iterator<Item = &str> {
+        self.listeners.keys().map(String::as_str)
+    }
+
+    pub fn for_broker(&self) -> usize {
+        self.broker.connections
+    }
+
+    pub fn for_listener(&self, listener: &str) -> usize {
+        self.listeners[listener].connections
+    }
+
+    pub fn for_address(&self, address: IpAddr) -> usize {
+        self.overrides.1.get(&address).copied().unwrap_or(self.per_address)
+    }
+
+    /// Returns the maximum connections accepted per second by the broker and by the listener.
+    pub fn max_rates(&self, listener: &str) -> [u32; 2] {
+        [self.broker.per_second, self.listeners[listener].per_second]
+    }
+}
+
+impl Quota {
+    fn read(value: impl Fn(&'static str) -> Value) -> Self {
+        let per_second = u32::try_from(to_count(&value(MAX_CREATION_RATE))).unwrap_or(u32::MAX);
+        Self { connections: to_count(&value(MAX_CONNECTIONS)).min(MAX_KAFKA_CONNECTIONS), per_second }
+    }
+}
+
+/// Returns the value with the highest precedence.
+fn effective_value(mut entries: Vec<SourcedValue>) -> Value {
+    entries.swap_remove(0).value
+}
+
+fn to_count(value: &Value) -> usize {
+    let Value::Integer(number) = value else { unreachable!("expected an integer limit, found {value:?}") };
+    usize::try_from(*number).unwrap_or(0)
+}
+
+/// Parses [`MAX_PER_IP_OVERRIDES`] into pairs of a host and its connection limit.
+fn parse_overrides(text: &str) -> impl Iterator<Item = (&str, usize)> {
+    let pairs = text.split(',').filter_map(|item| item.trim().rsplit_once(':'));
+    pairs.filter_map(|(host, count)| Some((host.trim_matches(['[', ']']), count.parse().ok()?)))
+}
+
+fn parse_addresses(text: &str) -> BTreeMap<IpAddr, usize> {
+    parse_overrides(text)
+        .filter_map(|(host, count)| Some((host.parse::<IpAddr>().ok()?.to_canonical(), count)))
+        .collect()
+}

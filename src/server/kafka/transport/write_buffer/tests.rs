@@ -1,0 +1,179 @@
+//! Tests of sending responses from cached, uncached and truncated files.
+
+use std::future::poll_fn;
+use std::io::IoSlice;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+
+use super::*;
+use crate::base::disk::File;
+use crate::base::executor::{BoxFuture, Job};
+use crate::server::kafka::transport::connection::tests::Pipe;
+use crate::wire::messages::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
+use crate::wire::{ApiKey, RequestHeader, Writer};
+
+/// A fake file whose bytes derive from their position. It can be uncached, or unable to report whether it is cached.
+struct TestFile {
+    bytes: Mutex<Vec<u8>>,
+    is_cold: AtomicBool,
+    reports_cached: AtomicBool,
+}
+
+impl TestFile {
+    fn new(length: usize) -> Arc<Self> {
+        let bytes = (0..length).map(|at| (at / 7) as u8).collect();
+        Arc::new(Self {
+            bytes: Mutex::new(bytes),
+            is_cold: AtomicBool::new(false),
+            reports_cached: AtomicBool::new(true),
+        })
+    }
+}
+
+impl File for TestFile {
+    fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        self.is_cold.store(false, Ordering::Relaxed);
+        let bytes = self.bytes.lock().unwrap();
+        let rest = bytes.get(position as usize..).unwrap_or_default();
+        let read = rest.len().min(buffer.len());
+        buffer[..read].copy_from_slice(&rest[..read]);
+        Ok(read)
+    }
+
+    fn read_at_cached(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        if self.is_cold.load(Ordering::Relaxed) || !self.reports_cached.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        self.read_at(buffer, position)
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        self.bytes.lock().unwrap().truncate(length as usize);
+        Ok(())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.bytes.lock().unwrap().len() as u64)
+    }
+
+    fn write_at(&self, _: &[IoSlice<'_>], _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn reserve(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+/// A worker that runs its jobs immediately, and counts them.
+#[derive(Default)]
+struct Loader(Mutex<usize>);
+
+impl Worker for Loader {
+    fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
+        *self.0.lock().unwrap() += 1;
+        job();
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// Returns a fetch response with one partition for each element of `records`.
+fn fetch_response(records: Vec<Records>) -> Frame {
+    let partition = |records| PartitionData { records: Some(records), ..Default::default() };
+    let topic =
+        FetchableTopicResponse { partitions: records.into_iter().map(partition).collect(), ..Default::default() };
+    let header = RequestHeader {
+        api: ApiKey::Fetch,
+        version: 12,
+        correlation_id: 1,
+        client_id: None,
+        tagged_fields: Default::default(),
+    };
+    let response = FetchResponse { responses: vec![topic], ..Default::default() };
+    Frame::response(&mut Writer::new(), &header, &response).unwrap()
+}
+
+fn range(file: &Arc<TestFile>, position: usize, length: usize) -> FileRange {
+    FileRange { file: file.clone(), position: position as u64, length }
+}
+
+/// Writes the entire buffer to `server`.
+async fn send(buffer: &mut WriteBuffer, server: DuplexStream) -> io::Result<()> {
+    let mut stream: Connection = Box::new(Pipe(server));
+    poll_fn(|cx| match buffer.poll_write(&mut stream, cx) {
+        Ok(_) if buffer.bytes > 0 => Poll::Pending,
+        done => Poll::Ready(done.map(drop)),
+    })
+    .await
+}
+
+async fn send_and_receive(buffer: &mut WriteBuffer) -> (io::Result<()>, Vec<u8>) {
+    let (mut client, server) = duplex(1000);
+    let mut received = Vec::new();
+    let (result, read) = tokio::join!(send(buffer, server), client.read_to_end(&mut received));
+    read.unwrap();
+    (result, received)
+}
+
+#[tokio::test]
+async fn file_ranges_are_sent_in_order_without_buffering() {
+    let file = TestFile::new(700_000);
+    let bytes = Bytes::from(file.bytes.lock().unwrap().clone());
+    let mut buffer = WriteBuffer::new(Arc::new(Loader::default()));
+    let ranges = [(0, 300_000), (5, 40_000), (650_000, 50_000)];
+    let stored = fetch_response(ranges.map(|(from, length)| Records::Stored(range(&file, from, length))).into());
+    buffer.push(&stored);
+    buffer.push(&fetch_response(vec![bytes.slice(..10_000).into()]));
+    assert!(stored.memory_bytes() < 500 && buffer.memory < 11_000, "{} bytes in memory", buffer.memory);
+
+    let (result, received) = send_and_receive(&mut buffer).await;
+    result.unwrap();
+    let in_memory = fetch_response(ranges.map(|(from, length)| bytes.slice(from..from + length).into()).into());
+    let flatten = |frame: &Frame| frame.segments().flat_map(|segment| segment.bytes().clone()).collect::<Vec<u8>>();
+    assert_eq!(received, [flatten(&in_memory), flatten(&fetch_response(vec![bytes.slice(..10_000).into()]))].concat());
+    assert_eq!((buffer.bytes, buffer.memory), (0, 0));
+}
+
+#[tokio::test]
+async fn uncached_data_is_loaded_by_a_worker() {
+    let (file, loader) = (TestFile::new(MAX_CHUNK_BYTES / 2), Arc::new(Loader::default()));
+    file.is_cold.store(true, Ordering::Relaxed);
+    let mut buffer = WriteBuffer::new(loader.clone());
+    let stored = fetch_response(vec![Records::Stored(range(&file, 0, MAX_CHUNK_BYTES / 2))]);
+    buffer.push(&stored);
+    let (result, received) = send_and_receive(&mut buffer).await;
+    result.unwrap();
+    assert_eq!((received.len(), *loader.0.lock().unwrap()), (stored.size(), 1));
+}
+
+#[tokio::test]
+async fn data_with_unknown_cache_state_is_loaded_once() {
+    const CHUNKS: usize = 3;
+    let (file, loader) = (TestFile::new(CHUNKS * MAX_CHUNK_BYTES), Arc::new(Loader::default()));
+    file.reports_cached.store(false, Ordering::Relaxed);
+    let mut buffer = WriteBuffer::new(loader.clone());
+    let stored = fetch_response(vec![Records::Stored(range(&file, 0, CHUNKS * MAX_CHUNK_BYTES))]);
+    buffer.push(&stored);
+    let (result, received) = send_and_receive(&mut buffer).await;
+    result.unwrap();
+    assert_eq!((received.len(), *loader.0.lock().unwrap()), (stored.size(), CHUNKS));
+}
+
+#[tokio::test]
+async fn truncated_file_closes_the_connection() {
+    let (file, loader) = (TestFile::new(100_000), Arc::new(Loader::default()));
+    let mut buffer = WriteBuffer::new(loader);
+    let stored = fetch_response(vec![Records::Stored(range(&file, 0, 100_000))]);
+    buffer.push(&stored);
+    file.set_len(90_000).unwrap();
+    let (result, received) = send_and_receive(&mut buffer).await;
+    assert_eq!(result.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    assert!(received.len() < stored.size(), "the missing bytes are not padded");
+}

@@ -1,0 +1,153 @@
+//! Tests of replicas whose flushed data is corrupt or whose directory is missing. The broker must leave the files
+//! untouched, report the replica as offline, and keep serving its other replicas.
+
+use std::process::Command;
+
+use dohle::base::ids::Uuid;
+use dohle::wire::ErrorCode;
+use dohle::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use dohle::wire::messages::describe_log_dirs::DescribeLogDirsRequest;
+use dohle::wire::messages::elect_leaders::ElectLeadersRequest;
+use dohle::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use dohle::wire::messages::produce::PartitionProduceResponse;
+
+use super::admin::{self, topic_on};
+use super::wire::{WireClient, batch, produce_request};
+use crate::cluster::Cluster;
+use crate::process::DOHLE;
+
+const TOPIC: &str = "spoilt";
+
+#[test]
+fn corrupt_replica_is_left_untouched_and_reported_offline() {
+    let mut cluster = Cluster::start(1, &["log.retention.ms=-1"]); // the records have old timestamps
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let id = create(&mut wire, TOPIC, 2);
+    (0..2).for_each(|partition| wire.produce(id, partition, b"durable"));
+    cluster.stop(1);
+    let dir = cluster.partition_dir(1, "spoilt-0");
+    let log = dir.join("00000000000000000000.log");
+    let mut bytes = std::fs::read(&log).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(&log, &bytes).unwrap();
+    cluster.restart(1);
+
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    assert_eq!(produce_error(&mut wire, id, 0), ErrorCode::KafkaStorageError);
+    assert_eq!(produce_error(&mut wire, id, 1), ErrorCode::None, "the other partition should still accept writes");
+    assert_eq!(std::fs::read(&log).unwrap(), bytes, "the corrupt log should not be truncated");
+    let (expected, status) = (
+        format!("spoilt-0 on this node: the log of this partition failed: {}", log.display()),
+        cluster_status(&cluster),
+    );
+    assert!(status.contains(&expected), "{status}");
+    assert_eq!(
+        offline_replicas(&mut wire, id),
+        [(0, vec![1]), (1, vec![])],
+        "Metadata should list the replica as offline"
+    );
+
+    let topics = vec![DeleteTopicState { topic_id: id, ..Default::default() }];
+    wire.call_latest(&DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() });
+    cluster.wait_until("the replica is deleted with its topic", || !dir.exists());
+    let status = cluster_status(&cluster);
+    assert!(!status.contains("spoilt"), "{status}");
+}
+
+#[test]
+fn wiped_last_leader_is_not_reelected_and_does_not_truncate_followers() {
+    let mut cluster = Cluster::start(3, &[]);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    admin::create(&mut wire, vec![topic_on(TOPIC, &[1, 2])], false);
+    let id = wire.topic_id(TOPIC);
+    wire.produce(id, 0, b"durable");
+    cluster.stop(2);
+    cluster.stop(1);
+    std::fs::remove_dir_all(cluster.partition_dir(1, "spoilt-0")).unwrap();
+    cluster.restart(2);
+    cluster.restart(1);
+
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    assert_eq!(wire.partition(TOPIC).leader_id, -1);
+    assert!(cluster_status(&cluster).contains("its directory is gone"), "{}", cluster_status(&cluster));
+    let unclean =
+        ElectLeadersRequest { election_type: 1, topic_partitions: None, timeout_ms: 30_000, ..Default::default() };
+    wire.call_latest(&unclean);
+    cluster.stop(1);
+    cluster.restart(1);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    cluster.wait_until("the lost replica rejoins the ISR", || wire.partition(TOPIC).isr_nodes.len() == 2);
+    let log = std::fs::read(cluster.partition_dir(1, "spoilt-0").join("00000000000000000000.log")).unwrap();
+    assert!(log.ends_with(b"durable\0"), "{log:?}");
+}
+
+#[test]
+fn missing_log_dir_is_reported_and_no_longer_used() {
+    let mut cluster = Cluster::start(1, &["log.dirs={data}/first,{data}/second"]);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let id = create(&mut wire, TOPIC, 4);
+    (0..4).for_each(|partition| wire.produce(id, partition, b"before"));
+    let (disk, moved) = (cluster.data_directory(1).join("second"), cluster.data_directory(1).join("away"));
+    let is_gone = |partition: i32| moved.join(format!("{TOPIC}-{partition}")).exists();
+    std::fs::rename(&disk, &moved).unwrap();
+    cluster.wait_for_event(1, "log_dir.failed");
+
+    let code = |partition| if is_gone(partition) { ErrorCode::KafkaStorageError } else { ErrorCode::None };
+    let codes: Vec<_> = (0..4).map(code).collect();
+    assert!(codes.contains(&ErrorCode::None) && codes.contains(&ErrorCode::KafkaStorageError), "{codes:?}");
+    cluster.wait_until("Metadata lists the offline replicas", || {
+        let expected = (0..4).map(|partition| (partition, if is_gone(partition) { vec![1] } else { vec![] }));
+        offline_replicas(&mut wire, id) == expected.collect::<Vec<_>>()
+    });
+    assert_eq!((0..4).map(|partition| produce_error(&mut wire, id, partition)).collect::<Vec<_>>(), codes);
+    let dirs = wire.call_latest(&DescribeLogDirsRequest::default()).results;
+    let dirs: Vec<_> = dirs.iter().map(|dir| (dir.log_dir.ends_with("second"), dir.error_code)).collect();
+    assert_eq!(dirs, [(false, ErrorCode::None), (true, ErrorCode::KafkaStorageError)]);
+    let other = create(&mut wire, "other", 4);
+    (0..4).for_each(|partition| wire.produce(other, partition, b"on the other disk"));
+
+    cluster.stop(1);
+    std::fs::rename(&moved, &disk).unwrap();
+    cluster.restart(1);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    for partition in 0..4 {
+        let appended = append(&mut wire, id, partition);
+        assert_eq!(
+            (appended.error_code, appended.base_offset > 0),
+            (ErrorCode::None, true),
+            "partition {partition} should have kept its records"
+        );
+    }
+}
+
+pub fn create(wire: &mut WireClient, name: &str, partitions: i32) -> Uuid {
+    let topic =
+        CreatableTopic { name: name.into(), num_partitions: partitions, replication_factor: 1, ..Default::default() };
+    wire.call_latest(&CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() });
+    wire.topic_id(name)
+}
+
+/// Returns the offline replicas of each partition, according to Metadata.
+fn offline_replicas(wire: &mut WireClient, topic: Uuid) -> Vec<(i32, Vec<i32>)> {
+    let topics = Some(vec![MetadataRequestTopic { topic_id: topic, ..Default::default() }]);
+    let metadata = wire.call_latest(&MetadataRequest { topics, ..Default::default() });
+    let partitions = metadata.topics[0].partitions.iter();
+    let mut found: Vec<_> = partitions.map(|it| (it.partition_index, it.offline_replicas.clone())).collect();
+    found.sort_unstable();
+    found
+}
+
+fn produce_error(wire: &mut WireClient, topic: Uuid, partition: i32) -> ErrorCode {
+    append(wire, topic, partition).error_code
+}
+
+fn append(wire: &mut WireClient, topic: Uuid, partition: i32) -> PartitionProduceResponse {
+    wire.call_latest(&produce_request(topic, partition, batch(b"more"))).responses[0].partition_responses[0].clone()
+}
+
+/// Returns the output of `dohle cluster status`.
+fn cluster_status(cluster: &Cluster) -> String {
+    let output = Command::new(DOHLE).args(["cluster", "status", "--admin", cluster.admin(1)]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}

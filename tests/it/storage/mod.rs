@@ -1,0 +1,43 @@
+//! Tests of the `Disk` and `Store` traits and the Raft storage, on both the real and the simulated implementations.
+
+mod crash;
+mod disk;
+mod hard_state;
+mod raft_log;
+mod store;
+
+use std::sync::Arc;
+
+use dohle::base::disk::Disk;
+use dohle::base::store::StoreFactory;
+use tempfile::TempDir;
+
+use crate::world::Machine;
+use crate::world::rng::Rng;
+use crate::world::trace::Trace;
+
+fn machine(seed: u64) -> Machine {
+    Machine::new("machine", &Rng::new(seed), &Trace::default())
+}
+
+/// Runs a test in a temporary directory on the real disk, then on a plain and a layered simulated disk.
+/// `file_systems.rs` reruns some of these tests on tmpfs and overlayfs.
+fn on_each_disk(test: impl Fn(Arc<dyn Disk>, &std::path::Path)) {
+    let dir = TempDir::new().unwrap();
+    test(dohle::host::world().disk, dir.path());
+    for is_layered in [false, true] {
+        let machine = machine(1);
+        machine.disk.set_overlay(is_layered);
+        let simulated = machine.boot_process().disk;
+        let dir = std::path::Path::new("/folder");
+        simulated.create_dir(dir).unwrap();
+        test(simulated, dir);
+    }
+}
+
+/// Runs a test on RocksDB and on the simulator's journal.
+fn on_each_store(test: impl Fn(&dyn StoreFactory, &std::path::Path)) {
+    let dir = TempDir::new().unwrap();
+    test(&*dohle::host::world().stores, dir.path());
+    test(&*machine(1).boot_process().stores, std::path::Path::new("/folder"));
+}

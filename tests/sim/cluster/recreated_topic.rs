@@ -1,0 +1,219 @@
+//! Repeatedly creates and deletes a compacted topic under one name, and checks these invariants on every replica:
+//!
+//! - A log holds only records of its own topic, never those of an earlier topic with the same name.
+//! - The compacted part of a log holds each key at most once.
+//! - While no writes are in flight, every replica that is eligible to lead has the latest value of every key.
+//!
+//! At the end of the run, no disk may hold files of a deleted topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use dohle::base::ids::{Offset, PartitionIndex, TopicId};
+use dohle::client::{ClientError, Cluster as Client, Producer, TopicSpec};
+use dohle::record::Batch;
+use dohle::wire::Text;
+use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::clients::OPTIONS;
+use super::monitor::{Monitor, host_of};
+use super::node::{NAMES, NodeHost};
+use super::replicas::LOG_ROOT;
+use super::{Cluster, Phase, Plan};
+use crate::world::rng::Rng;
+
+const NAME: &str = "again";
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// The number of distinct keys. This is more than fits in the cleaner's buffer, in the seeds that shrink the buffer.
+const KEYS: u64 = 80;
+/// The tombstone retention. It exceeds any clock jump, so that a replica that was offline still sees the tombstones.
+const DELETE_RETENTION_MS: &str = "31536000000";
+
+/// The expected state of the topic that is repeatedly deleted and recreated.
+#[derive(Default)]
+pub struct RecreatedTopic {
+    /// The id of the topic in which each generation of keys was first seen.
+    topics: BTreeMap<u32, TopicId>,
+    /// The expected contents of the current topic, or `None` while they are unknown.
+    expected: Option<ExpectedContents>,
+    pub deleted: u64,
+    /// Whether the client has stopped creating and deleting topics.
+    pub is_done: bool,
+}
+
+struct ExpectedContents {
+    generation: u32,
+    end: Offset,
+    values: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+/// Creates the topic, writes several rounds of records and deletes it, in a loop until the fault phase ends.
+pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: Rng) {
+    for generation in 0.. {
+        if cluster.phase() > Phase::Faults {
+            break;
+        }
+        // Creation may fail, or the old topic may still exist. Either is acceptable.
+        if client.create_topic(&topic_spec(&cluster.plan), TIMEOUT).await.is_err() {
+            continue;
+        }
+        let producer = Producer::new(client, OPTIONS);
+        let mut values = BTreeMap::new();
+        for _ in 0..rng.between(2, 6) {
+            if cluster.phase() > Phase::Faults || !write(cluster, &producer, &rng, generation, &mut values).await {
+                break;
+            }
+            sleep(Duration::from_millis(rng.between(300, 1_500))).await;
+        }
+        if cluster.phase() <= Phase::Faults {
+            cluster.recreated().on_delete();
+            delete(client).await;
+        }
+    }
+    cluster.recreated().is_done = true;
+}
+
+fn topic_spec(plan: &Plan) -> TopicSpec {
+    let mut configs = plan.topic_configs();
+    let others = [("cleanup.policy", "compact"), ("delete.retention.ms", DELETE_RETENTION_MS), ("segment.ms", "200")];
+    configs.extend(others.map(|(name, value)| (name, value.to_owned())));
+    TopicSpec { name: Text::from_static(NAME), partitions: 1, replication_factor: NAMES.len() as i16, configs }
+}
+
+/// Requests deletion of the topic. The result is ignored, because the next creation shows whether it succeeded.
+async fn delete(client: &Client) {
+    let topic = DeleteTopicState { name: Some(Text::from_static(NAME)), ..Default::default() };
+    let request = DeleteTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() };
+    drop(client.call(&request, TIMEOUT).await);
+}
+
+/// Writes random records and stores the expected topic contents. Returns false if a send failed, which leaves the
+/// contents unknown.
+async fn write(
+    cluster: &Cluster,
+    producer: &Producer,
+    rng: &Rng,
+    generation: u32,
+    values: &mut BTreeMap<Bytes, Option<Bytes>>,
+) -> bool {
+    cluster.recreated().expected = None;
+    let deliveries = (0..rng.between(10, 100)).map(|_| {
+        let key = Bytes::from([&generation.to_be_bytes()[..], &[rng.below(KEYS) as u8]].concat());
+        let value = rng.chance(70).then(|| Bytes::from(vec![rng.below(256) as u8; rng.between(8, 600) as usize]));
+        let delivery = producer.send(&Text::from_static(NAME), PartitionIndex(0), Some(key.clone()), value.clone());
+        async move { Ok::<_, ClientError>((delivery.await?, key, value)) }
+    });
+    let Ok(mut written) = join_all(deliveries).await.into_iter().collect::<Result<Vec<_>, _>>() else { return false };
+    written.sort();
+    let Some((last, ..)) = written.last() else { return true };
+    let end = last.plus(1);
+    values.extend(written.into_iter().map(|(_, key, value)| (key, value)));
+    cluster.recreated().expected = Some(ExpectedContents { generation, end, values: values.clone() });
+    true
+}
+
+impl RecreatedTopic {
+    fn on_delete(&mut self) {
+        self.expected = None;
+        self.deleted += 1;
+    }
+
+    /// Checks the topic's log on every disk and returns the violations.
+    pub fn check(&mut self, hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
+        let Some(topic) = monitor.newest().topics().named(NAME) else { return Vec::new() };
+        let Some(assigned) = topic.partition(PartitionIndex(0)) else { return Vec::new() };
+        let mut violations = Vec::new();
+        for (i, host) in hosts.iter().enumerate() {
+            let partition = host.node().and_then(|node| node.broker.partition(topic.id, PartitionIndex(0)).ok());
+            let Some(partition) = partition.filter(|_| !monitor.has_undetected_loss(i)) else { continue };
+            let [.., cleaned_to] = partition.checkpoint();
+            let records = read_records(host, &partition.dir);
+            let may_lead = assigned.isr().chain(assigned.elr()).any(|node| host_of(node) == i);
+            let result = self.check_topic_id(topic.id, &records).and_then(|()| check_compacted(&records, cleaned_to));
+            let result = result.and_then(|()| if may_lead { self.check_latest_values(&records) } else { Ok(()) });
+            violations.extend(result.err().map(|reason| format!("log {NAME}-0 on {}: {reason}", host.name)));
+        }
+        violations
+    }
+
+    fn check_topic_id(&mut self, topic: TopicId, records: &[DiskRecord]) -> Result<(), String> {
+        let generations: BTreeSet<u32> = records.iter().map(|record| (&record.key[..]).get_u32()).collect();
+        for generation in generations {
+            let first = *self.topics.entry(generation).or_insert(topic);
+            if first != topic {
+                return Err(format!("the log of topic {topic} contains records of deleted topic {first}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_latest_values(&self, records: &[DiskRecord]) -> Result<(), String> {
+        let Some(expected) = &self.expected else { return Ok(()) };
+        let mut values = BTreeMap::new();
+        for record in records.iter().filter(|record| (&record.key[..]).get_u32() == expected.generation) {
+            values.insert(record.key.clone(), record.value.clone());
+        }
+        if values == expected.values {
+            return Ok(());
+        }
+        let differs = |key: &&Bytes| values.get(*key) != expected.values.get(*key);
+        let key = expected.values.keys().chain(values.keys()).find(differs).expect("unequal maps differ in some key");
+        let (actual, written, end) = (values.get(key), expected.values.get(key), expected.end);
+        Err(format!("key {key:?} is {actual:?} at end offset {end}, expected {written:?}"))
+    }
+}
+
+fn check_compacted(records: &[DiskRecord], cleaned_to: Offset) -> Result<(), String> {
+    let mut seen = BTreeMap::new();
+    for record in records.iter().filter(|record| record.offset < cleaned_to) {
+        if let Some(before) = seen.insert(&record.key, record.offset) {
+            let (key, offset) = (&record.key, record.offset);
+            return Err(format!(
+                "key {key:?} is at offsets {before} and {offset}, both below compacted offset {cleaned_to}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// A record read from a log on disk.
+struct DiskRecord {
+    offset: Offset,
+    key: Bytes,
+    value: Option<Bytes>,
+}
+
+/// Reads all records of a log directly from the disk.
+fn read_records(host: &NodeHost, dir: &Path) -> Vec<DiskRecord> {
+    let mut records = Vec::new();
+    host.machine.disk.visit_files(dir, |path, bytes| {
+        let mut bytes = Bytes::copy_from_slice(bytes);
+        while path.extension().is_some_and(|kind| kind == "log")
+            && let Ok(batch) = Batch::split_from(&mut bytes)
+        {
+            let opened = batch.decode_records(1 << 20).into_iter().flatten().filter_map(Result::ok);
+            records
+                .extend(opened.filter_map(|it| Some(DiskRecord { offset: it.offset, key: it.key?, value: it.value })));
+        }
+    });
+    records
+}
+
+/// Returns a violation for each partition directory that belongs to a deleted topic.
+pub fn find_strays(hosts: &[NodeHost], monitor: &Monitor) -> Vec<String> {
+    let mut violations = BTreeSet::new();
+    for host in hosts {
+        host.machine.disk.visit_files(Path::new(LOG_ROOT), |path, _| {
+            let dir = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
+            let topic = dir.rsplit_once('-').map_or("", |(topic, _)| topic);
+            if !topic.is_empty() && monitor.newest().topics().named(topic).is_none() {
+                violations.insert(format!("{} still has directory {dir} of a deleted topic", host.name));
+            }
+        });
+    }
+    violations.into_iter().collect()
+}

@@ -1,0 +1,125 @@
+//! Processes input records in transactions. Each transaction writes one result per input record, writes a state record
+//! with the processor's progress, and commits the group's offsets.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dohle::base::ids::{Offset, PartitionIndex};
+use dohle::client::{ClientError, Cluster as Client};
+use dohle::wire::Text;
+use tokio::time::sleep;
+
+use super::OUTPUT_PARTITIONS;
+use super::outcomes::{InputRange, STATE_PREFIX, TxnNumber, encode_value, result_partition, state_partition};
+use super::producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};
+use crate::cluster::{Cluster, Phase};
+use crate::world::rng::Rng;
+
+/// A transactional producer that writes the results of input records and reports each outcome to the checker.
+pub struct TxnWriter<'a> {
+    cluster: &'a Cluster,
+    rng: &'a Rng,
+    producer: TxnProducer<'a>,
+}
+
+impl<'a> TxnWriter<'a> {
+    /// Initializes a producer, which fences any earlier producer with this transactional id.
+    pub async fn init(
+        cluster: &'a Cluster,
+        client: &'a Client,
+        rng: &'a Rng,
+        id: Text,
+        timeout_ms: i32,
+    ) -> Result<Self, ClientError> {
+        let versions = *rng.pick(&[VERSION_1, VERSION_2]);
+        let producer = TxnProducer::init(client, id, versions, timeout_ms).await?;
+        cluster.outcomes().on_initialized(producer.identity());
+        let writer = Self { cluster, rng, producer };
+        writer.log(format_args!("initialized with {versions:?}"));
+        Ok(writer)
+    }
+
+    /// Fetches and checks a group's committed offset for an input partition, after any pending commit has ended.
+    pub async fn fetch_offset(&mut self, group: &Text, input: PartitionIndex) -> Result<Offset, ClientError> {
+        let before = self.cluster.outcomes().committed(input);
+        let position = self.producer.fetch_offset(group, input).await?;
+        self.cluster.check(self.cluster.outcomes().on_offset_fetched(before, input, position));
+        Ok(position)
+    }
+
+    /// Processes the input ranges in one transaction and returns whether it committed. If not, the caller must retry.
+    pub async fn process(&mut self, spans: &[InputRange], identity: &GroupIdentity) -> Result<bool, ClientError> {
+        let txn = self.cluster.outcomes().on_begin(spans.to_vec());
+        self.log(format_args!("{txn:?} processes {spans:?}"));
+        for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {
+            self.maybe_pause().await;
+            let records = records_for(output, txn, spans);
+            if !records.is_empty() {
+                self.produce(output, &records).await?;
+            }
+        }
+        let positions: Vec<_> = spans.iter().map(|span| (span.input, span.next)).collect();
+        self.producer.commit_offsets(identity, &positions).await?;
+        self.maybe_pause().await;
+        let commit = self.cluster.phase() > Phase::Faults || !self.rng.chance(10);
+        self.end(txn, commit).await?;
+        // Sometimes fetch the offset right away, while the transaction markers may still be in flight.
+        if let Some(span) = spans.first().filter(|_| self.rng.chance(20)) {
+            self.fetch_offset(&identity.group, span.input).await?;
+        }
+        if self.rng.chance(5) {
+            self.producer.send_duplicates().await;
+        }
+        Ok(commit)
+    }
+
+    async fn produce(&mut self, output: PartitionIndex, records: &[(Bytes, Bytes)]) -> Result<(), ClientError> {
+        let is_fenced = self.cluster.outcomes().is_fenced(self.producer.identity());
+        self.producer.produce(output, records).await?;
+        if is_fenced {
+            self.cluster.report_violation(format!("producer {} wrote a batch after it was fenced", self.producer));
+        }
+        Ok(())
+    }
+
+    async fn end(&mut self, txn: TxnNumber, commit: bool) -> Result<(), ClientError> {
+        if commit {
+            self.cluster.outcomes().on_commit_requested(txn);
+        }
+        let result = self.producer.end(commit).await;
+        let is_rejected = result.as_ref().is_err_and(|failure| failure.is_rejected);
+        match result.is_ok() && commit {
+            true => self.cluster.outcomes().on_committed(txn),
+            false if result.is_ok() || is_rejected => self.cluster.outcomes().on_aborted(txn),
+            false => {}
+        }
+        self.log(format_args!("{txn:?} ended, committed: {:?}", result.as_ref().map(|()| commit)));
+        Ok(result?)
+    }
+
+    /// Occasionally sleeps, possibly past the transaction timeout, after which the producer continues as before.
+    async fn maybe_pause(&self) {
+        if self.cluster.phase() <= Phase::Faults && self.rng.chance(1) {
+            self.log(format_args!("pauses"));
+            sleep(Duration::from_millis(self.rng.between(500, 6_000))).await;
+        }
+    }
+
+    fn log(&self, event: std::fmt::Arguments<'_>) {
+        self.cluster.trace.with_source("txn").event(format_args!("{} {event}", self.producer));
+    }
+}
+
+/// Returns the result and state records for one output partition. A state record holds the progress in an input
+/// partition, and always uses the same key, as a state store does.
+fn records_for(output: PartitionIndex, txn: TxnNumber, spans: &[InputRange]) -> Vec<(Bytes, Bytes)> {
+    let mut records = Vec::new();
+    for InputRange { input, from, next } in spans.iter().copied() {
+        let inputs = (from.0..next.0).map(Offset).filter(|offset| result_partition(input, *offset) == output);
+        let result = |offset| (format!("{input}:{offset}"), encode_value(txn, (input, offset)));
+        let state = (state_partition(input) == output)
+            .then(|| (format!("{STATE_PREFIX}{input}"), encode_value(txn, (input, next))));
+        records.extend(inputs.map(result).chain(state).map(|(key, value)| (key.into_bytes().into(), value)));
+    }
+    records
+}

@@ -1,0 +1,114 @@
+//! Checks for banned words and patterns in production code, tests and macro calls.
+
+use super::Report;
+use super::lexer::Source;
+use super::paths::PathRef;
+use super::rules::Rules;
+
+pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut Report) {
+    check_unfinished(source, report);
+    check_bounds(source, paths, rules, report);
+    check_tests(source, rules, report);
+    check_selects(source, report);
+    check_events(source, report);
+    check_views(source, report);
+}
+
+/// Reports `FIXME` and `XXX` markers outside of tests.
+fn check_unfinished(source: &Source<'_>, report: &mut Report) {
+    for (index, text) in source.text.lines().enumerate() {
+        let mut words = text.split(|ch: char| !ch.is_alphanumeric() && ch != '_');
+        if let Some(marker) = words.find(|word| matches!(*word, "FIXME" | "XXX")).filter(|_| !source.is_test(index + 1))
+        {
+            report.add(
+                source.path,
+                index + 1,
+                format!("`{marker}` outside of tests"),
+                "finish the work, or document the limitation",
+            );
+        }
+    }
+}
+
+/// Reports unbounded queues, which can exhaust memory unnoticed.
+fn check_bounds(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut Report) {
+    const UNBOUNDED: &[&str] = &["unbounded", "unbounded_channel", "UnboundedSender", "UnboundedReceiver"];
+    let words = (0..source.len()).filter(|token| UNBOUNDED.contains(&source.word(*token)));
+    let std_channel = ["std", "sync", "mpsc", "channel"];
+    let channels = paths.iter().filter(|path_ref| path_ref.path == std_channel).map(|path_ref| path_ref.token);
+    for token in words.chain(channels) {
+        if !rules.is_exempt(source.path, "unbounded") {
+            let fix = "bound it with a constant in `base/limits.rs`";
+            report.add(source.path, source.line(token), "the queue is unbounded", fix);
+        }
+    }
+}
+
+/// Reports tests that are ignored, that pass on any panic, or that depend on timing.
+fn check_tests(source: &Source<'_>, rules: &Rules, report: &mut Report) {
+    const BANNED: &[(&str, &str)] = &[
+        ("# [ ignore", "enable the test or delete it"),
+        ("# [ should_panic", "catch the panic and check its message"),
+        ("sleep (", "wait for the actual condition, or advance the paused clock"),
+    ];
+    for (pattern, fix) in BANNED {
+        let word = pattern.replace(' ', "");
+        for line in matching_lines(source, pattern) {
+            if source.is_test(line) && !rules.is_exempt(source.path, &word) {
+                report.add(source.path, line, format!("`{word}` in a test"), *fix);
+            }
+        }
+    }
+}
+
+/// Reports `select!` without `biased`, which polls its arms in random order and so breaks replay from a seed.
+fn check_selects(source: &Source<'_>, report: &mut Report) {
+    for token in source.find("select !") {
+        if source.word(token + 3) != "biased" {
+            let fix = "start it with `biased;` and order the arms by priority";
+            report.add(source.path, source.line(token), "`select!` polls its arms in random order", fix);
+        }
+    }
+}
+
+/// Reports log lines without an event id. Operators search for the id, which stays stable when the wording changes.
+fn check_events(source: &Source<'_>, report: &mut Report) {
+    for level in ["info", "warn", "error"] {
+        for token in source.find(&format!("{level} ! (")) {
+            let line = source.line(token);
+            let end = source.closing_bracket(token + 2);
+            let is_event = |at: &usize| source.word(*at) == "event" && source.word(at + 1) == "=";
+            let event = (token..end).find(is_event).and_then(|at| source.string(at + 2));
+            if !source.path.starts_with("src/") || source.is_test(line) || event.is_some_and(is_event_id) {
+                continue;
+            }
+            let fix = "add a lower-case `event = \"<noun>.<verb>\"` field";
+            report.add(source.path, line, format!("`{level}!` without an event id"), fix);
+        }
+    }
+}
+
+/// Reports Kafka API handlers that bypass the client's authorized view, which could expose unauthorized metadata.
+fn check_views(source: &Source<'_>, report: &mut Report) {
+    if !source.path.starts_with("src/server/kafka/api/") {
+        return;
+    }
+    for pattern in [". image (", ". images (", ". stable_image (", ". image_after (", ". raw_broker ("] {
+        for line in matching_lines(source, pattern).into_iter().filter(|line| !source.is_test(*line)) {
+            let fix = "use `view()`, which contains only what the client is authorized to see";
+            report.add(source.path, line, "the handler bypasses the client's authorized view of the metadata", fix);
+        }
+    }
+}
+
+fn is_event_id(text: &str) -> bool {
+    let is_part = |part: &str| {
+        part.starts_with(|first: char| first.is_ascii_lowercase())
+            && part.chars().all(|ch| ch.is_ascii_lowercase() || ch.is_ascii_digit() || ch == '_')
+    };
+    text.contains('.') && text.split('.').all(is_part)
+}
+
+fn matching_lines(source: &Source<'_>, pattern: &str) -> Vec<usize> {
+    source.find(pattern).into_iter().map(|token| source.line(token)).collect()
+}
