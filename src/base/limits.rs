@@ -1,5 +1,7 @@
 //! All size limits and timeouts, each with its reason. An unbounded resource that is missing here is a bug.
 
+use std::time::Duration;
+
 /// Bytes of its tail that a log without followers caches. Consumers need only the last few records, and the page cache
 /// holds the rest. A larger cache would make every append write to cold memory.
 pub const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
@@ -11,7 +13,7 @@ pub const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
 pub const MAX_QUEUED_JOBS: usize = 1024;
 
 /// Timeout for a new connection to the peer port to send the byte that selects its lane.
-pub const LANE_HANDSHAKE_TIMEOUT_MS: u64 = 1_000;
+pub const LANE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Accepted connections queued for a server. Further connections wait in the kernel's backlog.
 pub const MAX_QUEUED_CONNECTIONS: usize = 64;
@@ -30,7 +32,7 @@ pub const MAX_RAFT_APPEND_BYTES: usize = 256 * 1024;
 pub const MIN_RAFT_BULK_BYTES: usize = 32 * 1024;
 
 /// A connection whose calls time out is treated as slow, not dead, for this long after its last response.
-pub const SLOW_PEER_GRACE_MS: u64 = 500;
+pub const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
 
 /// The lowest expected transfer rate between controllers, used to extend the timeout of large Raft requests.
 pub const MIN_RAFT_BYTES_PER_SECOND: u64 = 128 * 1024;
@@ -59,7 +61,7 @@ pub const MAX_REPLICATION_MESSAGE_BYTES: usize = i32::MAX as usize;
 pub const MAX_PEER_HANDSHAKES: usize = 64;
 
 /// Backoff after `accept` fails. Without free file descriptors, an immediate retry would only waste CPU.
-pub const ACCEPT_RETRY_MS: u64 = 50;
+pub const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Capacity of the active controller's command queue. Senders wait while the queue is full.
 pub const MAX_QUEUED_COMMANDS: usize = 1024;
@@ -73,53 +75,53 @@ pub const MAX_ENTRY_BYTES: usize = 1024 * 1024;
 pub const MAX_COMMAND_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 
 /// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
-pub const ACTIVATION_RETRY_MS: u64 = 20;
+pub const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
 
 /// Delay between successive voters' attempts to replace a dead leader. It allows for a few round trips.
-pub const ELECTION_STAGGER_MS: u64 = 25;
+pub const ELECTION_STAGGER: Duration = Duration::from_millis(25);
 
 /// Backoff before reconnecting to another voter.
-pub const VOTER_RECONNECT_MS: u64 = 20;
+pub const VOTER_RECONNECT: Duration = Duration::from_millis(20);
 
 /// Timeout for connecting to another voter.
-pub const VOTER_CONNECT_TIMEOUT_MS: u64 = 1_000;
+pub const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Leadership is not transferred to a voter that has not responded to the leader for this long.
-pub const MAX_TRANSFER_TARGET_SILENCE_MS: u64 = 500;
+pub const MAX_TRANSFER_TARGET_SILENCE: Duration = Duration::from_millis(500);
 
 /// A Raft leader reports itself as leader to brokers for this long after a quorum last confirmed it.
-pub const MAX_QUORUM_ACK_AGE_MS: u64 = 1_000;
+pub const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
 
 /// A voter that has had no contact with the leader for this long counts as absent from the quorum.
 pub const MAX_VOTER_SILENCE_MS: u64 = 1_000;
 
 /// Age of its applied metadata at which a controller warns brokers that it may be stale.
-pub const MAX_STALENESS_MS: u64 = 1_000;
+pub const MAX_STALENESS: Duration = Duration::from_secs(1);
 
 /// Entries that a learner may lag and still become a voter. It catches up before its vote is needed.
 pub const MAX_LEARNER_LAG: u64 = 1_000;
 
 /// How often the active controller checks whether the voter set should change.
-pub const VOTER_CHECK_INTERVAL_MS: u64 = 200;
+pub const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a node with the controller role asks to join the quorum.
-pub const QUORUM_JOIN_INTERVAL_MS: u64 = 1_000;
+pub const QUORUM_JOIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long an outgoing voter waits for a replacement, which needs time to join and copy the metadata log.
 pub const VOTER_REPLACEMENT_WAIT_MS: u64 = 5_000;
 
 /// How long a stopping leader waits for the leadership transfer to complete.
-pub const LEADER_TRANSFER_TIMEOUT_MS: u64 = 500;
+pub const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a stopping broker keeps redirecting clients to the new leaders. If it only closed their connections, the
 /// clients would have to discover the new leaders themselves.
-pub const SHUTDOWN_LINGER_MS: u64 = 300;
+pub const SHUTDOWN_LINGER: Duration = Duration::from_millis(300);
 
 /// How long a stopping broker waits for in-flight responses. Long-polling consumers always have a request open.
-pub const SHUTDOWN_DRAIN_TIMEOUT_MS: u64 = 300;
+pub const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a stopping broker waits for the controllers to receive its shutdown notice.
-pub const SHUTDOWN_NOTICE_TIMEOUT_MS: u64 = 300;
+pub const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Maximum number of entries sent to a subscriber of the metadata feed at once.
 pub const MAX_FEED_ENTRIES: u64 = 64;
@@ -128,24 +130,24 @@ pub const MAX_FEED_ENTRIES: u64 = 64;
 pub const MAX_SNAPSHOT_FRAME_RECORDS: usize = 64;
 
 /// How long the metadata feed may be idle before the controller sends a keepalive.
-pub const FEED_KEEPALIVE_MS: u64 = 1_000;
+pub const FEED_KEEPALIVE: Duration = Duration::from_secs(1);
 
 /// Minimum time that a broker stays subscribed to a controller that may be stale. While no controller is active, all of
 /// them may be stale.
-pub const MIN_SUBSCRIPTION_MS: u64 = 1_000;
+pub const MIN_SUBSCRIPTION: Duration = Duration::from_secs(1);
 
 /// Capacity of the session event queue. Each open session reserves a slot, so its close event is never lost.
 pub const MAX_QUEUED_SESSION_EVENTS: usize = 16 * 1024;
 
 /// Timeout for connecting to the port of a node that may be dead.
-pub const PORT_PROBE_TIMEOUT_MS: u64 = 500;
+pub const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Pause between two port probes, because a restarting process refuses connections for a moment.
-pub const PORT_PROBE_PAUSE_MS: u64 = 10;
+pub const PORT_PROBE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Delay before probing a node again if its stream broke but its port was still open. The kernel closes the sockets of
 /// a dead process one by one, and the listener may be the last.
-pub const PORT_PROBE_RETRY_MS: u64 = 10;
+pub const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
 
 /// Timeout of a liveness probe. It is counted in ticks of the probing node, so that time during which that node gets no
 /// CPU does not count.
@@ -159,7 +161,7 @@ pub const MAX_PROBES: usize = 16;
 pub const SEED_TIMEOUT_MS: u64 = 500;
 
 /// How long a sole seed listens for its former cluster before it bootstraps. Raft retries at least every 500 ms.
-pub const SOLE_SEED_WAIT_MS: u64 = 1_000;
+pub const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
 
 /// How many ids of deleted topics the metadata keeps: 1.6 MB in a snapshot. A replica whose tombstone was evicted is
 /// set aside instead of deleted.
@@ -176,20 +178,20 @@ pub const MAX_LOGGED_REJECTIONS: u8 = 10;
 pub const MAX_LOGGED_NAME_CHARS: usize = 255;
 
 /// Pause between two rounds of querying all seed nodes.
-pub const SEED_RETRY_MS: u64 = 50;
+pub const SEED_RETRY: Duration = Duration::from_millis(50);
 
 /// Interval for asking the seeds for the controllers' addresses while no leader is known. It is longer than an election
 /// takes when no address has changed.
-pub const REDISCOVERY_INTERVAL_MS: u64 = 500;
+pub const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long each initial voter waits for the preceding ones to bootstrap the cluster. This is enough if they are up.
-pub const BOOTSTRAP_STAGGER_MS: u64 = 2_000;
+pub const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
 
 /// How long client connections are held during startup. They are then closed, so that clients try other nodes.
-pub const MAX_STARTUP_HOLD_MS: u64 = 5_000;
+pub const MAX_STARTUP_HOLD: Duration = Duration::from_secs(5);
 
 /// How often a node logs what it is still waiting for.
-pub const WAIT_LOG_INTERVAL_MS: u64 = 5_000;
+pub const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum number of initial voters. A larger Raft quorum would be slower and no safer.
 pub const MAX_INITIAL_VOTERS: usize = 15;
@@ -199,23 +201,23 @@ pub const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
 /// How long other replicas are preferred as leaders after a broker restarts. Clients back off from a broker that
 /// refused their connections: librdkafka for up to 10 s, and it resets the backoff after as long without a retry.
-pub const RESTART_COOLDOWN_MS: u64 = 15_000;
+pub const RESTART_COOLDOWN: Duration = Duration::from_secs(15);
 
 /// Leader changes per step of a preferred leader election, so that brokers and clients can follow gradually.
 pub const MAX_ELECTIONS_PER_DECISION: usize = 2_000;
 
 /// How often the active controller checks for partitions to return to their preferred leader, unless
 /// `leader.imbalance.check.interval.seconds` is set.
-pub const REBALANCE_INTERVAL_MS: u64 = 5_000;
+pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The longest time for which a throttled replication stream is postponed.
-pub const MAX_THROTTLE_DELAY_MS: u64 = 100;
+pub const MAX_THROTTLE_DELAY: Duration = Duration::from_millis(100);
 
 /// Number of partitions of an internal topic whose replication factor is raised at the same time.
 pub const REASSIGNMENT_BATCH_SIZE: usize = 50;
 
 /// Pause between the steps of a preferred leader election.
-pub const REBALANCE_PAUSE_MS: u64 = 1_000;
+pub const REBALANCE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Producers that one partition remembers, because clients choose their producer ids freely. Beyond this, those that
 /// have been idle the longest are evicted, but never one with an open transaction or an uncommitted batch.
@@ -228,22 +230,22 @@ pub const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
 pub const MAX_SEQUENCE_GAPS: usize = 4_096;
 
 /// Timeout for one attempt to send a command to a controller. The next attempt uses another controller.
-pub const COMMAND_ATTEMPT_TIMEOUT_MS: u64 = 2_000;
+pub const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a broker waits for an active controller before it reports that there is none.
 pub const COMMAND_TIMEOUT_MS: u64 = 5_000;
 
 /// Backoff before retrying a request to a controller.
-pub const CONTROLLER_RETRY_MS: u64 = 20;
+pub const CONTROLLER_RETRY: Duration = Duration::from_millis(20);
 
 /// A broker reconnects, possibly to another controller, if its feed or session is silent for this long.
-pub const FEED_TIMEOUT_MS: u64 = 2_000;
+pub const FEED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A broker prefers other controllers if one has not responded to heartbeats for this long.
-pub const HEARTBEAT_TIMEOUT_MS: u64 = 600;
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// Interval between a broker's heartbeats.
-pub const HEARTBEAT_INTERVAL_MS: u64 = 200;
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Capacity of a session's queue of outgoing messages.
 pub const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
@@ -256,7 +258,7 @@ pub const SUSPICION_MS: u64 = 1_000;
 pub const FENCED_ADVERTISE_MS: u64 = 9_000;
 
 /// How long a replica that may soon lead holds client requests instead of redirecting them to a dead leader.
-pub const MAX_PARKED_MS: u64 = 300;
+pub const MAX_PARKED: Duration = Duration::from_millis(300);
 
 /// Bytes of batches that one partition holds while it waits for a leader. Further batches are rejected.
 pub const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
@@ -266,11 +268,11 @@ pub const METADATA_ELECTION_WAIT_MS: u64 = 500;
 
 /// How long a Metadata request waits for a first sign of a leader failure, which a client may detect slightly earlier
 /// than this broker.
-pub const METADATA_SUSPICION_WAIT_MS: u64 = 10;
+pub const METADATA_SUSPICION_WAIT: Duration = Duration::from_millis(10);
 
 /// How long a Metadata request waits while all brokers are fenced, as they are after startup. A response without
 /// brokers is useless, but a client that tries several nodes must not wait too long for any one of them.
-pub const METADATA_BROKER_WAIT_MS: u64 = 5_000;
+pub const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long ListOffsets relies on one check that the broker's metadata is current. It bounds the load that clients can
 /// put on the controller, and is shorter than it takes to replace a frozen leader.
@@ -280,7 +282,7 @@ pub const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 pub const METADATA_REFRESH_TIMEOUT_MS: u64 = 1_000;
 
 /// How often high watermarks and recovery points are checkpointed. Later progress is recovered from the logs.
-pub const CHECKPOINT_INTERVAL_MS: u64 = 5_000;
+pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A full log directory is usable again once the smaller of these two amounts of disk space is free.
 pub const MIN_FREE_PERCENT: u64 = 5;
@@ -291,7 +293,7 @@ pub const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 pub const STORE_RESERVE_BYTES: u64 = 32 * 1024 * 1024;
 
 /// Pause between attempts to restore the metadata store's space reserve while the disk is too full.
-pub const STORE_RESERVE_RETRY_MS: u64 = 1_000;
+pub const STORE_RESERVE_RETRY: Duration = Duration::from_secs(1);
 
 /// The flush interval for `durability=interval` if `flush.ms` is not set.
 pub const FLUSH_INTERVAL_MS: u64 = 1_000;
@@ -299,22 +301,22 @@ pub const FLUSH_INTERVAL_MS: u64 = 1_000;
 /// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
 pub const LOG_RECOVERY_THREADS: usize = 4;
 /// How long a broker delays new metadata so that the partitions which it creates are ready when clients learn of them.
-pub const MAX_DIRECTORY_WAIT_MS: u64 = 250;
+pub const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
 /// Threads that flush logs. Concurrent flushes share one write of the file system's journal.
 pub const FLUSH_THREADS: usize = 4;
 
 /// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
-pub const MAINTENANCE_PAUSE_MS: u64 = 100;
+pub const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a partition must be idle before it releases its memory and file descriptors.
-pub const PARTITION_IDLE_MS: u64 = 60_000;
+pub const PARTITION_IDLE: Duration = Duration::from_secs(60);
 
 /// The longest interval between maintenance checks of a non-empty partition, in case the clock was changed.
 pub const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;
 
 /// How long a broker waits for its registration, and then for a new block of producer ids.
-pub const PRODUCER_IDS_TIMEOUT_MS: u64 = 5_000;
+pub const PRODUCER_IDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of tasks waiting to be started on one reactor.
 pub const MAX_QUEUED_REACTOR_TASKS: usize = 64;
@@ -367,15 +369,15 @@ pub const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 
 /// How long a Kafka connection may wait for memory in the middle of a request. Waiting connections already hold memory,
 /// so they could deadlock without this timeout.
-pub const REQUEST_MEMORY_TIMEOUT_MS: u64 = 10_000;
+pub const REQUEST_MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The base timeout for receiving a request, regardless of its size.
-pub const KAFKA_FRAME_TIMEOUT_MS: u64 = 30_000;
+pub const KAFKA_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// The lowest rate at which a large request must arrive.
 pub const MIN_REQUEST_BYTES_PER_SECOND: usize = 1024;
 
 /// How often the broker checks whether a Kafka connection is idle or slow.
-pub const CONNECTION_CHECK_INTERVAL_MS: u64 = 5_000;
+pub const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Hard limit on Kafka connections per broker, regardless of `max.connections`.
 pub const MAX_KAFKA_CONNECTIONS: usize = 1_000_000;
@@ -418,7 +420,7 @@ pub const MAX_PENDING_GROUP_MEMBERS: usize = 10_000;
 pub const COORDINATOR_COMMIT_TIMEOUT_MS: u64 = 5_000;
 
 /// How long a FindCoordinator request waits for a live leader.
-pub const FIND_COORDINATOR_TIMEOUT_MS: u64 = 1_000;
+pub const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request waits for a coordinator that is being loaded.
 pub const COORDINATOR_LOAD_TIMEOUT_MS: u64 = 1_000;
@@ -433,7 +435,7 @@ pub const MAX_UNCOMMITTED_RECORDS: i64 = 100_000;
 pub const COORDINATOR_LOAD_THREADS: usize = 2;
 
 /// How often standby coordinators check for new records to replay.
-pub const STANDBY_REPLAY_INTERVAL_MS: u64 = 50;
+pub const STANDBY_REPLAY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for a Kafka request between brokers. It is longer than a coordinator may take to load and commit.
 pub const PEER_REQUEST_TIMEOUT_MS: u64 = 2 * COORDINATOR_LOAD_TIMEOUT_MS + COORDINATOR_COMMIT_TIMEOUT_MS;
@@ -449,10 +451,10 @@ pub const MIN_MARKER_BACKOFF_MS: u64 = 20;
 pub const MAX_MARKER_BACKOFF_MS: u64 = 500;
 
 /// How long the first request that needs an internal topic waits for an active controller to create it.
-pub const INTERNAL_TOPIC_TIMEOUT_MS: u64 = 5_000;
+pub const INTERNAL_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the creation of an internal topic waits for the brokers of a new cluster, to assign replicas to them.
-pub const INTERNAL_TOPIC_BROKER_WAIT_MS: u64 = 5_000;
+pub const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a request about the quorum waits for an active controller. These requests carry no timeout.
 pub const KAFKA_QUORUM_TIMEOUT_MS: u64 = 5_000;
@@ -498,19 +500,19 @@ pub const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STREAM_WIND
 pub const REPLICATION_HTTP2_FRAME_BYTES: u32 = 1024 * 1024;
 
 /// A replication connection is pinged after being idle for this long.
-pub const REPLICATION_KEEPALIVE_MS: u64 = 1_000;
+pub const REPLICATION_KEEPALIVE: Duration = Duration::from_secs(1);
 /// A replication connection is closed if a ping gets no response for this long.
-pub const REPLICATION_KEEPALIVE_TIMEOUT_MS: u64 = 3_000;
+pub const REPLICATION_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for two brokers to connect and complete the replication handshake.
-pub const REPLICATION_HELLO_TIMEOUT_MS: u64 = 3_000;
+pub const REPLICATION_HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Backoff before a follower reconnects to a leader. It doubles from the minimum to the maximum.
 pub const MIN_REPLICATION_BACKOFF_MS: u64 = 20;
 pub const MAX_REPLICATION_BACKOFF_MS: u64 = 1_000;
 
 /// How long a follower keeps a connection that has no open streams.
-pub const REPLICATION_LINGER_MS: u64 = 10_000;
+pub const REPLICATION_LINGER: Duration = Duration::from_secs(10);
 
 /// Maximum number of partitions waiting to be opened on one replication lane.
 pub const MAX_PENDING_STREAM_OPENS: usize = 1024;
@@ -519,7 +521,7 @@ pub const MAX_PENDING_STREAM_OPENS: usize = 1024;
 pub const MAX_PARTITIONS_PER_FRAME: usize = 4096;
 
 /// How long a high watermark update may be delayed to batch it with other updates or with records.
-pub const WATERMARK_UPDATE_DELAY_MS: u64 = 10;
+pub const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
 /// Maximum number of concurrent disk reads per replication lane.
 pub const MAX_REPLICATION_COLD_READS: usize = 4;
@@ -533,10 +535,10 @@ pub const EVENT_BATCH_SIZE: usize = 256;
 pub const MAX_EVENT_READERS: usize = 64;
 
 /// How long a node tries to get the quorum status from the active controller. It is longer than an election.
-pub const QUORUM_STATUS_TIMEOUT_MS: u64 = 1_000;
+pub const QUORUM_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long there must be no active controller before a node warns, so that normal elections cause no warning.
-pub const NO_CONTROLLER_WARNING_MS: u64 = 3_000;
+pub const NO_CONTROLLER_WARNING: Duration = Duration::from_secs(3);
 
 /// How often cluster health is checked for clients that watch it.
 pub const HEALTH_POLL_MS: u64 = 1_000;
@@ -545,7 +547,7 @@ pub const HEALTH_POLL_MS: u64 = 1_000;
 pub const NO_CONTROLLER_POLL_MS: u64 = 50;
 
 /// Connect and response timeouts of the command line. They outlast a node's wait for an active controller.
-pub const ADMIN_CONNECT_TIMEOUT_MS: u64 = 5_000;
+pub const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub const ADMIN_REQUEST_TIMEOUT_MS: u64 = 15_000;
 
 /// Limits on the committed offsets in a metrics scrape and on the length of group ids, since clients control both.

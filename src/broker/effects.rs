@@ -21,7 +21,7 @@ use super::storage::maintenance;
 use super::storage::maintenance::LogMaintenance;
 use crate::base::executor::Worker;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{CHECKPOINT_INTERVAL_MS, FLUSH_THREADS};
+use crate::base::limits::{CHECKPOINT_INTERVAL, FLUSH_THREADS};
 use crate::base::time::Millis;
 use crate::log::LogError;
 use crate::partition::PartitionError;
@@ -43,7 +43,7 @@ pub(super) async fn run(broker: Broker) {
         in_flight: FuturesUnordered::new(),
         round: None,
     };
-    let mut checkpoints = interval(Duration::from_millis(CHECKPOINT_INTERVAL_MS));
+    let mut checkpoints = interval(CHECKPOINT_INTERVAL);
     loop {
         let next_timer = runner.next_timer();
         let next_round = runner.next_round();

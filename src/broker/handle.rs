@@ -23,9 +23,7 @@ use super::storage::wiped_replicas::warn_about_wiped;
 use crate::base::World;
 use crate::base::executor::{Reactor, Worker};
 use crate::base::ids::{BrokerEpoch, ClusterId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
-use crate::base::limits::{
-    LEADER_TRANSFER_TIMEOUT_MS, MAX_DIRECTORY_WAIT_MS, METADATA_BROKER_WAIT_MS, PRODUCER_IDS_TIMEOUT_MS,
-};
+use crate::base::limits::{LEADER_TRANSFER_TIMEOUT, MAX_DIRECTORY_WAIT, METADATA_BROKER_WAIT, PRODUCER_IDS_TIMEOUT};
 use crate::config::ResolvedConfig;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::coordinator::group::GroupCoordinatorShard;
@@ -123,7 +121,7 @@ impl Broker {
     /// Returns the image after a bounded wait for it to list a serving broker and no active broker that is suspected
     /// dead.
     pub async fn stable_image(&self) -> Arc<Image> {
-        drop(timeout(Duration::from_millis(METADATA_BROKER_WAIT_MS), self.wait_for_serving_broker()).await);
+        drop(timeout(METADATA_BROKER_WAIT, self.wait_for_serving_broker()).await);
         let context = &self.0.context;
         wait_for_suspects(self.0.image.subscribe(), &context.suspects, || context.now()).await;
         self.image()
@@ -246,7 +244,7 @@ impl Broker {
     }
 
     async fn allocate_producer_ids(&self) -> Result<ProducerIdBlock, SubmitError> {
-        let max_wait = Duration::from_millis(PRODUCER_IDS_TIMEOUT_MS);
+        let max_wait = PRODUCER_IDS_TIMEOUT;
         let mut registered = self.0.epoch.subscribe();
         let epoch = timeout(max_wait, registered.wait_for(Option::is_some)).await;
         let Some(epoch) = epoch.ok().and_then(|epoch| *epoch.ok()?) else {
@@ -300,7 +298,7 @@ impl Broker {
             }
             directories.enable();
             if topics.any && was_idle && std::mem::take(may_wait) {
-                drop(timeout(Duration::from_millis(MAX_DIRECTORY_WAIT_MS), directories.wait_until_idle()).await);
+                drop(timeout(MAX_DIRECTORY_WAIT, directories.wait_until_idle()).await);
             }
         }
         self.publish(Some(new), &topics);
@@ -390,8 +388,7 @@ impl Broker {
         let led_before = self.leader_count();
         let Some(epoch) = self.epoch() else { return false };
         let command = Command::ShutDown { node: self.node(), epoch };
-        let (origin, max_wait) =
-            (broker_origin("ControlledShutdown"), Duration::from_millis(LEADER_TRANSFER_TIMEOUT_MS));
+        let (origin, max_wait) = (broker_origin("ControlledShutdown"), LEADER_TRANSFER_TIMEOUT);
         info!(event = "broker.handover_started", partitions = led_before, "started a controlled shutdown");
         if let Err(error) = self.submit(&command, &origin, max_wait).await {
             warn!(

@@ -32,7 +32,7 @@ use super::draft::{Changes, Draft};
 use super::{PartitionOutcome, Rejection, RejectionCode, recovery, upgrades};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::{MAX_ELECTIONS_PER_DECISION, RESTART_COOLDOWN_MS};
+use crate::base::limits::{MAX_ELECTIONS_PER_DECISION, RESTART_COOLDOWN};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
@@ -40,7 +40,6 @@ use crate::metadata::record::{FeatureLevel, PartitionChange};
 use crate::metadata::reports::LogEnds;
 use crate::metadata::{Image, MetadataRecord};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The intended state of a partition, which is the input to a leader election.
 pub(super) struct ChangePlan {
@@ -332,7 +331,7 @@ impl<'a> Elector<'a> {
 
 /// Returns whether the node registered so recently that clients may still be backing off from it.
 pub(super) fn registered_recently(node: &Node, now: WallMillis) -> bool {
-    now.abs_diff(node.registered_at) < Duration::from_millis(RESTART_COOLDOWN_MS)
+    now.abs_diff(node.registered_at) < RESTART_COOLDOWN
 }
 
 fn set_leader(partition: &Partition, new: &mut PartitionState, slot: usize) {

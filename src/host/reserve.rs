@@ -12,13 +12,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread;
-use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs, statvfs};
 use rustix::io::Errno;
 use tracing::warn;
 
-use crate::base::limits::{STORE_RESERVE_BYTES, STORE_RESERVE_RETRY_MS};
+use crate::base::limits::{STORE_RESERVE_BYTES, STORE_RESERVE_RETRY};
 
 const FILE_NAME: &str = ".reserve";
 
@@ -67,7 +66,7 @@ impl Reserve {
             let _ = allocate(&file, self.released_bytes.min(free_bytes(&file)));
         }
         let (stop, stopped) = mpsc::sync_channel(0);
-        let pause = Duration::from_millis(STORE_RESERVE_RETRY_MS);
+        let pause = STORE_RESERVE_RETRY;
         let refill =
             move || while !try_refill(&file) && stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {};
         thread::Builder::new().name("store-reserve".to_owned()).spawn(refill)?;

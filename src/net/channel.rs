@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use tower::service_fn;
 
 use super::Lane;
-use crate::base::limits::SLOW_PEER_GRACE_MS;
+use crate::base::limits::SLOW_PEER_GRACE;
 use crate::base::network::{Connection, Network};
 
 /// A client for another node's peer port, which connects on demand.
@@ -47,7 +47,7 @@ impl PeerConnection {
     }
 
     fn responded_recently(&self) -> bool {
-        self.last_response.elapsed() < Duration::from_millis(SLOW_PEER_GRACE_MS)
+        self.last_response.elapsed() < SLOW_PEER_GRACE
     }
 }
 

@@ -3,12 +3,11 @@
 //! One further byte value marks a liveness probe, to which the node replies with the same byte (`probe.rs`).
 
 use std::io;
-use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::base::limits::LANE_HANDSHAKE_TIMEOUT_MS;
+use crate::base::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::base::network::Connection;
 
 /// The kind of traffic on a connection between nodes.
@@ -48,7 +47,7 @@ impl Lane {
 
     /// Reads the lane of a new connection, and rejects unknown clients. Returns `None` after replying to a probe.
     pub async fn read_handshake(connection: &mut Connection) -> io::Result<Option<Self>> {
-        let time_limit = Duration::from_millis(LANE_HANDSHAKE_TIMEOUT_MS);
+        let time_limit = LANE_HANDSHAKE_TIMEOUT;
         match timeout(time_limit, connection.read_u8()).await?? {
             CONTROL => Ok(Some(Self::Control)),
             LIVE => Ok(Some(Self::Live)),

@@ -15,7 +15,7 @@ use super::{health, recovery};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::base::limits::{BOOTSTRAP_STAGGER_MS, QUORUM_JOIN_INTERVAL_MS};
+use crate::base::limits::{BOOTSTRAP_STAGGER, QUORUM_JOIN_INTERVAL};
 use crate::base::mutants::Mutant;
 use crate::config::{NodeConfig, Seeds, cluster_settings};
 use crate::controller::liveness::FailureDetectorConfig;
@@ -173,7 +173,7 @@ impl Startup<'_> {
                 Some(false) => self.health.set(Condition::Vote, true),
                 None => {}
             }
-            sleep(Duration::from_millis(QUORUM_JOIN_INTERVAL_MS)).await;
+            sleep(QUORUM_JOIN_INTERVAL).await;
         }
     }
 
@@ -309,7 +309,7 @@ impl Startup<'_> {
     ) -> Result<String, QuorumError> {
         if identity.stage == DirectoryStage::Founding && !quorum.is_initialized().await? {
             for _ in 0..identity.roster.position_of(identity.directory) {
-                sleep(Duration::from_millis(BOOTSTRAP_STAGGER_MS)).await;
+                sleep(BOOTSTRAP_STAGGER).await;
             }
             services.bootstrap.prepare(self.world, &identity.roster).await;
             quorum.initialize(identity.roster.controllers.clone()).await?;

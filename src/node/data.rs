@@ -3,7 +3,6 @@
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::warn;
@@ -17,7 +16,7 @@ use crate::base::World;
 use crate::base::disk::Disk;
 use crate::base::executor::{Reactor, Task, Worker};
 use crate::base::ids::{BrokerEpoch, IncarnationId};
-use crate::base::limits::SHUTDOWN_LINGER_MS;
+use crate::base::limits::SHUTDOWN_LINGER;
 use crate::broker::{Broker, BrokerIdentity, EpochWriter, JoinInfo, RunningBroker};
 use crate::config::NodeConfig;
 use crate::config::listener::Listener;
@@ -99,7 +98,7 @@ impl DataPlane {
     pub(super) async fn transfer_leadership(&self) {
         let is_enabled = self.running.broker.settings().boolean("controlled.shutdown.enable");
         if is_enabled && self.running.broker.controlled_shutdown().await {
-            sleep(Duration::from_millis(SHUTDOWN_LINGER_MS)).await;
+            sleep(SHUTDOWN_LINGER).await;
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::base::limits::{HEALTH_POLL_MS, NO_CONTROLLER_POLL_MS, NO_CONTROLLER_WARNING_MS};
+use crate::base::limits::{HEALTH_POLL_MS, NO_CONTROLLER_POLL_MS, NO_CONTROLLER_WARNING};
 use crate::broker::Broker;
 use crate::quorum::Controller;
 use crate::telemetry::{Condition, Health};
@@ -71,7 +71,7 @@ impl OutageTracker {
             return;
         }
         let down_for = self.down_since.get_or_insert_with(Instant::now).elapsed();
-        if !self.has_warned && down_for >= Duration::from_millis(NO_CONTROLLER_WARNING_MS) {
+        if !self.has_warned && down_for >= NO_CONTROLLER_WARNING {
             self.has_warned = true;
             warn!(
                 event = "quorum.unavailable",

@@ -27,14 +27,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tracing::info;
 
 use crate::base::World;
 use crate::base::disk::FileLock;
 use crate::base::executor::Task;
-use crate::base::limits::QUORUM_STATUS_TIMEOUT_MS;
+use crate::base::limits::QUORUM_STATUS_TIMEOUT;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::NodeConfig;
 use crate::quorum::{Controller, Quorum, SetOnce};
@@ -247,7 +246,7 @@ fn node_services(
     let broker = data.map(|data| data.broker().clone());
     let broker_images = broker.as_ref().map(Broker::images);
     let images = broker_images.or_else(|| control.controller.get().ok().map(Controller::watch_image))?;
-    let timeout = Duration::from_millis(QUORUM_STATUS_TIMEOUT_MS);
+    let timeout = QUORUM_STATUS_TIMEOUT;
     let quorum: QuorumQuery = match broker.clone() {
         Some(broker) => Box::new(move || {
             let broker = broker.clone();

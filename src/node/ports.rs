@@ -5,14 +5,13 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::error::StartError;
 use crate::base::World;
-use crate::base::limits::{ACCEPT_RETRY_MS, MAX_STARTUP_HOLD_MS};
+use crate::base::limits::{ACCEPT_RETRY, MAX_STARTUP_HOLD};
 use crate::base::network::Listener;
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
@@ -56,7 +55,7 @@ impl Port {
     async fn reject_connections(&mut self) -> Infallible {
         loop {
             if self.listener.accept().await.is_err() {
-                sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+                sleep(ACCEPT_RETRY).await;
             }
         }
     }
@@ -64,7 +63,7 @@ impl Port {
 
 /// Leaves clients in the backlog briefly during startup, then closes their connections so they try other nodes.
 pub(super) async fn hold_clients(ports: &mut [Port]) -> Infallible {
-    sleep(Duration::from_millis(MAX_STARTUP_HOLD_MS)).await;
+    sleep(MAX_STARTUP_HOLD).await;
     join_all(ports.iter_mut().map(Port::reject_connections)).await;
     std::future::pending().await // only reached if the node has no Kafka ports
 }

@@ -10,7 +10,6 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::sleep;
@@ -23,7 +22,7 @@ use super::lock_data_directory;
 use crate::base::World;
 use crate::base::disk::FileLock;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, RecoveryId};
-use crate::base::limits::{QUORUM_STATUS_TIMEOUT_MS, REDISCOVERY_INTERVAL_MS};
+use crate::base::limits::{QUORUM_STATUS_TIMEOUT, REDISCOVERY_INTERVAL};
 use crate::broker::ControllerLink;
 use crate::config::LOG_SUBDIR;
 use crate::controller::awaited_brokers;
@@ -262,7 +261,7 @@ async fn check_quorum_is_lost(
     // Each address gets its own link, so that an unresponsive one cannot use up the timeout of the others.
     let describe = async |address| {
         let link = ControllerLink::new(world.clone(), cluster, vec![address]);
-        link.describe_quorum(Duration::from_millis(QUORUM_STATUS_TIMEOUT_MS)).await.ok()
+        link.describe_quorum(QUORUM_STATUS_TIMEOUT).await.ok()
     };
     match futures_util::future::join_all(addresses.into_iter().map(describe)).await.into_iter().flatten().next() {
         Some(quorum) => Err(RecoveryError::QuorumIsAlive(NodeId(quorum.leader))),
@@ -305,7 +304,7 @@ pub(super) async fn rejoin(
 /// Stops a running node when it finds a recovery that it has missed.
 pub(super) async fn watch(world: World, health: Health, services: ControlServices) {
     for round in 1_u64.. {
-        sleep(Duration::from_millis(REDISCOVERY_INTERVAL_MS)).await;
+        sleep(REDISCOVERY_INTERVAL).await;
         let Some(ours) = services.bootstrap.roster().filter(|_| health.is_met(Condition::Cluster)) else { continue };
         // Even a healthy quorum may be the former one, if it has replaced the recovered voter.
         let is_due = |leader: &Controller| leader.has_silent_voter() || round.is_multiple_of(HEALTHY_PROBE_ROUNDS);

@@ -1,13 +1,11 @@
 //! Keeps the node's list of controllers up to date, and persists it for the next start.
 
-use std::time::Duration;
-
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::identity::NodeIdentity;
 use crate::base::World;
-use crate::base::limits::REDISCOVERY_INTERVAL_MS;
+use crate::base::limits::REDISCOVERY_INTERVAL;
 use crate::broker::Broker;
 use crate::config::NodeConfig;
 use crate::quorum::{Bootstrap, Member, Quorum, SetOnce};
@@ -26,7 +24,7 @@ pub(super) async fn follow_controllers(world: World, bootstrap: Bootstrap, broke
             // On a controller, `quorum::follow_controllers` updates the roster instead.
             bootstrap.update_controllers(broker.controllers().iter().filter_map(Member::from_message).collect());
         }
-        sleep(Duration::from_millis(REDISCOVERY_INTERVAL_MS)).await;
+        sleep(REDISCOVERY_INTERVAL).await;
     }
 }
 

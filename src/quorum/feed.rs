@@ -8,7 +8,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use openraft::entry::RaftEntry;
@@ -20,7 +19,7 @@ use super::raft::handle::Quorum;
 use super::raft::log::RaftLog;
 use super::raft::types::Member;
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{FEED_KEEPALIVE_MS, MAX_FEED_ENTRIES, MAX_FEED_REPLAY_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
+use crate::base::limits::{FEED_KEEPALIVE, MAX_FEED_ENTRIES, MAX_FEED_REPLAY_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
 use crate::metadata::{Image, MetadataRecord, codec, snapshot};
 use crate::rpc::controller as proto;
 use proto::feed_frame::Frame;
@@ -95,7 +94,7 @@ impl FeedSubscriber {
     /// Waits for a new image, leader or voter list, or until a keep-alive is due. Returns `false` on shutdown.
     async fn wait(&mut self) -> bool {
         let (leader_term, voters) = (self.quorum.leader_term(), self.quorum.other_voters());
-        let keep_alive = Duration::from_millis(FEED_KEEPALIVE_MS);
+        let keep_alive = FEED_KEEPALIVE;
         tokio::select! {
             biased;
             changed = self.image.changed() => changed.is_ok(),

@@ -17,7 +17,6 @@ mod sender;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use tokio::sync::{Notify, mpsc};
@@ -28,7 +27,7 @@ use tracing::debug;
 use super::frames::{self, MalformedFrame, StreamHandle};
 use crate::base::executor::Worker;
 use crate::base::ids::{BrokerEpoch, NodeId};
-use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_HELLO_TIMEOUT_MS};
+use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_HELLO_TIMEOUT};
 use crate::base::mutants::Mutant;
 use crate::partition::{BrokerContext, Partition};
 use crate::replica::StreamId;
@@ -86,7 +85,7 @@ impl ReplicationLeader {
     where
         S: Stream<Item = Result<proto::FollowerFrame, Status>> + Send + Unpin + 'static,
     {
-        let hello_timeout = Duration::from_millis(REPLICATION_HELLO_TIMEOUT_MS);
+        let hello_timeout = REPLICATION_HELLO_TIMEOUT;
         let first = timeout(hello_timeout, frames.next()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the follower's Hello"))?;
         let Some(proto::FollowerFrame { frame: Some(FollowerMessage::Hello(hello)) }) = first.transpose()? else {

@@ -4,7 +4,6 @@
 //! available once the node has joined its cluster ([`AdminPort::attach`]).
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use axum::Router;
 use tokio::time::sleep;
@@ -14,7 +13,7 @@ use super::grpc::admin::AdminServices;
 use super::{grpc, http};
 use crate::base::World;
 use crate::base::executor::Task;
-use crate::base::limits::ACCEPT_RETRY_MS;
+use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::Listener;
 use crate::net::ServerConnection;
 use crate::telemetry::Health;
@@ -66,7 +65,7 @@ impl axum::serve::Listener for AxumListener {
                 Ok((from, connection)) => return (ServerConnection::new(connection), from),
                 Err(error) => {
                     warn!(event = "admin.accept_failed", %error, "failed to accept a connection on the admin port");
-                    sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+                    sleep(ACCEPT_RETRY).await;
                 }
             }
         }

@@ -5,7 +5,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -18,7 +17,7 @@ use super::grpc;
 use super::kafka::PeerRequestHandler;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
-use crate::base::limits::{ACCEPT_RETRY_MS, MAX_PEER_HANDSHAKES};
+use crate::base::limits::{ACCEPT_RETRY, MAX_PEER_HANDSHAKES};
 use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::net::{Incoming, Lane};
 use crate::quorum::SetOnce;
@@ -120,7 +119,7 @@ async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter) {
                 Ok(connection) => handshakes.push(handshake(connection)),
                 Err(error) => {
                     warn!(event = "peer.accept_failed", %error, "failed to accept a connection on the peer port");
-                    sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+                    sleep(ACCEPT_RETRY).await;
                 }
             },
         }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dohle::base::executor::BoxFuture;
 use dohle::base::ids::{ClusterIdentity, DirectoryId, MetadataIndex, NodeId, Uuid};
-use dohle::base::limits::LEADER_TRANSFER_TIMEOUT_MS;
+use dohle::base::limits::LEADER_TRANSFER_TIMEOUT;
 use dohle::base::network::{Connection, Listener};
 use dohle::quorum::{
     EncodedRecords, HardState, LeaderTerm, Member, ProposeError, Quorum, RaftLog, RaftTuning, ReplicatedState, SetOnce,
@@ -259,7 +259,7 @@ fn a_stopping_leader_transfers_leadership() {
     let started = Instant::now();
     processes[0].run(processes[0].quorum.transfer_leadership());
     // The leader stops waiting for a transfer target with a slow disk, but the target still takes over.
-    assert!(!processes[0].is_leader() || started.elapsed() >= Duration::from_millis(LEADER_TRANSFER_TIMEOUT_MS));
+    assert!(!processes[0].is_leader() || started.elapsed() >= LEADER_TRANSFER_TIMEOUT);
     let quorum = &processes[1].quorum;
     processes[1].run(async {
         // This follower may not have seen the new term yet.

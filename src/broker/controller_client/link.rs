@@ -17,7 +17,7 @@ use tonic::{Response, Status};
 
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
-use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT_MS, CONTROLLER_RETRY_MS, MAX_PEER_MESSAGE_BYTES};
+use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT, CONTROLLER_RETRY, MAX_PEER_MESSAGE_BYTES};
 use crate::controller::codec::{decode_reply, encode_command};
 use crate::controller::{Command, DeleteTopics, Rejection, Reply, TopicRef};
 use crate::metadata::Image;
@@ -333,13 +333,13 @@ impl Retries {
         if remaining.is_zero() {
             return Err(SubmitError::NotReady(self.last_error.clone()));
         }
-        Ok(remaining.min(Duration::from_millis(COMMAND_ATTEMPT_TIMEOUT_MS)))
+        Ok(remaining.min(COMMAND_ATTEMPT_TIMEOUT))
     }
 
     async fn back_off(&mut self, reason: String) {
         self.last_error = reason;
         let remaining = self.deadline.saturating_duration_since(Instant::now());
-        sleep(Duration::from_millis(CONTROLLER_RETRY_MS).min(remaining)).await;
+        sleep(CONTROLLER_RETRY.min(remaining)).await;
     }
 }
 

@@ -11,7 +11,6 @@
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,7 +18,7 @@ use tracing::{debug, error};
 
 use super::link::{ControllerLink, client};
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{CONTROLLER_RETRY_MS, FEED_TIMEOUT_MS, MIN_SUBSCRIPTION_MS};
+use crate::base::limits::{CONTROLLER_RETRY, FEED_TIMEOUT, MIN_SUBSCRIPTION};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::metadata::codec::{MetadataError, decode, decode_chunk};
@@ -52,7 +51,7 @@ pub(crate) async fn follow(broker: Broker) {
                 return pending().await;
             }
         }
-        sleep(Duration::from_millis(CONTROLLER_RETRY_MS)).await;
+        sleep(CONTROLLER_RETRY).await;
     }
 }
 
@@ -115,7 +114,7 @@ impl MetadataSubscriber {
         address: &str,
         peer: &Peer,
     ) -> Result<Infallible, FeedEnd> {
-        let max_silence = Duration::from_millis(FEED_TIMEOUT_MS);
+        let max_silence = FEED_TIMEOUT;
         let request =
             proto::FeedRequest { cluster_id: link.cluster().encode(), next_index: self.image.applied().0 + 1 };
         let call = |channel| async move { client(channel).feed(request).await };
@@ -133,9 +132,7 @@ impl MetadataSubscriber {
             let frame = link.unless_suspected(address, timeout(max_silence, next)).await?;
             let frame = frame.map_err(|_| format!("{address} stopped sending metadata"))?;
             match frame.map_err(|status| status.to_string())?.and_then(|frame| frame.frame) {
-                Some(frame)
-                    if is_stale_feed(&frame) && started.elapsed() >= Duration::from_millis(MIN_SUBSCRIPTION_MS) =>
-                {
+                Some(frame) if is_stale_feed(&frame) && started.elapsed() >= MIN_SUBSCRIPTION => {
                     link.clear_active(address);
                     return Err(format!("{address} has lost the quorum").into());
                 }
@@ -209,7 +206,7 @@ impl MetadataSubscriber {
             let mut frames = client(channel).feed(request).await?.into_inner();
             frames.message().await.map(tonic::Response::new)
         };
-        let frame = peer.call(Duration::from_millis(FEED_TIMEOUT_MS), first_frame).await;
+        let frame = peer.call(FEED_TIMEOUT, first_frame).await;
         match frame.map_err(|error| error.to_string())?.and_then(|frame| frame.frame) {
             Some(proto::feed_frame::Frame::Batches(proto::Batches { mut entries })) if !entries.is_empty() => {
                 let next = entries.swap_remove(0);

@@ -17,7 +17,7 @@ use super::link::{ControllerLink, SubmitError, broker_origin, client};
 use crate::base::executor::Task;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{
-    COMMAND_TIMEOUT_MS, CONTROLLER_RETRY_MS, FEED_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, HEARTBEAT_TIMEOUT_MS,
+    COMMAND_TIMEOUT_MS, CONTROLLER_RETRY, FEED_TIMEOUT, HEARTBEAT_INTERVAL, HEARTBEAT_TIMEOUT,
     MAX_QUEUED_SESSION_MESSAGES,
 };
 use crate::broker::Broker;
@@ -79,7 +79,7 @@ pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
                 },
                 Err(error) => {
                     info!(event = "broker.join_delayed", %error, "failed to update the broker's state, retrying");
-                    sleep(Duration::from_millis(CONTROLLER_RETRY_MS)).await;
+                    sleep(CONTROLLER_RETRY).await;
                     Ok(())
                 }
             }
@@ -134,7 +134,7 @@ async fn register(broker: &Broker, join_info: &JoinInfo) -> BrokerEpoch {
                 }
             }
         }
-        sleep(Duration::from_millis(CONTROLLER_RETRY_MS)).await;
+        sleep(CONTROLLER_RETRY).await;
     }
 }
 
@@ -275,7 +275,7 @@ async fn request_unfence(
     }
     if *was_unfenced {
         // Bound the wait, because the broker may not have a session with the active controller's address yet.
-        let renewed = timeout(Duration::from_millis(HEARTBEAT_TIMEOUT_MS), broker.0.context.lease.wait_for_renewal());
+        let renewed = timeout(HEARTBEAT_TIMEOUT, broker.0.context.lease.wait_for_renewal());
         renewed
             .await
             .map_err(|_| SubmitError::NotReady("no heartbeat response from the active controller".to_owned()))?;
@@ -296,7 +296,7 @@ async fn maintain_session(broker: Broker, address: String, epoch: BrokerEpoch, p
         }
         debug!(event = "session.ended", address, reason, "a controller session ended, reconnecting");
         broker.0.link.session(&address).disconnect();
-        sleep(Duration::from_millis(CONTROLLER_RETRY_MS)).await;
+        sleep(CONTROLLER_RETRY).await;
     }
 }
 
@@ -313,11 +313,11 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
     let outgoing = stream::unfold(messages, |mut messages| async move {
         messages.recv().await.map(|message: proto::SessionRequest| (message, messages))
     });
-    let max_silence = Duration::from_millis(FEED_TIMEOUT_MS);
+    let max_silence = FEED_TIMEOUT;
     let call = |channel| async move { client(channel).session(outgoing).await };
     let mut responses =
         wait_for_open(&broker.0.link, address, broker.0.link.session(address).call(max_silence, call)).await?;
-    let mut heartbeats = interval(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
+    let mut heartbeats = interval(HEARTBEAT_INTERVAL);
     heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stopping = broker.0.stopping.subscribe();
     let mut prober = IndirectProber::new(broker.clone());
@@ -347,7 +347,7 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
                 if last_response.elapsed() > max_silence {
                     return Err("the controller stopped responding".to_owned());
                 }
-                if last_response.elapsed() > Duration::from_millis(HEARTBEAT_TIMEOUT_MS) {
+                if last_response.elapsed() > HEARTBEAT_TIMEOUT {
                     broker.0.link.suspect(address);
                 }
                 let applied = broker.image().applied().0;
@@ -371,7 +371,7 @@ async fn wait_for_open<T>(
     opening: impl Future<Output = Result<T, impl ToString>>,
 ) -> Result<T, String> {
     let mut opening = std::pin::pin!(opening);
-    let outcome = match timeout(Duration::from_millis(HEARTBEAT_TIMEOUT_MS), &mut opening).await {
+    let outcome = match timeout(HEARTBEAT_TIMEOUT, &mut opening).await {
         Ok(outcome) => outcome,
         Err(_) => {
             link.suspect(address);

@@ -9,7 +9,7 @@ use super::alarm::locked;
 use super::{Coordinators, Shard, StateMachine};
 use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
-use crate::base::limits::{COORDINATOR_LOAD_THREADS, STANDBY_REPLAY_INTERVAL_MS};
+use crate::base::limits::{COORDINATOR_LOAD_THREADS, STANDBY_REPLAY_INTERVAL};
 use crate::broker::Broker;
 
 /// The sleep time when no shard has a deadline.
@@ -83,7 +83,7 @@ impl<C: StateMachine> Driver<'_, C> {
                     self.advance(&shard).await;
                 }
             }
-            sleep(Duration::from_millis(STANDBY_REPLAY_INTERVAL_MS)).await;
+            sleep(STANDBY_REPLAY_INTERVAL).await;
         }
     }
 

@@ -4,12 +4,11 @@
 //! more brokers join. In a new cluster, creation first waits briefly for the brokers that are expected to join.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::base::limits::{INTERNAL_TOPIC_BROKER_WAIT_MS, INTERNAL_TOPIC_TIMEOUT_MS};
+use crate::base::limits::{INTERNAL_TOPIC_BROKER_WAIT, INTERNAL_TOPIC_TIMEOUT};
 use crate::broker::controller_client::link::{SubmitError, broker_origin};
 use crate::broker::{Broker, InternalTopic};
 use crate::config::table::topic_key;
@@ -43,7 +42,7 @@ impl Broker {
             configs: configs(topic, settings, replication_factor),
         };
         let command = Command::CreateTopics(CreateTopics { topics: vec![new], validate_only: false });
-        let max_wait = Duration::from_millis(INTERNAL_TOPIC_TIMEOUT_MS);
+        let max_wait = INTERNAL_TOPIC_TIMEOUT;
         let created = match self.submit(&command, &broker_origin("CreateTopics"), max_wait).await? {
             Reply::CreatedTopics(created) => created,
             other => unreachable!("unexpected reply to CreateTopics: {other:?}"),
@@ -57,12 +56,12 @@ impl Broker {
     /// reaches the configured factor or the expected cluster size (the number of voters or of registered brokers).
     async fn choose_replication_factor(&self, topic: &InternalTopic) -> Result<i16, SubmitError> {
         let configured = usize::try_from(self.settings().number(topic.replicas)).unwrap_or(1);
-        let max_wait = Duration::from_millis(INTERNAL_TOPIC_TIMEOUT_MS);
+        let max_wait = INTERNAL_TOPIC_TIMEOUT;
         let voters = self.describe_quorum(max_wait).await?.voters.len();
         let mut images = self.images();
         let known = self.image().nodes().iter().filter(|node| node.is_broker()).count();
         let has_enough = |image: &Arc<Image>| active_brokers(image) >= configured.min(voters.max(known));
-        let max_wait = Duration::from_millis(INTERNAL_TOPIC_BROKER_WAIT_MS);
+        let max_wait = INTERNAL_TOPIC_BROKER_WAIT;
         drop(timeout(max_wait, images.wait_for(has_enough)).await);
         let replicas = active_brokers(&self.image()).clamp(1, configured.max(1));
         Ok(i16::try_from(replicas).unwrap_or(i16::MAX))

@@ -1,14 +1,13 @@
 //! Finds the coordinator of a group or transactional id, which is the leader of its internal topic partition.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::{Coordinators, InternalTopic, Shard, StateMachine};
 use crate::base::ids::NodeId;
-use crate::base::limits::FIND_COORDINATOR_TIMEOUT_MS;
+use crate::base::limits::FIND_COORDINATOR_TIMEOUT;
 use crate::broker::Broker;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::partition_for;
@@ -63,7 +62,7 @@ impl Broker {
         let is_healthy = |node: &NodeId| !self.0.context.suspects.contains(*node, self.0.context.now());
         let mut images = self.images();
         let has_leader = images.wait_for(|image| leader_for(image, C::TOPIC, id).as_ref().is_some_and(is_healthy));
-        drop(timeout(Duration::from_millis(FIND_COORDINATOR_TIMEOUT_MS), has_leader).await);
+        drop(timeout(FIND_COORDINATOR_TIMEOUT, has_leader).await);
         leader_for(&self.image(), C::TOPIC, id).filter(is_healthy)
     }
 }

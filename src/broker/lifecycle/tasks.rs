@@ -4,7 +4,7 @@ use super::registration::JoinInfo;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
-use crate::base::limits::{LOG_RECOVERY_THREADS, SHUTDOWN_NOTICE_TIMEOUT_MS};
+use crate::base::limits::{LOG_RECOVERY_THREADS, SHUTDOWN_NOTICE_TIMEOUT};
 use crate::broker::controller_client::link::ControllerLink;
 use crate::broker::controller_client::producer_ids::ProducerIds;
 use crate::broker::controller_client::{metadata_feed, session};
@@ -26,7 +26,6 @@ use crate::replication::{BrokerView, ReplicationFollower, ReplicationLeader};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
@@ -132,7 +131,7 @@ impl RunningBroker {
             session.join().await;
             drop(broker.images().wait_for(|image| !leads_any(image, broker.node())).await);
         };
-        drop(timeout(Duration::from_millis(SHUTDOWN_NOTICE_TIMEOUT_MS), handed_over).await);
+        drop(timeout(SHUTDOWN_NOTICE_TIMEOUT, handed_over).await);
         drop(_tasks);
         let worker = broker.0.context.world.executor.worker("log-close");
         worker.call(move || broker.close_logs()).await

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::base::limits::{METADATA_ELECTION_WAIT_MS, METADATA_SUSPICION_WAIT_MS};
+use crate::base::limits::{METADATA_ELECTION_WAIT_MS, METADATA_SUSPICION_WAIT};
 use crate::base::time::Millis;
 use crate::metadata::Image;
 use crate::partition::Suspects;
@@ -25,7 +25,7 @@ pub(crate) async fn wait_for_suspects(
 ) {
     let mut changes = suspects.subscribe();
     if images.borrow().nodes().iter().filter(|node| node.is_active()).count() > 1 && suspects.all(now()).is_empty() {
-        drop(timeout(Duration::from_millis(METADATA_SUSPICION_WAIT_MS), changes.changed()).await);
+        drop(timeout(METADATA_SUSPICION_WAIT, changes.changed()).await);
     }
     let resolved = async {
         let has_active_suspect = |image: &Image| suspects.all(now()).iter().any(|node| image.nodes().is_active(*node));

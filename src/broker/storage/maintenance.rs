@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use crate::base::executor::Worker;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
-use crate::base::limits::MAINTENANCE_PAUSE_MS;
+use crate::base::limits::MAINTENANCE_PAUSE;
 use crate::broker::Broker;
 use crate::log::DeletedFiles;
 use crate::partition::Partition;
@@ -76,7 +76,7 @@ impl LogMaintenance {
     /// Starts a round that checks the partitions and deletes the files that are due.
     pub(crate) fn start_round(&mut self, broker: Broker) -> impl Future<Output = RoundOutcome> + use<> {
         let now = Instant::now();
-        self.next_round = now + Duration::from_millis(MAINTENANCE_PAUSE_MS);
+        self.next_round = now + MAINTENANCE_PAUSE;
         let due = self.take_due(now);
         let later = self.obsolete.split_off(&(now, u64::MAX));
         let removable: Vec<DeletedFiles> = std::mem::replace(&mut self.obsolete, later).into_values().collect();

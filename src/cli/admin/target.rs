@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
 use crate::base::World;
-use crate::base::limits::{ADMIN_CONNECT_TIMEOUT_MS, ADMIN_REQUEST_TIMEOUT_MS};
+use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_REQUEST_TIMEOUT_MS};
 use crate::cli::{Console, Exit, Output};
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
@@ -77,7 +77,7 @@ impl AdminClient {
             let connection = world.network.connect(&address).await?;
             net::channel_over(connection, net::Lane::Control).await.map_err(io::Error::other)
         };
-        let result = timeout(Duration::from_millis(ADMIN_CONNECT_TIMEOUT_MS), dial).await;
+        let result = timeout(ADMIN_CONNECT_TIMEOUT, dial).await;
         match result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut))) {
             Ok(channel) => Ok(Self { address, channel, is_stale: AtomicBool::new(false) }),
             Err(error) => Err(connect_error(&address, &error)),

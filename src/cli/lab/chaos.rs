@@ -29,7 +29,7 @@ pub(super) struct ChaosStep {
 }
 
 /// The initial period without faults, so that the cluster holds records that it could lose.
-const WARM_UP_MS: u64 = 1_000;
+const WARM_UP: Duration = Duration::from_secs(1);
 
 /// The range of the random delay between two steps.
 const STEP_DELAY_MS: std::ops::Range<u64> = 100..1_500;
@@ -39,7 +39,7 @@ pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) ->
     let mut rng = Rng(seed);
     let mut down: BTreeMap<NodeId, Fault> = BTreeMap::new();
     let mut steps = Vec::new();
-    let mut at = Duration::from_millis(WARM_UP_MS);
+    let mut at = WARM_UP;
     while at < duration {
         let node = nodes[rng.below(nodes.len() as u64) as usize];
         let action = match down.remove(&node) {

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
-use crate::base::limits::{MAX_MAINTENANCE_INTERVAL_MS, PARTITION_IDLE_MS};
+use crate::base::limits::{MAX_MAINTENANCE_INTERVAL_MS, PARTITION_IDLE};
 use crate::base::time::Millis;
 use crate::log::DeletedFiles;
 use crate::partition::effects::PartitionEffect;
@@ -118,7 +118,7 @@ impl Partition {
                 retention_check_at.map(|at| at.since(now)),
                 is_dirty.then_some(backoff),
                 (!state.producers.is_empty()).then(|| Duration::from_millis(producer_idle_ms)),
-                keeps_files.then_some(Duration::from_millis(PARTITION_IDLE_MS)),
+                keeps_files.then_some(PARTITION_IDLE),
             ];
             let next = delays.into_iter().flatten().min();
             state.maintenance.run_scheduled = next.is_some();

@@ -25,8 +25,8 @@ use super::dynamic_config;
 use crate::base::World;
 use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
 use crate::base::limits::{
-    ACTIVATION_RETRY_MS, MAX_COMMAND_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_ENTRY_BYTES, MAX_VOTER_SILENCE_MS,
-    VOTER_CHECK_INTERVAL_MS,
+    ACTIVATION_RETRY, MAX_COMMAND_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_ENTRY_BYTES, MAX_VOTER_SILENCE_MS,
+    VOTER_CHECK_INTERVAL,
 };
 use crate::config::ResolvedConfig;
 use crate::controller::{Command, CreateCluster, Defaults, Env, Rejection, RejectionCode, Reply, decide};
@@ -173,7 +173,7 @@ impl DecisionLoop {
                 while let Ok(pending) = self.commands.try_recv() {
                     pending.respond(Err(self.not_active()));
                 }
-                sleep(Duration::from_millis(ACTIVATION_RETRY_MS)).await;
+                sleep(ACTIVATION_RETRY).await;
                 true
             }
         }
@@ -198,7 +198,7 @@ impl DecisionLoop {
         info!(event = "controller.activated", term = leader_term.term, %epoch, "became the active controller");
         let mut waiting = VecDeque::new();
         self.reconciler.on_elected();
-        let mut reviews = interval(Duration::from_millis(VOTER_CHECK_INTERVAL_MS));
+        let mut reviews = interval(VOTER_CHECK_INTERVAL);
         reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for sequence in 1.. {
             if !self.collect_commands(leader_term, &mut waiting, &mut reviews).await {

@@ -3,13 +3,11 @@
 //! These topics are created on first use, possibly while there is only one broker. Without this task, losing that
 //! broker would permanently lose all consumer groups.
 
-use std::time::Duration;
-
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::decision_loop::internal_origin;
-use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL_MS};
+use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL};
 use crate::config::ResolvedConfig;
 use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 use crate::controller::{AlterConfigs, AlterReassignments, Command, ConfigOperation, ConfigTarget, plan_replication};
@@ -26,7 +24,7 @@ pub(crate) struct InternalTopicExpander {
 impl InternalTopicExpander {
     pub async fn run(self) {
         loop {
-            sleep(Duration::from_millis(REBALANCE_INTERVAL_MS)).await;
+            sleep(REBALANCE_INTERVAL).await;
             if self.controller.leader_term().is_leader {
                 self.expand(&CONSUMER_OFFSETS).await;
                 self.expand(&TRANSACTION_STATE).await;

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::decision_loop::internal_origin;
 use crate::base::World;
-use crate::base::limits::{REBALANCE_INTERVAL_MS, REBALANCE_PAUSE_MS};
+use crate::base::limits::{REBALANCE_INTERVAL, REBALANCE_PAUSE};
 use crate::config::{Origin, ResolvedConfig};
 use crate::controller::{Command, ElectLeaders, ElectionKind, find_imbalanced};
 use crate::quorum::controller::Controller;
@@ -26,7 +26,7 @@ pub(crate) struct LeaderBalancer {
 pub(crate) fn interval(settings: &ResolvedConfig) -> Option<Duration> {
     let is_set = *settings.origin(INTERVAL) != Origin::Default;
     let seconds = u64::try_from(settings.number(INTERVAL)).expect("the interval is validated to be at least 1");
-    let interval = if is_set { Duration::from_secs(seconds) } else { Duration::from_millis(REBALANCE_INTERVAL_MS) };
+    let interval = if is_set { Duration::from_secs(seconds) } else { REBALANCE_INTERVAL };
     settings.boolean("auto.leader.rebalance.enable").then_some(interval)
 }
 
@@ -35,7 +35,7 @@ impl LeaderBalancer {
         loop {
             sleep(interval).await;
             while self.controller.leader_term().is_leader && self.rebalance().await {
-                sleep(Duration::from_millis(REBALANCE_PAUSE_MS)).await;
+                sleep(REBALANCE_PAUSE).await;
             }
         }
     }
@@ -70,7 +70,7 @@ mod tests {
                 set.iter().map(|setting| RawSetting::from_set_arg(setting).expect("key=value")).collect();
             interval(&load(None, [], &given).0)
         };
-        assert_eq!(with(&[]), Some(Duration::from_millis(REBALANCE_INTERVAL_MS)));
+        assert_eq!(with(&[]), Some(REBALANCE_INTERVAL));
         assert_eq!(with(&["leader.imbalance.check.interval.seconds=300"]), Some(Duration::from_secs(300)));
         assert_eq!(with(&["auto.leader.rebalance.enable=false"]), None);
     }

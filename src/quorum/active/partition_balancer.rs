@@ -3,14 +3,12 @@
 //! This does the same as `dohle rebalance apply`, and then idles until the set of brokers or the active controller
 //! changes. It pauses while a broker is down, because that broker's return would upset the balance.
 
-use std::time::Duration;
-
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::decision_loop::internal_origin;
 use crate::base::ids::NodeId;
-use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_PAUSE_MS};
+use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_PAUSE};
 use crate::config::ResolvedConfig;
 use crate::controller::{AlterReassignments, Command, Reassignment, plan};
 use crate::metadata::Image;
@@ -24,7 +22,7 @@ const ENABLE: &str = "dohle.auto.rebalance.enable";
 pub(crate) async fn run(controller: Controller, settings: ResolvedConfig) {
     let mut balanced_brokers = Vec::new();
     loop {
-        sleep(Duration::from_millis(REBALANCE_PAUSE_MS)).await;
+        sleep(REBALANCE_PAUSE).await;
         let image = controller.image();
         if controller.leader_term().is_leader
             && is_enabled(&image, &settings)

@@ -35,7 +35,7 @@ use super::recovery::find_recovery;
 use super::seeds::Seeds;
 use crate::base::World;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
-use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY_MS, SEED_TIMEOUT_MS, SOLE_SEED_WAIT_MS};
+use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY, SEED_TIMEOUT_MS, SOLE_SEED_WAIT};
 use crate::base::mutants::Mutant;
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::raft::types::Member;
@@ -296,7 +296,7 @@ impl Bootstrap {
                 RoundOutcome::Discovery(found) => return Ok(found),
                 RoundOutcome::Wait(missing) => {
                     wait_log.log(&missing);
-                    let pause = sleep(Duration::from_millis(SEED_RETRY_MS));
+                    let pause = sleep(SEED_RETRY);
                     tokio::select! {
                         biased;
                         _ = state.changed() => {}
@@ -310,7 +310,7 @@ impl Bootstrap {
     /// Waits for calls from a cluster to which this sole seed belonged before it was wiped. Returns `None` if there are
     /// none.
     async fn look_for_former_cluster(&self, world: &World) -> Option<RoundOutcome> {
-        sleep(Duration::from_millis(SOLE_SEED_WAIT_MS)).await;
+        sleep(SOLE_SEED_WAIT).await;
         let caller = self.early_caller.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         if let Some(Ok(State::Initialized(remote))) = Seeds::new(world, &[caller]).probe().await.pop()
             && let Some(roster) = Roster::from_message(&remote.cluster_id, &remote.controllers)
@@ -338,7 +338,7 @@ impl Bootstrap {
                 return;
             }
             wait_log.log(&missing.join("; "));
-            sleep(Duration::from_millis(SEED_RETRY_MS)).await;
+            sleep(SEED_RETRY).await;
         }
     }
 

@@ -1,7 +1,5 @@
 //! The requests with which a joining node obtains a node id and membership in the controller quorum.
 
-use std::time::Duration;
-
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
@@ -9,7 +7,7 @@ use super::controller_roster::{Roster, encode_uuid};
 use super::seeds::{Seed, Seeds, call};
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId};
-use crate::base::limits::{SEED_RETRY_MS, WAIT_LOG_INTERVAL_MS};
+use crate::base::limits::{SEED_RETRY, WAIT_LOG_INTERVAL};
 use crate::net::Peer;
 use crate::quorum::raft::types::Member;
 use crate::rpc::controller as proto;
@@ -31,7 +29,7 @@ pub async fn allocate_node_id(world: &World, roster: &Roster, directory: Directo
              the controllers",
             addresses.join(", ")
         ));
-        sleep(Duration::from_millis(SEED_RETRY_MS)).await;
+        sleep(SEED_RETRY).await;
     }
 }
 
@@ -96,7 +94,7 @@ pub(crate) struct WaitLogger {
 impl WaitLogger {
     pub(crate) fn log(&mut self, missing: &str) {
         debug!(missing, "waiting for the cluster");
-        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= Duration::from_millis(WAIT_LOG_INTERVAL_MS)) {
+        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= WAIT_LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
             info!(event = "bootstrap.waiting", missing, "still waiting for the cluster");
         }

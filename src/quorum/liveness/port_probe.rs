@@ -2,11 +2,10 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::base::limits::{PORT_PROBE_PAUSE_MS, PORT_PROBE_TIMEOUT_MS};
+use crate::base::limits::{PORT_PROBE_PAUSE, PORT_PROBE_TIMEOUT};
 use crate::base::network::Network;
 
 /// The number of refused connections that indicate a dead process. A restarting process also refuses briefly.
@@ -26,9 +25,9 @@ pub(crate) enum PortStatus {
 pub(crate) async fn probe_port(network: Arc<dyn Network>, address: String) -> PortStatus {
     for attempt in 0..PROBE_ATTEMPTS {
         if attempt > 0 {
-            sleep(Duration::from_millis(PORT_PROBE_PAUSE_MS)).await;
+            sleep(PORT_PROBE_PAUSE).await;
         }
-        match timeout(Duration::from_millis(PORT_PROBE_TIMEOUT_MS), network.connect(&address)).await {
+        match timeout(PORT_PROBE_TIMEOUT, network.connect(&address)).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             Ok(Ok(_)) => return PortStatus::Open,
             Ok(Err(_)) | Err(_) => return PortStatus::Unknown,

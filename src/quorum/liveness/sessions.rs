@@ -24,7 +24,7 @@ use super::port_probe::{PROBE_ATTEMPTS, PortStatus, probe_port};
 use super::suspects::{SuspectProber, SuspectsReceiver};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
-use crate::base::limits::PORT_PROBE_RETRY_MS;
+use crate::base::limits::PORT_PROBE_RETRY;
 use crate::base::network::Network;
 use crate::base::time::Millis;
 use crate::controller::liveness::{FailureDetectorConfig, FenceVerdict, Liveness};
@@ -113,7 +113,7 @@ impl SessionMonitor {
                         fences.extend(self.fence_failed_nodes(&mut state));
                     } else {
                         // A dying process may still accept connections briefly, so probe again.
-                        let delay = Duration::from_millis(PORT_PROBE_RETRY_MS);
+                        let delay = PORT_PROBE_RETRY;
                         probes.extend(self.schedule_probe(&state, node, stream, delay));
                     }
                 }

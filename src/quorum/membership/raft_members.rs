@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::voter_policy::MemberStatus;
 use crate::base::ids::MetadataIndex;
-use crate::base::limits::{MAX_LEARNER_LAG, MAX_TRANSFER_TARGET_SILENCE_MS};
+use crate::base::limits::{MAX_LEARNER_LAG, MAX_TRANSFER_TARGET_SILENCE};
 use crate::controller::ControllerLevel;
 use crate::metadata::record::FeatureLevel;
 use crate::net::Peer;
@@ -209,9 +209,7 @@ impl Quorum {
 
 /// Chooses the next leader: the other voter with the longest log among those that responded recently.
 pub(crate) fn transfer_target(me: RaftId, members: &[MemberProgress]) -> Option<RaftId> {
-    let is_responsive = |it: &MemberProgress| {
-        it.last_contact.is_some_and(|ago| ago < Duration::from_millis(MAX_TRANSFER_TARGET_SILENCE_MS))
-    };
+    let is_responsive = |it: &MemberProgress| it.last_contact.is_some_and(|ago| ago < MAX_TRANSFER_TARGET_SILENCE);
     let candidates =
         members.iter().filter(|it| it.is_voter && is_responsive(it)).map(|it| (it.last, it.member.raft_id()));
     candidates.filter(|(_, id)| *id != me).max().map(|(_, id)| id)

@@ -6,12 +6,10 @@
 //!
 //! Only a seed's own address is trusted, because its addresses for other nodes may be as stale as ours.
 
-use std::time::Duration;
-
 use tokio::time::sleep;
 
 use crate::base::World;
-use crate::base::limits::REDISCOVERY_INTERVAL_MS;
+use crate::base::limits::REDISCOVERY_INTERVAL;
 use crate::quorum::bootstrap::discovery::Bootstrap;
 use crate::quorum::bootstrap::join::request_join;
 use crate::quorum::raft::handle::Quorum;
@@ -30,6 +28,6 @@ pub async fn follow_controllers(world: World, bootstrap: Bootstrap, quorum: Quor
             let addresses = known.map(|controller| controller.address).collect();
             request_join(&world, cluster, addresses, quorum.myself(), true).await;
         }
-        sleep(Duration::from_millis(REDISCOVERY_INTERVAL_MS)).await;
+        sleep(REDISCOVERY_INTERVAL).await;
     }
 }

@@ -9,7 +9,6 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{join_all, pending};
 use tokio::time::sleep;
@@ -18,7 +17,7 @@ use tracing::info;
 use super::handle::Quorum;
 use crate::base::World;
 use crate::base::executor::Task;
-use crate::base::limits::{VOTER_CONNECT_TIMEOUT_MS, VOTER_RECONNECT_MS};
+use crate::base::limits::{VOTER_CONNECT_TIMEOUT, VOTER_RECONNECT};
 use crate::base::network::Network;
 use crate::quorum::liveness::port_probe::{PortStatus, probe_port};
 use crate::quorum::membership::raft_members::PeerVoter;
@@ -54,13 +53,13 @@ async fn watch_voter(network: &Arc<dyn Network>, quorum: &Quorum, voter: &PeerVo
     let mut disconnected = false;
     loop {
         // A connection that was never made is no evidence that a process died.
-        disconnected |= voter.peer.wait_for_close(Duration::from_millis(VOTER_CONNECT_TIMEOUT_MS)).await.is_ok();
+        disconnected |= voter.peer.wait_for_close(VOTER_CONNECT_TIMEOUT).await.is_ok();
         // A dying process may still accept connections briefly. In that case, the next iteration probes again.
         if disconnected && probe_port(Arc::clone(network), voter.address.clone()).await == PortStatus::Refused {
             info!(event = "quorum.peer_died", voter = %voter.id, "detected that another controller's process died");
             quorum.campaign_against(voter.id).await;
             disconnected = false;
         }
-        sleep(Duration::from_millis(VOTER_RECONNECT_MS)).await;
+        sleep(VOTER_RECONNECT).await;
     }
 }

@@ -25,7 +25,7 @@ use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::limits::{
-    ELECTION_STAGGER_MS, LEADER_TRANSFER_TIMEOUT_MS, MAX_QUORUM_ACK_AGE_MS, MAX_STALENESS_MS, MAX_VOTER_SILENCE_MS,
+    ELECTION_STAGGER, LEADER_TRANSFER_TIMEOUT, MAX_QUORUM_ACK_AGE, MAX_STALENESS, MAX_VOTER_SILENCE_MS,
 };
 use crate::base::mutants::Mutant;
 use crate::metadata::record::FeatureLevel;
@@ -263,7 +263,7 @@ impl Quorum {
 
     /// Returns whether this node is the leader and a quorum has recently acknowledged that.
     pub fn is_confirmed_leader(&self) -> bool {
-        let window = Duration::from_millis(MAX_QUORUM_ACK_AGE_MS) + self.slack();
+        let window = MAX_QUORUM_ACK_AGE + self.slack();
         let is_confirmed = || Instant::now().checked_sub(window).is_some_and(|since| self.confirmed_since(since));
         self.leader_term().is_leader && is_confirmed()
     }
@@ -281,7 +281,7 @@ impl Quorum {
 
     /// Returns whether the local metadata includes all but the latest commits. False if the quorum is lost.
     pub(crate) fn is_fresh(&self) -> bool {
-        let window = Duration::from_millis(MAX_STALENESS_MS) + self.slack();
+        let window = MAX_STALENESS + self.slack();
         if self.leader_term().is_leader {
             self.is_confirmed_leader()
         } else {
@@ -438,7 +438,7 @@ impl Quorum {
             return;
         }
         let rank = self.raft.voter_ids().filter(|voter| *voter != dead && *voter < self.me).count();
-        sleep(Duration::from_millis(ELECTION_STAGGER_MS) * u32::try_from(rank).unwrap_or(u32::MAX)).await;
+        sleep(ELECTION_STAGGER * u32::try_from(rank).unwrap_or(u32::MAX)).await;
         let vote = Vote { leader_id: LeaderId { term, node_id: dead }, committed: true };
         if self.leader_term().leader == Some(dead) {
             self.connections.timeouts.lock().on_election(Instant::now());
@@ -459,7 +459,7 @@ impl Quorum {
         let Some(target) = transfer_target(self.me, &members).filter(|_| leader_term.is_leader) else { return false };
         // This fails only if Raft has already stopped.
         let _ = self.raft.trigger().transfer_leader(target).await;
-        let _ = timeout(Duration::from_millis(LEADER_TRANSFER_TIMEOUT_MS), self.leader_term_changed(leader_term)).await;
+        let _ = timeout(LEADER_TRANSFER_TIMEOUT, self.leader_term_changed(leader_term)).await;
         true
     }
 

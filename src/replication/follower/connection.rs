@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
@@ -14,7 +13,7 @@ use super::lane::{ConnectTarget, FollowerLane};
 use super::outbox::Outbox;
 use super::pending_opens::{PartitionKey, partition_key};
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_LINGER_MS};
+use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_LINGER};
 use crate::net::{self, Peer};
 use crate::partition::{Partition, PartitionError};
 use crate::record::{Batch, RecordError, check};
@@ -94,7 +93,7 @@ impl LeaderConnection {
 
     async fn next_event(&mut self, lane: &mut FollowerLane, next_due: Option<Instant>) -> ConnectionEvent {
         let idle = self.streams.is_empty() && next_due.is_none();
-        let linger = idle.then(|| Instant::now() + Duration::from_millis(REPLICATION_LINGER_MS));
+        let linger = idle.then(|| Instant::now() + REPLICATION_LINGER);
         tokio::select! {
             biased;
             // Check metadata changes first: they are rare, and may make the other events obsolete.

@@ -14,7 +14,7 @@ use crate::base::entropy::Entropy;
 use crate::base::ids::{BrokerEpoch, ClusterId, NodeId};
 use crate::base::limits::{
     MAX_REPLICATION_BACKOFF_MS, MAX_REPLICATION_MESSAGE_BYTES, MIN_REPLICATION_BACKOFF_MS, REPLICATION_CREDIT_BYTES,
-    REPLICATION_HELLO_TIMEOUT_MS, REPLICATION_LINGER_MS,
+    REPLICATION_HELLO_TIMEOUT, REPLICATION_LINGER,
 };
 use crate::net::{self, Peer, PeerError};
 use crate::partition::Partition;
@@ -58,7 +58,7 @@ impl FollowerLane {
         Self { shared, route, wakeup, metadata }
     }
 
-    /// Runs the lane until it has had no open or pending streams for `REPLICATION_LINGER_MS`.
+    /// Runs the lane until it has had no open or pending streams for `REPLICATION_LINGER`.
     pub(super) async fn run(mut self) {
         let mut backoff = ReconnectBackoff::default();
         loop {
@@ -131,12 +131,12 @@ impl FollowerLane {
         tokio::select! {
             biased;
             () = self.wakeup.notified() => false,
-            () = sleep(Duration::from_millis(REPLICATION_LINGER_MS)) => self.shared.remove_if_idle(self.route),
+            () = sleep(REPLICATION_LINGER) => self.shared.remove_if_idle(self.route),
         }
     }
 
     async fn dial(&self, target: &ConnectTarget) -> Result<LeaderConnection, DialError> {
-        let timeout = Duration::from_millis(REPLICATION_HELLO_TIMEOUT_MS);
+        let timeout = REPLICATION_HELLO_TIMEOUT;
         let lane = self.route.kind;
         let outbox = Arc::new(Outbox::new(self.hello(target, lane)));
         let outgoing = futures_util::stream::unfold(Arc::clone(&outbox), |outbox| async move {

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
@@ -21,8 +20,8 @@ use super::{FollowerConnection, ReplicationLeader, StreamRequest, lock};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{
-    MAX_PARTITIONS_PER_FRAME, MAX_REPLICATION_COLD_READS, MAX_THROTTLE_DELAY_MS, REPLICATION_FRAME_BYTES,
-    REPLICATION_THROTTLED_FRAME_BYTES, WATERMARK_UPDATE_DELAY_MS,
+    MAX_PARTITIONS_PER_FRAME, MAX_REPLICATION_COLD_READS, MAX_THROTTLE_DELAY, REPLICATION_FRAME_BYTES,
+    REPLICATION_THROTTLED_FRAME_BYTES, WATERMARK_UPDATE_DELAY,
 };
 use crate::log::{ColdRead, LogError, LogSlice, ReadOutcome};
 use crate::partition::{OutgoingData, Partition, SendQueue};
@@ -199,7 +198,7 @@ impl FrameSender {
         let is_throttled = throttle.is_enabled() && partition.is_being_added(stream);
         if is_throttled && let Some(at) = throttle.throttled_until(self.connection.follower.id) {
             // Check again soon, because the rate may be raised or commits may start to depend on this replica.
-            let soon = Instant::now() + Duration::from_millis(MAX_THROTTLE_DELAY_MS);
+            let soon = Instant::now() + MAX_THROTTLE_DELAY;
             self.throttled_until.get_or_insert(at.min(soon));
             self.throttled.push((stream, Arc::clone(partition)));
             return None;
@@ -230,7 +229,7 @@ impl FrameSender {
         match records {
             ReadOutcome::Ready(slice) if slice.size == 0 => {
                 self.marks.insert(handle, marks);
-                self.marks_due.get_or_insert_with(|| Instant::now() + Duration::from_millis(WATERMARK_UPDATE_DELAY_MS));
+                self.marks_due.get_or_insert_with(|| Instant::now() + WATERMARK_UPDATE_DELAY);
                 None
             }
             ReadOutcome::Ready(slice) => Some(self.data_frame(handle, header, slice)),

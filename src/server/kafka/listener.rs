@@ -28,7 +28,7 @@ use super::transport::connection_quotas::{
 };
 use super::transport::disconnect::DisconnectReason;
 use crate::base::executor::{LocalFuture, Reactor, Task};
-use crate::base::limits::{ACCEPT_RETRY_MS, MAX_REQUEST_MEMORY_BYTES, MAX_STARTUP_HOLD_MS, SHUTDOWN_DRAIN_TIMEOUT_MS};
+use crate::base::limits::{ACCEPT_RETRY, MAX_REQUEST_MEMORY_BYTES, MAX_STARTUP_HOLD, SHUTDOWN_DRAIN_TIMEOUT};
 use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::broker::Broker;
 use crate::config::ResolvedConfig;
@@ -89,7 +89,7 @@ impl KafkaPort {
     pub async fn close(self) {
         drop(self.acceptors);
         self.open.send_replace(());
-        drop(timeout(Duration::from_millis(SHUTDOWN_DRAIN_TIMEOUT_MS), self.open.closed()).await);
+        drop(timeout(SHUTDOWN_DRAIN_TIMEOUT, self.open.closed()).await);
     }
 
     /// Returns the handler for Kafka requests that other brokers send over gRPC.
@@ -145,7 +145,7 @@ impl Acceptor {
                 Ok((from, stream)) => self.assign(from, stream).await,
                 Err(error) => {
                     warn!(event = "kafka.accept_failed", %error, "failed to accept a connection");
-                    sleep(Duration::from_millis(ACCEPT_RETRY_MS)).await;
+                    sleep(ACCEPT_RETRY).await;
                 }
             }
         }
@@ -198,7 +198,7 @@ async fn serve_client(
     let dispatcher = Dispatcher::new(client, times, closing.clone());
     let connection = async {
         // A broker without current metadata would report that topics do not exist, and clients would drop records.
-        match timeout(Duration::from_millis(MAX_STARTUP_HOLD_MS), broker.wait_until_caught_up()).await {
+        match timeout(MAX_STARTUP_HOLD, broker.wait_until_caught_up()).await {
             Ok(()) => serve(stream, dispatcher, memory, config, slot.last_use(), cold_reads).await,
             Err(_) => DisconnectReason::NoMetadata,
         }

@@ -25,7 +25,7 @@ use bytes::BytesMut;
 use tokio::time::{Instant, sleep_until};
 
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
-use crate::base::limits::MAX_PARKED_MS;
+use crate::base::limits::MAX_PARKED;
 use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
 use crate::server::kafka::auth::access::{MetadataView, Operation, Permission};
@@ -111,7 +111,7 @@ impl PendingFetch {
                 max_bytes: bytes(request.max_bytes)
                     .min(listener_context.max_fetch_bytes)
                     .min(listener_context.memory.response_bytes_left()),
-                hold_errors_until: now + max_wait.min(Duration::from_millis(MAX_PARKED_MS)),
+                hold_errors_until: now + max_wait.min(MAX_PARKED),
             },
             min_bytes: bytes(request.min_bytes),
             deadline: now + max_wait,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::base::limits::{MAX_BATCHED_APPENDS, MAX_PARKED_MS};
+use crate::base::limits::{MAX_BATCHED_APPENDS, MAX_PARKED};
 use crate::partition::{AppendResult, NotLeaderReason, ParkedAppend, Partition, PartitionError};
 use crate::record::check::{DeferredBatch, Validation};
 use crate::record::{Batch, BatchHeader, RecordError};
@@ -133,7 +133,7 @@ impl ProduceDeadlines {
         let now = Instant::now();
         Self {
             commit: now + Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)),
-            leadership: now + Duration::from_millis(MAX_PARKED_MS),
+            leadership: now + MAX_PARKED,
         }
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::api_error::ApiError;
 use super::context::RequestContext;
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::base::limits::{KAFKA_QUORUM_TIMEOUT_MS, MAX_COMMAND_TIMEOUT_MS, VOTER_CHECK_INTERVAL_MS};
+use crate::base::limits::{KAFKA_QUORUM_TIMEOUT_MS, MAX_COMMAND_TIMEOUT_MS, VOTER_CHECK_INTERVAL};
 use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, Reply};
 use crate::metadata::configs::QUORUM_MEMBER;
 use crate::rpc::controller::Member;
@@ -68,7 +68,7 @@ impl RaftVoter {
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         let changed = async {
             while self.is_voter(context).await? != should_vote {
-                sleep(Duration::from_millis(VOTER_CHECK_INTERVAL_MS)).await;
+                sleep(VOTER_CHECK_INTERVAL).await;
             }
             Ok(())
         };

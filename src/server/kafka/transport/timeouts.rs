@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::disconnect::DisconnectReason;
 use crate::base::limits::{
-    CONNECTION_CHECK_INTERVAL_MS, KAFKA_FRAME_TIMEOUT_MS, MIN_REQUEST_BYTES_PER_SECOND, REQUEST_MEMORY_TIMEOUT_MS,
+    CONNECTION_CHECK_INTERVAL, KAFKA_FRAME_TIMEOUT, MIN_REQUEST_BYTES_PER_SECOND, REQUEST_MEMORY_TIMEOUT,
 };
 
 /// The event that a connection is waiting for.
@@ -110,11 +110,11 @@ impl ConnectionTimeouts {
         match state {
             ConnectionState::Receiving { received } => {
                 let size_allowance = Duration::from_secs((received / MIN_REQUEST_BYTES_PER_SECOND) as u64);
-                if waited > Duration::from_millis(KAFKA_FRAME_TIMEOUT_MS) + size_allowance {
+                if waited > KAFKA_FRAME_TIMEOUT + size_allowance {
                     return Err(DisconnectReason::SlowRequest { received });
                 }
             }
-            ConnectionState::AwaitingMemory if waited > Duration::from_millis(REQUEST_MEMORY_TIMEOUT_MS) => {
+            ConnectionState::AwaitingMemory if waited > REQUEST_MEMORY_TIMEOUT => {
                 return Err(DisconnectReason::NoMemory);
             }
             ConnectionState::Handling => return Ok(()),
@@ -127,7 +127,7 @@ impl ConnectionTimeouts {
     }
 
     fn next_check(now: Instant, used_at: Instant, max_idle: Option<Duration>) -> Instant {
-        let regular = now + Duration::from_millis(CONNECTION_CHECK_INTERVAL_MS);
+        let regular = now + CONNECTION_CHECK_INTERVAL;
         max_idle.map_or(regular, |max_idle| regular.min(used_at + max_idle))
     }
 }

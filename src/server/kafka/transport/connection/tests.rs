@@ -11,8 +11,8 @@ use tokio::time::{Instant, advance, timeout};
 use super::*;
 use crate::base::executor::{BoxFuture, Job};
 use crate::base::limits::{
-    KAFKA_FRAME_TIMEOUT_MS, MAX_KAFKA_MESSAGE_BYTES, MAX_RESPONSE_MEMORY_BYTES, REQUEST_ALLOWANCE_BYTES,
-    REQUEST_MEMORY_TIMEOUT_MS, RESPONSE_ALLOWANCE_BYTES,
+    KAFKA_FRAME_TIMEOUT, MAX_KAFKA_MESSAGE_BYTES, MAX_RESPONSE_MEMORY_BYTES, REQUEST_ALLOWANCE_BYTES,
+    REQUEST_MEMORY_TIMEOUT, RESPONSE_ALLOWANCE_BYTES,
 };
 use crate::base::network::{ByteStream, DetachedStream};
 use crate::server::kafka::transport::memory::MemoryBudget;
@@ -337,7 +337,7 @@ async fn stalled_request_closes_the_connection() {
             () = trickling => unreachable!("the client loops forever"),
         };
         assert!(matches!(reason, DisconnectReason::SlowRequest { .. }), "{reason}");
-        let limit = Duration::from_millis(KAFKA_FRAME_TIMEOUT_MS);
+        let limit = KAFKA_FRAME_TIMEOUT;
         assert!((limit..2 * limit).contains(&start.elapsed()), "{:?}", start.elapsed());
     }
 }
@@ -402,7 +402,7 @@ async fn waiting_for_request_memory_times_out() {
         () = sending => unreachable!("the clients wait forever"),
     };
     assert!(matches!(reason, DisconnectReason::NoMemory), "{reason}");
-    let limit = Duration::from_millis(REQUEST_MEMORY_TIMEOUT_MS);
+    let limit = REQUEST_MEMORY_TIMEOUT;
     assert!((limit..2 * limit).contains(&start.elapsed()), "{:?}", start.elapsed());
 }
 
