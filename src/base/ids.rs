@@ -5,6 +5,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use base64::Engine;
+use base64::display::Base64Display;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 
 /// Declares an integer newtype.
@@ -266,7 +269,6 @@ impl fmt::Display for ClusterIdentity {
     }
 }
 
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 pub const UUID_TEXT_LEN: usize = 22;
 
 impl Uuid {
@@ -285,15 +287,7 @@ impl Uuid {
 
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bits = u128::from_be_bytes(self.0);
-        let mut text = [0; UUID_TEXT_LEN];
-        for (index, character) in text.iter_mut().enumerate() {
-            // 22 characters hold 132 bits: the last one carries two bits of the id and four zero bits.
-            let shift = 122 - 6 * index as i32;
-            let digit = if shift >= 0 { bits >> shift } else { bits << -shift } & 0x3f;
-            *character = BASE64[digit as usize];
-        }
-        f.write_str(std::str::from_utf8(&text).expect("the base64 alphabet is ASCII"))
+        fmt::Display::fmt(&Base64Display::new(&self.0, &URL_SAFE_NO_PAD), f)
     }
 }
 
@@ -314,23 +308,12 @@ impl FromStr for Uuid {
     type Err = InvalidUuid;
 
     fn from_str(text: &str) -> Result<Self, InvalidUuid> {
-        let invalid = || InvalidUuid { text: text.chars().take(64).collect() };
-        if text.len() != UUID_TEXT_LEN {
-            return Err(invalid());
+        // The decoder rejects nonzero trailing bits, which would give one id two text forms.
+        let mut bytes = [0; 16];
+        if text.len() != UUID_TEXT_LEN || URL_SAFE_NO_PAD.decode_slice(text, &mut bytes) != Ok(16) {
+            return Err(InvalidUuid { text: text.chars().take(64).collect() });
         }
-        let mut bits: u128 = 0;
-        for (index, byte) in text.bytes().enumerate() {
-            let digit = BASE64.iter().position(|known| *known == byte).ok_or_else(invalid)? as u128;
-            let shift = 122 - 6 * index as i32;
-            if shift >= 0 {
-                bits |= digit << shift;
-            } else if digit & 0xf == 0 {
-                bits |= digit >> -shift;
-            } else {
-                return Err(invalid()); // nonzero padding would give one id two text forms
-            }
-        }
-        Ok(Self(bits.to_be_bytes()))
+        Ok(Self(bytes))
     }
 }
 

@@ -41,7 +41,7 @@ pub const MIN_RAFT_BYTES_PER_SECOND: u64 = 128 * 1024;
 pub const RAFT_SNAPSHOT_CHUNK_BYTES: usize = 128 * 1024;
 
 /// How long a snapshot transfer to another controller may make no progress.
-pub const SNAPSHOT_STALL_TIMEOUT_MS: u64 = 3_000;
+pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The lowest expected rate at which a controller installs a snapshot. It extends the stall timeout.
 pub const MIN_INSTALL_BYTES_PER_SECOND: u64 = 1024 * 1024;
@@ -93,7 +93,7 @@ pub const MAX_TRANSFER_TARGET_SILENCE: Duration = Duration::from_millis(500);
 pub const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
 
 /// A voter that has had no contact with the leader for this long counts as absent from the quorum.
-pub const MAX_VOTER_SILENCE_MS: u64 = 1_000;
+pub const MAX_VOTER_SILENCE: Duration = Duration::from_secs(1);
 
 /// Age of its applied metadata at which a controller warns brokers that it may be stale.
 pub const MAX_STALENESS: Duration = Duration::from_secs(1);
@@ -108,7 +108,7 @@ pub const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub const QUORUM_JOIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long an outgoing voter waits for a replacement, which needs time to join and copy the metadata log.
-pub const VOTER_REPLACEMENT_WAIT_MS: u64 = 5_000;
+pub const VOTER_REPLACEMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a stopping leader waits for the leadership transfer to complete.
 pub const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -152,13 +152,13 @@ pub const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
 /// Timeout of a liveness probe. It is counted in ticks of the probing node, so that time during which that node gets no
 /// CPU does not count.
 pub const PROBE_TICKS: u32 = 20;
-pub const PROBE_TICK_MS: u64 = 20;
+pub const PROBE_TICK: Duration = Duration::from_millis(20);
 
 /// Maximum number of concurrent liveness probes. If more nodes are silent, the prober's own network has failed.
 pub const MAX_PROBES: usize = 16;
 
 /// Timeout for a seed node's response during cluster bootstrap.
-pub const SEED_TIMEOUT_MS: u64 = 500;
+pub const SEED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a sole seed listens for its former cluster before it bootstraps. Raft retries at least every 500 ms.
 pub const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
@@ -233,7 +233,7 @@ pub const MAX_SEQUENCE_GAPS: usize = 4_096;
 pub const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a broker waits for an active controller before it reports that there is none.
-pub const COMMAND_TIMEOUT_MS: u64 = 5_000;
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Backoff before retrying a request to a controller.
 pub const CONTROLLER_RETRY: Duration = Duration::from_millis(20);
@@ -264,7 +264,7 @@ pub const MAX_PARKED: Duration = Duration::from_millis(300);
 pub const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
 
 /// How long a Metadata request waits for an update on a suspected leader. It covers an election on a busy machine.
-pub const METADATA_ELECTION_WAIT_MS: u64 = 500;
+pub const METADATA_ELECTION_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a Metadata request waits for a first sign of a leader failure, which a client may detect slightly earlier
 /// than this broker.
@@ -279,7 +279,7 @@ pub const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
 pub const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 
 /// How long ListOffsets waits for that check. It is the added latency while no controller is active.
-pub const METADATA_REFRESH_TIMEOUT_MS: u64 = 1_000;
+pub const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often high watermarks and recovery points are checkpointed. Later progress is recovered from the logs.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -383,10 +383,10 @@ pub const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub const MAX_KAFKA_CONNECTIONS: usize = 1_000_000;
 
 /// Upper bound on the timeout that a client may request for an operation that needs the active controller.
-pub const MAX_COMMAND_TIMEOUT_MS: u64 = 5 * 60_000;
+pub const MAX_COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A fetch session that was used within this time is not evicted. Kafka uses the same value.
-pub const FETCH_SESSION_EVICTION_MS: u64 = 120_000;
+pub const FETCH_SESSION_EVICTION: Duration = Duration::from_secs(120);
 
 /// Total partitions in all fetch sessions, at about 500 bytes each. Further clients are served without a session.
 pub const MAX_FETCH_SESSION_PARTITIONS: usize = 1_000_000;
@@ -417,7 +417,7 @@ pub const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
 pub const MAX_PENDING_GROUP_MEMBERS: usize = 10_000;
 
 /// How long a coordinator waits for its records to commit before responding: Kafka's `offsets.commit.timeout.ms`.
-pub const COORDINATOR_COMMIT_TIMEOUT_MS: u64 = 5_000;
+pub const COORDINATOR_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a FindCoordinator request waits for a live leader.
 pub const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
@@ -438,7 +438,8 @@ pub const COORDINATOR_LOAD_THREADS: usize = 2;
 pub const STANDBY_REPLAY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for a Kafka request between brokers. It is longer than a coordinator may take to load and commit.
-pub const PEER_REQUEST_TIMEOUT_MS: u64 = 2 * COORDINATOR_LOAD_TIMEOUT_MS + COORDINATOR_COMMIT_TIMEOUT_MS;
+pub const PEER_REQUEST_TIMEOUT: Duration =
+    Duration::from_millis(2 * COORDINATOR_LOAD_TIMEOUT_MS).saturating_add(COORDINATOR_COMMIT_TIMEOUT);
 
 /// Transactions whose markers are written concurrently. Further transactions are queued.
 pub const MAX_COMPLETING_TRANSACTIONS: usize = 256;
@@ -447,8 +448,8 @@ pub const MAX_COMPLETING_TRANSACTIONS: usize = 256;
 pub const MAX_MARKERS_PER_REQUEST: usize = 1_000;
 
 /// Backoff before retrying failed transaction markers. It doubles from the minimum to the maximum.
-pub const MIN_MARKER_BACKOFF_MS: u64 = 20;
-pub const MAX_MARKER_BACKOFF_MS: u64 = 500;
+pub const MIN_MARKER_BACKOFF: Duration = Duration::from_millis(20);
+pub const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 
 /// How long the first request that needs an internal topic waits for an active controller to create it.
 pub const INTERNAL_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -457,7 +458,7 @@ pub const INTERNAL_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 pub const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a request about the quorum waits for an active controller. These requests carry no timeout.
-pub const KAFKA_QUORUM_TIMEOUT_MS: u64 = 5_000;
+pub const KAFKA_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a request waits for a missing topic to be created automatically.
 pub const KAFKA_AUTO_CREATE_TIMEOUT_MS: i32 = 2_000;
@@ -541,14 +542,14 @@ pub const QUORUM_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 pub const NO_CONTROLLER_WARNING: Duration = Duration::from_secs(3);
 
 /// How often cluster health is checked for clients that watch it.
-pub const HEALTH_POLL_MS: u64 = 1_000;
+pub const HEALTH_POLL: Duration = Duration::from_secs(1);
 
 /// How often cluster health is checked while no controller is active.
-pub const NO_CONTROLLER_POLL_MS: u64 = 50;
+pub const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
 
 /// Connect and response timeouts of the command line. They outlast a node's wait for an active controller.
 pub const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-pub const ADMIN_REQUEST_TIMEOUT_MS: u64 = 15_000;
+pub const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Limits on the committed offsets in a metrics scrape and on the length of group ids, since clients control both.
 pub const MAX_METRIC_OFFSETS: usize = 100_000;

@@ -8,6 +8,7 @@
 
 pub mod ids;
 pub mod limits;
+pub mod rng;
 pub mod spelling;
 pub mod time;
 

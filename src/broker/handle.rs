@@ -1,5 +1,6 @@
 //! The `Broker` handle, which API handlers use. It also applies new metadata and performs controlled shutdown.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -13,7 +14,6 @@ use tracing::{error, info, warn};
 use super::controller_client::link::{ControllerLink, SubmitError, broker_origin};
 use super::controller_client::producer_ids::ProducerIds;
 use super::coordinators::{ChangedTopics, Coordinators};
-use super::lifecycle::registration::JoinInfo;
 use super::partitions::{OfflineReplica, Partitions};
 use super::peers::connections::Peers;
 use super::peers::recently_fenced::RecentlyFenced;
@@ -22,14 +22,16 @@ use super::storage::log_dirs::{LogDirReport, LogDirs};
 use super::storage::wiped_replicas::warn_about_wiped;
 use crate::base::World;
 use crate::base::executor::{Reactor, Worker};
-use crate::base::ids::{BrokerEpoch, ClusterId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
+use crate::base::ids::{
+    BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId,
+};
 use crate::base::limits::{LEADER_TRANSFER_TIMEOUT, MAX_DIRECTORY_WAIT, METADATA_BROKER_WAIT, PRODUCER_IDS_TIMEOUT};
 use crate::config::ResolvedConfig;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::log::LogError;
-use crate::metadata::nodes::Node;
+use crate::metadata::nodes::{Node, Registration};
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
@@ -584,3 +586,35 @@ fn changed_topics(old: &Image, new: &Image, delta: &Delta) -> ChangedTopics {
         deleted: deleted.filter_map(|(id, _)| Some((*id, Arc::clone(&old.topics().get(*id)?.name)))).collect(),
     }
 }
+
+/// The information that a broker needs to register with the controller.
+#[derive(Clone)]
+pub struct JoinInfo {
+    pub registration: Registration,
+    /// The broker epoch of the previous process, as stored on disk.
+    pub previous_epoch: Option<BrokerEpoch>,
+    /// Persists the new broker epoch. Called before anything is written in that epoch.
+    pub save_epoch: EpochWriter,
+    /// Replaces `save_epoch` if the logs may be torn. The next start recovers them again unless this process stops
+    /// cleanly.
+    pub save_unrecovered: EpochWriter,
+    /// Records that this process's writes are unreliable, so that the next start recovers as after a machine crash.
+    pub mark_untrusted: EpochWriter,
+}
+
+impl JoinInfo {
+    /// Adds directory ids to the registration. If one is missing at the next start, all of this node's replicas are
+    /// suspect.
+    pub(crate) fn with_directories(mut self, ids: impl Iterator<Item = DirectoryId>) -> Self {
+        let known = &mut self.registration.directories;
+        for id in ids {
+            if !known.contains(&id) {
+                known.push(id);
+            }
+        }
+        self
+    }
+}
+
+/// A callback that persists a broker epoch. It blocks on disk I/O.
+pub type EpochWriter = Arc<dyn Fn(BrokerEpoch) -> io::Result<()> + Send + Sync>;

@@ -21,14 +21,12 @@ mod storage;
 mod coordinators;
 mod effects;
 mod handle;
-mod replication_view;
 mod transactions;
 
 pub use controller_client::link::{ControllerLink, SubmitError};
 pub use coordinators::{CONSUMER_OFFSETS, HostedCoordinator, InternalTopic, Shard, TRANSACTION_STATE};
-pub use handle::Broker;
-pub use lifecycle::registration::{EpochWriter, JoinInfo};
-pub use lifecycle::tasks::{BrokerIdentity, RunningBroker};
+pub use handle::{Broker, EpochWriter, JoinInfo};
+pub use lifecycle::{BrokerIdentity, RunningBroker};
 pub use partitions::{OfflineReplica, Partitions};
 pub use storage::log_dirs::{LogDirReport, LogDirs, MissingLogDir, check_for_missing_log_dirs};
 pub use transactions::TransactionClaim;

@@ -29,13 +29,17 @@ enum ConfigCommand {
     },
     /// Describe a configuration key, and show its effective value and where it is set
     Explain {
+        /// Name of a server, topic or group key, such as log.retention.hours
         key: String,
         /// Configuration file to read the value from
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
     /// Validate a configuration file; exit with status 1 if it has errors
-    Check { file: PathBuf },
+    Check {
+        /// Configuration file, in Kafka's server.properties format or TOML
+        file: PathBuf,
+    },
 }
 
 #[derive(Clone, Copy, ValueEnum)]

@@ -13,7 +13,6 @@ mod console;
 mod lab;
 mod lab_manifest;
 mod server;
-mod table;
 
 use std::io;
 use std::process::ExitCode;
@@ -81,7 +80,7 @@ pub fn main() -> ExitCode {
     let exit = match cli.command {
         Command::Server(args) => server::run(&args, &host::world(), &mut console),
         Command::Lab(args) => lab::run(&args, &host::world(), &mut console),
-        Command::Busy(args) => lab::busy(&args, &mut console),
+        Command::Busy(args) => lab::run_busy(&args, &mut console),
         Command::Bench(args) => bench::run(&args, &host::world(), &mut console),
         Command::Admin(command) => admin::run(command, &host::world(), &mut console),
         Command::Config(args) => config::run(args, &host::world(), &mut console),

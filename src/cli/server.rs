@@ -25,7 +25,7 @@ pub(super) struct ServerArgs {
     /// Data directory [default: the first entry of log.dirs, or ./dohle-data]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Node id [default: assigned by the cluster; 1 in a new cluster]
+    /// Id of this node [default: assigned by the cluster; 1 in a new cluster]
     #[arg(long, value_name = "N")]
     node_id: Option<String>,
     /// Comma-separated roles of this node [default: controller,broker]
@@ -44,14 +44,14 @@ pub(super) struct ServerArgs {
     /// Listen address for the admin API and health checks [default: port 9094 on the --listen host]
     #[arg(long, value_name = "ADDR")]
     admin_listen: Option<String>,
-    /// Address to advertise to Kafka clients
+    /// Address that Kafka clients should connect to, if it differs from --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// Set any configuration key (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
     /// Format of the log written to stderr
-    #[arg(long, value_enum, default_value_t = LogFormatArg::Text)]
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormatArg::Text)]
     log: LogFormatArg,
     /// Minimum log level; change it at runtime with `kafka-configs --entity-type broker-loggers`
     #[arg(long, value_enum, default_value_t = LogLevelArg::Info, value_name = "LEVEL")]
@@ -222,7 +222,11 @@ fn load_config(args: &ServerArgs, world: &World, console: &mut Console) -> Optio
     // `dohle config check` reports notes on files. Keep those on environment variables, which no other command checks.
     problems.retain(|problem| problem.level > Level::Note || matches!(problem.origin, Origin::Variable(_)));
     if problem::has_errors(&problems) {
-        problems.iter().for_each(|problem| console.eprintln(&problem.to_string()));
+        for problem in &problems {
+            let prefix = if problem.level == Level::Error { "error: " } else { "" };
+            console.eprintln(&format!("{prefix}{problem}"));
+        }
+        console.eprintln("hint: run `dohle config explain KEY` to see the valid values of a key");
         return None;
     }
     Some((config, problems))

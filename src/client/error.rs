@@ -8,7 +8,7 @@ use crate::wire::{ApiKey, ErrorCode};
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
-    #[error("{address} cannot be reached: {cause}")]
+    #[error("cannot connect to {address}: {cause}")]
     Unreachable { address: String, cause: String },
     #[error("lost the connection to {address}: {cause}")]
     Disconnected { address: String, cause: String },
@@ -16,7 +16,7 @@ pub enum ClientError {
     TimedOut { address: String, after: Duration },
     #[error("{address} sent a malformed response: {cause}")]
     Malformed { address: String, cause: String },
-    #[error("{address} supports no version of {api} that this client supports")]
+    #[error("{address} and this client have no version of {api} in common")]
     UnsupportedVersion { address: String, api: ApiKey },
     #[error("too many requests are queued for {address}")]
     Busy { address: String },
@@ -32,7 +32,7 @@ pub enum ClientError {
     Rejected { resource: String, code: ErrorCode, message: String },
     #[error("timed out; last error: {last}")]
     Expired { last: Box<Self> },
-    #[error("no response was received in time")]
+    #[error("timed out waiting for a response")]
     NoResponse,
     #[error("the producer's buffer is full")]
     BufferFull,

@@ -2,6 +2,7 @@
 //!
 //! They are read only from the cluster metadata. A node's startup value is stored there if the cluster has none yet.
 
+use super::key_name::key;
 use super::load::ResolvedConfig;
 use super::problem::Origin;
 
@@ -14,7 +15,7 @@ pub const CLUSTER_SETTING_KEYS: [&str; 3] = ["min.insync.replicas", "unclean.lea
 pub fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {
     let value = |key| match key {
         // Flushing after every record is how Kafka configures fsync durability.
-        DURABILITY if settings.number("log.flush.interval.messages") == 1 => Some("fsync".to_owned()),
+        DURABILITY if settings.number(key!("log.flush.interval.messages")) == 1 => Some("fsync".to_owned()),
         _ => settings.setting(key).filter(|it| it.origin != Origin::Default).map(|it| it.value.to_string()),
     };
     CLUSTER_SETTING_KEYS.into_iter().filter_map(|key| Some((key.to_owned(), value(key)?))).collect()

@@ -17,9 +17,11 @@ pub(super) fn rule_for_key(name: &str) -> Option<&'static IgnoreRule> {
     find_rule(name).or_else(|| table::strip_listener_prefix(name).find_map(find_rule))
 }
 
-/// Returns the reason why a Kafka key is ignored, or `None` if no rule matches.
+/// Returns the reason why a Kafka key is ignored, or `None` if no rule matches. A topic key is ignored if the
+/// server key that it inherits from is ignored.
 pub fn ignore_reason(name: &str) -> Option<&'static str> {
-    rule_for_key(name).map(|rule| rule.reason)
+    let inherited = || rule_for_key(table::topic_key(name)?.synonyms.first()?.name);
+    rule_for_key(name).or_else(inherited).map(|rule| rule.reason)
 }
 
 /// Returns the ignore rule for a non-key environment variable that Kafka's scripts or images read.

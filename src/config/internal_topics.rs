@@ -1,15 +1,15 @@
 //! The internal topics in which coordinators store their state, and the keys that configure them.
 
-use super::ResolvedConfig;
+use super::{KeyName, ResolvedConfig, key};
 
 /// An internal topic and the names of the server keys that configure it.
 pub struct InternalTopic {
     pub name: &'static str,
-    pub partitions: &'static str,
-    pub replicas: &'static str,
-    pub segment_bytes: &'static str,
+    pub partitions: KeyName<i64>,
+    pub replicas: KeyName<i64>,
+    pub segment_bytes: KeyName<i64>,
     /// The key for the topic's minimum ISR size. If `None`, the cluster's `min.insync.replicas` applies.
-    pub min_isr: Option<&'static str>,
+    pub min_isr: Option<KeyName<i64>>,
     /// Fixed topic configs that no server key changes.
     pub configs: &'static [(&'static str, &'static str)],
 }
@@ -25,9 +25,9 @@ impl InternalTopic {
 /// The topic that stores consumer groups and their committed offsets.
 pub const CONSUMER_OFFSETS: InternalTopic = InternalTopic {
     name: "__consumer_offsets",
-    partitions: "offsets.topic.num.partitions",
-    replicas: "offsets.topic.replication.factor",
-    segment_bytes: "offsets.topic.segment.bytes",
+    partitions: key!("offsets.topic.num.partitions"),
+    replicas: key!("offsets.topic.replication.factor"),
+    segment_bytes: key!("offsets.topic.segment.bytes"),
     min_isr: None,
     configs: &[("cleanup.policy", "compact"), ("compression.type", "producer")],
 };
@@ -35,10 +35,10 @@ pub const CONSUMER_OFFSETS: InternalTopic = InternalTopic {
 /// The topic that stores transactional ids and their transactions.
 pub const TRANSACTION_STATE: InternalTopic = InternalTopic {
     name: "__transaction_state",
-    partitions: "transaction.state.log.num.partitions",
-    replicas: "transaction.state.log.replication.factor",
-    segment_bytes: "transaction.state.log.segment.bytes",
-    min_isr: Some("transaction.state.log.min.isr"),
+    partitions: key!("transaction.state.log.num.partitions"),
+    replicas: key!("transaction.state.log.replication.factor"),
+    segment_bytes: key!("transaction.state.log.segment.bytes"),
+    min_isr: Some(key!("transaction.state.log.min.isr")),
     // After an unclean election, the leader might not know a transaction's outcome and commit it only partially.
     configs: &[
         ("cleanup.policy", "compact"),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::ignore_reasons;
 use super::ignore_reasons::IgnoreRule;
 use super::key::{Key, Value};
+use super::key_name::{KeyName, key};
 use super::problem::{Origin, Problem, sort};
 use super::unsupported_security::no_effect_reason;
 use super::{properties, table, toml};
@@ -163,18 +164,18 @@ impl Loader {
 
     /// Derives `listeners` from the ports in `KAFKA_ADVERTISED_LISTENERS` if it is unset, as Kafka's images do.
     fn derive_listeners(&mut self) {
-        let advertised = self.resolved.declared("advertised.listeners");
-        let is_from_env = advertised.origin == Origin::Variable("KAFKA_ADVERTISED_LISTENERS".to_owned());
-        if !is_from_env || *self.resolved.origin("listeners") != Origin::Default {
+        const LISTENERS: KeyName<Vec<String>> = key!("listeners");
+        const ADVERTISED: KeyName<Vec<String>> = key!("advertised.listeners");
+        let origin = self.resolved.origin(ADVERTISED).clone();
+        let is_from_env = origin == Origin::Variable("KAFKA_ADVERTISED_LISTENERS".to_owned());
+        if !is_from_env || *self.resolved.origin(LISTENERS) != Origin::Default {
             return;
         }
         let to_wildcard = |listener: &String| {
             let (name, address) = listener.split_once("://")?;
             Some(format!("{name}://:{}", address.rsplit_once(':')?.1))
         };
-        let listeners: Vec<String> =
-            self.resolved.list("advertised.listeners").iter().filter_map(to_wildcard).collect();
-        let origin = advertised.origin.clone();
+        let listeners: Vec<String> = self.resolved.list(ADVERTISED).iter().filter_map(to_wildcard).collect();
         if !listeners.is_empty() {
             self.apply(RawSetting { key: "listeners".to_owned(), value: listeners.join(","), origin });
         }
@@ -279,48 +280,48 @@ impl ResolvedConfig {
         self.settings.get(name)
     }
 
-    pub fn origin(&self, name: &str) -> &Origin {
-        &self.declared(name).origin
+    pub fn origin<T>(&self, name: KeyName<T>) -> &Origin {
+        &self.declared(name.name()).origin
     }
 
-    pub fn boolean(&self, name: &str) -> bool {
-        let Value::Boolean(value) = self.declared(name).value else { panic!("{name} is not a boolean") };
+    pub fn boolean(&self, name: KeyName<bool>) -> bool {
+        let Value::Boolean(value) = self.declared(name.name()).value else { panic!("{name} is not a boolean") };
         value
     }
 
     /// Returns the value of a short, int or long key. Panics if the key has no value.
-    pub fn number(&self, name: &str) -> i64 {
+    pub fn number(&self, name: KeyName<i64>) -> i64 {
         self.optional_number(name).unwrap_or_else(|| panic!("{name} has no default"))
     }
 
-    pub fn optional_number(&self, name: &str) -> Option<i64> {
-        match self.declared(name).value {
+    pub fn optional_number(&self, name: KeyName<i64>) -> Option<i64> {
+        match self.declared(name.name()).value {
             Value::Unset => None,
             Value::Integer(number) => Some(number),
             _ => panic!("{name} is not an integer"),
         }
     }
 
-    pub fn double(&self, name: &str) -> f64 {
-        let Value::Double(number) = self.declared(name).value else { panic!("{name} is not a double") };
+    pub fn double(&self, name: KeyName<f64>) -> f64 {
+        let Value::Double(number) = self.declared(name.name()).value else { panic!("{name} is not a double") };
         number
     }
 
     /// Returns the value of a string key. Panics if the key has no value.
-    pub fn text(&self, name: &str) -> &str {
+    pub fn text(&self, name: KeyName<String>) -> &str {
         self.optional_text(name).unwrap_or_else(|| panic!("{name} has no default"))
     }
 
-    pub fn optional_text(&self, name: &str) -> Option<&str> {
-        match &self.declared(name).value {
+    pub fn optional_text(&self, name: KeyName<String>) -> Option<&str> {
+        match &self.declared(name.name()).value {
             Value::Unset => None,
             Value::Text(text) => Some(text),
             _ => panic!("{name} is not a string"),
         }
     }
 
-    pub fn list(&self, name: &str) -> &[String] {
-        let Value::List(elements) = &self.declared(name).value else { panic!("{name} is not a list") };
+    pub fn list(&self, name: KeyName<Vec<String>>) -> &[String] {
+        let Value::List(elements) = &self.declared(name.name()).value else { panic!("{name} is not a list") };
         elements
     }
 
@@ -332,6 +333,14 @@ impl ResolvedConfig {
             is_set.then(|| (scale(&setting.value, synonym.factor), &setting.origin))
         });
         set.unwrap_or_else(|| (key.default(), &Origin::Default))
+    }
+
+    /// Returns the name and value of the server keys that give a group key its lower and upper bound.
+    pub fn bounds(&self, key: &Key) -> [Option<(&'static str, i64)>; 2] {
+        key.bounded_by.map(|name| match self.declared(name?).value {
+            Value::Integer(bound) => Some((name?, bound)),
+            _ => panic!("a bound of {} is not an integer", key.name),
+        })
     }
 
     fn declared(&self, name: &str) -> &Setting {

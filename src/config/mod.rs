@@ -3,6 +3,7 @@
 //! Each key is declared once in a table, with its type, default, constraint, scope and description. Parsing,
 //! `DescribeConfigs`, the command line and the documentation all use that definition. Keys that Kafka does not have
 //! begin with `dohle.`, except the topic keys `durability` and `compression.validation.enable`.
+//! Code reads a key through `key!`, so a misspelled name does not compile (`key_name.rs`).
 //!
 //! ```text
 //! flag > environment > file > default                             startup config, resolved in this module
@@ -32,6 +33,8 @@ mod unsupported_security;
 pub mod internal_topics;
 pub mod table;
 
+mod key_name;
+
 mod properties;
 mod toml;
 
@@ -47,6 +50,7 @@ pub mod report;
 pub use cluster_settings::{CLUSTER_SETTING_KEYS, cluster_settings};
 pub use ignore_reasons::ignore_reason;
 pub use key::{Key, Scope, Value, ValueType};
+pub use key_name::{GroupKeyName, KeyName, KeyType, TopicKeyName, key};
 pub use load::{File, RawSetting, ResolvedConfig, Setting, load};
 pub use node_config::{LOG_SUBDIR, NodeConfig, Roles, Seeds};
 pub use problem::{Level, Origin, Problem};

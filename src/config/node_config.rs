@@ -4,24 +4,28 @@ use std::path::{Path, PathBuf};
 
 use crate::base::ids::{ClusterId, NodeId};
 
+use super::key_name::{KeyName, key};
 use super::listener::{ADMIN_PORT, Address, Listener, PEER_PORT, Protocol, parse_listener};
 use super::load::{File, RawSetting, ResolvedConfig, load};
 use super::problem::{Origin, Problem, has_errors, sort};
 use super::unsupported_security;
 
-const PROTOCOL_MAP: &str = "listener.security.protocol.map";
-const PEER_LISTEN: &str = "dohle.peer.listen";
-const PEER_ADVERTISED: &str = "dohle.peer.advertised";
-const ADVERTISED_LISTENERS: &str = "advertised.listeners";
-const ADMIN_LISTEN: &str = "dohle.admin.listen";
-const DATA_DIR: &str = "dohle.data.dir";
-const METADATA_LOG_DIR: &str = "metadata.log.dir";
-const LOG_DIRS: &str = "log.dirs";
-const CLUSTER_ID: &str = "dohle.cluster.id";
-const SEEDS: &str = "dohle.seeds";
-const QUORUM_VOTERS: &str = "controller.quorum.voters";
-const QUORUM_SERVERS: &str = "controller.quorum.bootstrap.servers";
-const INTER_BROKER_LISTENER: &str = "inter.broker.listener.name";
+const ROLES: KeyName<Vec<String>> = key!("process.roles");
+const LISTENERS: KeyName<Vec<String>> = key!("listeners");
+const CONTROLLER_LISTENERS: KeyName<Vec<String>> = key!("controller.listener.names");
+const PROTOCOL_MAP: KeyName<String> = key!("listener.security.protocol.map");
+const PEER_LISTEN: KeyName<String> = key!("dohle.peer.listen");
+const PEER_ADVERTISED: KeyName<String> = key!("dohle.peer.advertised");
+const ADVERTISED_LISTENERS: KeyName<Vec<String>> = key!("advertised.listeners");
+const ADMIN_LISTEN: KeyName<String> = key!("dohle.admin.listen");
+const DATA_DIR: KeyName<String> = key!("dohle.data.dir");
+const METADATA_LOG_DIR: KeyName<String> = key!("metadata.log.dir");
+const LOG_DIRS: KeyName<Vec<String>> = key!("log.dirs");
+const CLUSTER_ID: KeyName<String> = key!("dohle.cluster.id");
+const SEEDS: KeyName<Vec<String>> = key!("dohle.seeds");
+const QUORUM_VOTERS: KeyName<Vec<String>> = key!("controller.quorum.voters");
+const QUORUM_SERVERS: KeyName<Vec<String>> = key!("controller.quorum.bootstrap.servers");
+const INTER_BROKER_LISTENER: KeyName<String> = key!("inter.broker.listener.name");
 
 /// The data directory that is used if no key sets one.
 const DEFAULT_DATA_DIR: &str = "./dohle-data";
@@ -101,7 +105,7 @@ impl NodeConfig {
         let legacy_data_dir = (!is_default).then(|| PathBuf::from(DEFAULT_DATA_DIR));
         validator.problems.extend(unsupported_security::validate(&settings));
         let problems = validator.problems;
-        let id = settings.optional_number("node.id");
+        let id = settings.optional_number(key!("node.id"));
         let node_id = id.map(|id| NodeId(i32::try_from(id).expect("node.id is declared as an int")));
         let node = Self {
             node_id,
@@ -158,19 +162,19 @@ struct Validator<'a> {
 }
 
 impl<'a> Validator<'a> {
-    fn error(&mut self, key: &str, text: impl Into<String>) {
+    fn error<T>(&mut self, key: KeyName<T>, text: impl Into<String>) {
         self.problems.push(Problem::error(self.settings.origin(key).clone(), text));
     }
 
-    fn warn(&mut self, key: &str, text: impl Into<String>) {
+    fn warn<T>(&mut self, key: KeyName<T>, text: impl Into<String>) {
         self.problems.push(Problem::warning(self.settings.origin(key).clone(), text));
     }
 
     fn roles(&mut self) -> Roles {
-        let has_role = |role: &str| self.settings.list("process.roles").iter().any(|has_role| has_role == role);
+        let has_role = |role: &str| self.settings.list(ROLES).iter().any(|has_role| has_role == role);
         let roles = Roles { controller: has_role("controller"), broker: has_role("broker") };
         if !roles.controller && !roles.broker {
-            self.error("process.roles", "process.roles is empty: expected broker, controller or both");
+            self.error(ROLES, "process.roles is empty: expected broker, controller or both");
         }
         roles
     }
@@ -192,7 +196,7 @@ impl<'a> Validator<'a> {
         let explicit = self.settings.optional_text(PEER_LISTEN);
         let explicit = explicit.map(|text| Address::parse(text, PEER_PORT).expect("the address was validated on load"));
         let reserved = self.controller_listeners();
-        let named = || self.settings.list("listeners").iter().filter_map(|text| parse_listener(text, "PLAINTEXT"));
+        let named = || self.settings.list(LISTENERS).iter().filter_map(|text| parse_listener(text, "PLAINTEXT"));
         explicit.or_else(|| named().find(|(name, _)| reserved.contains(name)).map(|(_, address)| address))
     }
 
@@ -219,15 +223,15 @@ impl<'a> Validator<'a> {
         let address = next_free_address(preferred, &taken);
         if address.port != ADMIN_PORT {
             let has_moved = peer.port == ADMIN_PORT && self.explicit_peer_listen().is_none();
-            let owner = if has_moved { PEER_LISTEN } else { "listeners" };
-            self.warn("listeners", format!("{owner} uses port {ADMIN_PORT}, so {ADMIN_LISTEN} was moved to {address}"));
+            let owner = if has_moved { PEER_LISTEN.name() } else { LISTENERS.name() };
+            self.warn(LISTENERS, format!("{owner} uses port {ADMIN_PORT}, so {ADMIN_LISTEN} was moved to {address}"));
         }
         address
     }
 
     /// Returns the host of the first listener, or the wildcard host if any listener binds all interfaces.
     fn listener_host(&self) -> String {
-        let named = self.settings.list("listeners").iter().filter_map(|text| parse_listener(text, "PLAINTEXT"));
+        let named = self.settings.list(LISTENERS).iter().filter_map(|text| parse_listener(text, "PLAINTEXT"));
         let reserved = self.controller_listeners();
         let (for_controllers, for_clients): (Vec<_>, Vec<_>) = named.partition(|(name, _)| reserved.contains(name));
         let hosts = if for_clients.is_empty() { for_controllers } else { for_clients };
@@ -238,7 +242,7 @@ impl<'a> Validator<'a> {
 
     /// Returns the uppercased names in `controller.listener.names`.
     fn controller_listeners(&self) -> Vec<String> {
-        self.settings.list("controller.listener.names").iter().map(|name| name.to_ascii_uppercase()).collect()
+        self.settings.list(CONTROLLER_LISTENERS).iter().map(|name| name.to_ascii_uppercase()).collect()
     }
 
     /// Returns the client listeners with their advertised addresses.
@@ -247,7 +251,7 @@ impl<'a> Validator<'a> {
         let (for_clients, for_controllers) = self.client_addresses();
         for (name, bind) in for_clients {
             if listeners.iter().any(|known: &Listener| known.name == name) {
-                self.error("listeners", format!("listeners contains {name} twice: listener names must be unique"));
+                self.error(LISTENERS, format!("listeners contains {name} twice: listener names must be unique"));
             } else if let Some(protocol) = self.protocol(&name) {
                 listeners.push(Listener { name, protocol, bind, advertised: None });
             }
@@ -257,13 +261,13 @@ impl<'a> Validator<'a> {
             self.check_controller_protocol(name);
         }
         if !roles.broker {
-            if !listeners.is_empty() && *self.settings.origin("listeners") != Origin::Default {
-                self.warn("listeners", "listeners is ignored: a controller-only node does not serve clients");
+            if !listeners.is_empty() && *self.settings.origin(LISTENERS) != Origin::Default {
+                self.warn(LISTENERS, "listeners is ignored: a controller-only node does not serve clients");
             }
             return Vec::new();
         }
         if listeners.is_empty() && !has_errors(&self.problems) {
-            self.error("listeners", "listeners has no client listener: add one, such as PLAINTEXT://:9092");
+            self.error(LISTENERS, "listeners has no client listener: add one, such as PLAINTEXT://:9092");
         }
         for Listener { name, protocol, .. } in &listeners {
             self.check_supported(name, *protocol);
@@ -275,12 +279,12 @@ impl<'a> Validator<'a> {
     fn client_addresses(&mut self) -> (Vec<(String, Address)>, Vec<String>) {
         let reserved = self.controller_listeners();
         let mut for_clients = Vec::new();
-        for (name, address) in self.parse_listeners("listeners", "PLAINTEXT") {
+        for (name, address) in self.parse_listeners(LISTENERS, "PLAINTEXT") {
             if !reserved.contains(&name) {
                 for_clients.push((name, address));
             } else if let Some(peer) = self.explicit_peer_listen().filter(|peer| *peer != address) {
                 self.warn(
-                    "listeners",
+                    LISTENERS,
                     format!("{name}://{address} is not opened: controllers use {PEER_LISTEN} ({peer})"),
                 );
             }
@@ -288,7 +292,7 @@ impl<'a> Validator<'a> {
         (for_clients, reserved)
     }
 
-    fn parse_listeners(&mut self, key: &str, default_name: &str) -> Vec<(String, Address)> {
+    fn parse_listeners(&mut self, key: KeyName<Vec<String>>, default_name: &str) -> Vec<(String, Address)> {
         let mut found = Vec::new();
         for text in self.settings.list(key) {
             match parse_listener(text, default_name) {
@@ -308,7 +312,7 @@ impl<'a> Validator<'a> {
             self.error(PROTOCOL_MAP, format!("{listener} is mapped to {protocol:?}: expected one of {known}"));
         } else if known.is_none() {
             let advice = format!("add {listener}:PLAINTEXT to {PROTOCOL_MAP}");
-            self.error("listeners", format!("listener {listener} has no protocol: {advice}"));
+            self.error(LISTENERS, format!("listener {listener} has no protocol: {advice}"));
         }
         known
     }
@@ -325,7 +329,7 @@ impl<'a> Validator<'a> {
     fn check_supported(&mut self, listener: &str, protocol: Protocol) {
         if protocol != Protocol::Plaintext {
             self.error(
-                self.protocol_key(listener, "listeners"),
+                self.protocol_key(listener, LISTENERS),
                 format!(
                     "listener {listener} is rejected: {protocol} is not supported yet; use PLAINTEXT, which accepts \
                      every client, on a trusted network or behind an authenticating proxy"
@@ -339,7 +343,7 @@ impl<'a> Validator<'a> {
         let protocol = Protocol::from_name(self.mapped_protocol(listener).unwrap_or(listener));
         if let Some(protocol) = protocol.filter(|protocol| *protocol != Protocol::Plaintext) {
             self.error(
-                self.protocol_key(listener, "controller.listener.names"),
+                self.protocol_key(listener, CONTROLLER_LISTENERS),
                 format!(
                     "listener {listener} is rejected: controllers use dohle.peer.listen, which does not support \
                      {protocol}; map {listener} to PLAINTEXT and keep that port on a trusted network"
@@ -349,14 +353,18 @@ impl<'a> Validator<'a> {
     }
 
     /// Returns the key that set a listener's protocol: the protocol map, or `fallback` if its name implies it.
-    fn protocol_key(&self, listener: &str, fallback: &'static str) -> &'static str {
+    fn protocol_key(&self, listener: &str, fallback: KeyName<Vec<String>>) -> KeyName<()> {
         let matches_name =
             Protocol::from_name(listener).is_some_and(|own| self.mapped_protocol(listener) == Some(own.name()));
-        if matches_name || self.mapped_protocol(listener).is_none() { fallback } else { PROTOCOL_MAP }
+        if matches_name || self.mapped_protocol(listener).is_none() {
+            fallback.untyped()
+        } else {
+            PROTOCOL_MAP.untyped()
+        }
     }
 
     fn set_advertised(&mut self, listeners: &mut [Listener], for_controllers: &[String]) {
-        const KEY: &str = ADVERTISED_LISTENERS;
+        const KEY: KeyName<Vec<String>> = ADVERTISED_LISTENERS;
         let first = listeners.first().map_or("PLAINTEXT", |listener| &listener.name).to_owned();
         for (name, address) in self.parse_listeners(KEY, &first) {
             if for_controllers.contains(&name) {
@@ -384,12 +392,12 @@ impl<'a> Validator<'a> {
     }
 
     fn check_port_conflicts(&mut self, listeners: &[Listener], peer: &Address, admin: &Address) {
-        let mut taken: Vec<(&str, &Address)> = vec![(PEER_LISTEN, peer), (ADMIN_LISTEN, admin)];
+        let mut taken: Vec<(&str, &Address)> = vec![(PEER_LISTEN.name(), peer), (ADMIN_LISTEN.name(), admin)];
         taken.extend(listeners.iter().map(|listener| (listener.name.as_str(), &listener.bind)));
         for (index, (name, address)) in taken.iter().enumerate() {
             for (other, other_address) in &taken[..index] {
                 if address.conflicts_with(other_address) {
-                    let key = if name.starts_with("dohle.") { name } else { "listeners" };
+                    let key = if *name == ADMIN_LISTEN.name() { ADMIN_LISTEN.untyped() } else { LISTENERS.untyped() };
                     self.error(key, format!("{name} ({address}) and {other} ({other_address}) cannot share a port"));
                 }
             }
@@ -407,14 +415,15 @@ impl<'a> Validator<'a> {
     /// Rejects a multi-broker ZooKeeper config without seeds. Each broker would silently form its own cluster.
     fn check_zookeeper_config(&mut self, seeds: &Seeds) {
         let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == Seeds::Alone) else { return };
-        let implies_cluster =
-            |key: &&str| *self.settings.origin(key) != Origin::Default && self.settings.optional_number(key) > Some(1);
+        let implies_cluster = |key: &KeyName<i64>| {
+            *self.settings.origin(*key) != Origin::Default && self.settings.optional_number(*key) > Some(1)
+        };
         let keys = [
-            "default.replication.factor",
-            "offsets.topic.replication.factor",
-            "transaction.state.log.replication.factor",
-            "min.insync.replicas",
-            "node.id",
+            key!("default.replication.factor"),
+            key!("offsets.topic.replication.factor"),
+            key!("transaction.state.log.replication.factor"),
+            key!("min.insync.replicas"),
+            key!("node.id"),
         ];
         if let Some(key) = keys.into_iter().find(implies_cluster) {
             let text = format!(
@@ -443,7 +452,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    fn parse_peers<'b>(&mut self, key: &str, entries: impl Iterator<Item = &'b str>) -> Vec<Address> {
+    fn parse_peers<'b>(&mut self, key: KeyName<Vec<String>>, entries: impl Iterator<Item = &'b str>) -> Vec<Address> {
         let mut peers: Vec<Address> = Vec::new();
         for peer in entries.filter_map(|text| Address::parse(text, PEER_PORT)) {
             if peers.contains(&peer) {
@@ -486,9 +495,9 @@ impl<'a> Validator<'a> {
     }
 
     /// Returns the key that the seeds were read from.
-    fn seeds_key(&self) -> &'static str {
+    fn seeds_key(&self) -> KeyName<Vec<String>> {
         let mut keys = [SEEDS, QUORUM_VOTERS].into_iter();
-        keys.find(|key| !self.settings.list(key).is_empty()).unwrap_or(QUORUM_SERVERS)
+        keys.find(|key| !self.settings.list(*key).is_empty()).unwrap_or(QUORUM_SERVERS)
     }
 
     /// Returns the data directory and the log directories. As in Kafka, metadata defaults to the first log directory.
@@ -516,7 +525,7 @@ impl<'a> Validator<'a> {
         (data_dir, log_dirs)
     }
 
-    fn warn_if_temporary(&mut self, key: &str, dir: &str) {
+    fn warn_if_temporary<T>(&mut self, key: KeyName<T>, dir: &str) {
         if dir == "/tmp" || dir.starts_with("/tmp/") {
             self.warn(key, format!("{key}: {dir} may be lost, because many systems clear /tmp at boot"));
         }

@@ -7,24 +7,29 @@ use super::key::Key;
 use super::{broker, group, ignored_keys, node, topic};
 use crate::base::spelling;
 
+/// The tables of the server keys that Dohle reads.
+pub(super) const SERVER: [&[Key]; 8] = [
+    node::STATIC,
+    node::PER_BROKER,
+    node::CLUSTER_WIDE,
+    broker::STATIC,
+    broker::PER_BROKER,
+    broker::CLUSTER_WIDE,
+    group::SERVER,
+    group::SERVER_DYNAMIC,
+];
+
+/// The tables of the server keys that have no effect.
+pub(super) const IGNORED: [&[Key]; 3] = [ignored_keys::STATIC, ignored_keys::PER_BROKER, ignored_keys::CLUSTER_WIDE];
+
 /// Returns all server keys.
 pub fn server() -> impl Iterator<Item = &'static Key> {
-    let tables = [
-        node::STATIC,
-        node::PER_BROKER,
-        node::CLUSTER_WIDE,
-        broker::STATIC,
-        broker::PER_BROKER,
-        broker::CLUSTER_WIDE,
-        group::SERVER,
-        group::SERVER_DYNAMIC,
-    ];
-    tables.into_iter().flatten().chain(ignored_keys())
+    SERVER.into_iter().flatten().chain(ignored_keys())
 }
 
 /// Returns the server keys that are accepted but have no effect.
 pub(super) fn ignored_keys() -> impl Iterator<Item = &'static Key> {
-    [ignored_keys::STATIC, ignored_keys::PER_BROKER, ignored_keys::CLUSTER_WIDE].into_iter().flatten()
+    IGNORED.into_iter().flatten()
 }
 
 pub fn topic() -> &'static [Key] {

@@ -7,7 +7,7 @@ use super::load::{File, RawSetting, ResolvedConfig, load};
 use super::node_config::NodeConfig;
 use super::problem::Problem;
 use super::report::{Format, check, explain, list};
-use super::{ignore_reason, table};
+use super::{ignore_reason, key, table};
 
 mod images;
 
@@ -120,6 +120,13 @@ fn only_ignored_keys_have_an_ignore_reason() {
     assert_eq!(ignored.collect::<Vec<_>>(), declared);
 }
 
+#[test]
+fn topic_key_is_ignored_if_its_server_key_is() {
+    assert!(ignore_reason("preallocate").is_some());
+    assert_eq!(ignore_reason("preallocate"), ignore_reason("log.preallocate"));
+    assert_eq!(ignore_reason("segment.bytes"), None);
+}
+
 // Supported, ignored and unknown keys.
 
 #[test]
@@ -186,7 +193,7 @@ fn all_problems_of_a_file_are_reported_with_their_lines() {
 fn ignored_kafka_key_is_validated_and_stored() {
     let (settings, problems) = load(Some(properties("num.io.threads=16\nzookeeper.connect=here\n")), [], &[]);
     assert_eq!(lines(&problems).matches(" is ignored: ").count(), 2);
-    assert_eq!(settings.number("num.io.threads"), 16);
+    assert_eq!(settings.number(key!("num.io.threads")), 16);
     assert!(settings.setting("zookeeper.connect").is_none());
     let output = check_text("num.io.threads=many\n");
     assert!(output.contains("num.io.threads = \"many\": expected a whole number"), "{output}");
@@ -258,14 +265,14 @@ bytes = 0x100_000
 ";
     let (settings, problems) = load(Some(File { name: "node.toml", text }), [], &[]);
     assert_eq!(lines(&problems), "");
-    assert_eq!(settings.number("num.partitions"), 6);
-    assert_eq!(settings.number("log.retention.hours"), 24);
-    assert_eq!(settings.list("process.roles"), ["broker", "controller"]);
-    assert_eq!(settings.double("log.cleaner.min.cleanable.ratio"), 0.25);
-    assert_eq!(settings.list("dohle.seeds"), ["a", "b:9193"]);
-    assert!(!settings.boolean("auto.create.topics.enable"));
-    assert_eq!(settings.number("log.segment.bytes"), 1 << 20);
-    assert_eq!(settings.origin("log.segment.bytes").to_string(), "node.toml:11");
+    assert_eq!(settings.number(key!("num.partitions")), 6);
+    assert_eq!(settings.number(key!("log.retention.hours")), 24);
+    assert_eq!(settings.list(key!("process.roles")), ["broker", "controller"]);
+    assert_eq!(settings.double(key!("log.cleaner.min.cleanable.ratio")), 0.25);
+    assert_eq!(settings.list(key!("dohle.seeds")), ["a", "b:9193"]);
+    assert!(!settings.boolean(key!("auto.create.topics.enable")));
+    assert_eq!(settings.number(key!("log.segment.bytes")), 1 << 20);
+    assert_eq!(settings.origin::<i64>(key!("log.segment.bytes")).to_string(), "node.toml:11");
 }
 
 #[test]
@@ -308,11 +315,11 @@ fn precedence_is_flag_variable_file_default() {
     let history: Vec<String> = partitions.overridden.iter().map(|(value, at)| format!("{value} at {at}")).collect();
     assert_eq!(format!("{} at {}", partitions.value, partitions.origin), "5 at --set num.partitions");
     assert_eq!(history, ["4 at DOHLE_NUM_PARTITIONS", "3 at KAFKA_NUM_PARTITIONS", "2 at server.properties:1"]);
-    assert_eq!(settings.number("log.retention.hours"), 48);
-    assert_eq!(settings.optional_number("node.id"), Some(9));
-    assert_eq!(settings.list("dohle.seeds"), ["a", "b"]);
-    assert_eq!(settings.text("dohle.durability"), "fsync");
-    assert_eq!(settings.number("offsets.topic.num.partitions"), 50);
+    assert_eq!(settings.number(key!("log.retention.hours")), 48);
+    assert_eq!(settings.optional_number(key!("node.id")), Some(9));
+    assert_eq!(settings.list(key!("dohle.seeds")), ["a", "b"]);
+    assert_eq!(settings.text(key!("dohle.durability")), "fsync");
+    assert_eq!(settings.number(key!("offsets.topic.num.partitions")), 50);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Writes the first metadata records of a new cluster, and the first record of each new active controller.
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, upgrades};
+use super::{Rejection, RejectionCode, features};
 use crate::base::ids::{BootstrapId, BrokerEpoch, ClusterIdentity, ControllerEpoch, DirectoryId, NodeId, ProducerId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::ConfigScope;
@@ -24,7 +24,7 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
     }
     let ClusterIdentity { id, bootstrap, .. } = request.cluster;
     draft.record(MetadataRecord::ClusterCreated { cluster: id });
-    let mut level = upgrades::initial_level(draft);
+    let mut level = features::initial_level(draft);
     if !bootstrap.0.is_zero() {
         // Every initial voter supports this level, or the cluster would have no bootstrap id.
         level = level.max(FeatureLevel::DATA_PROTECTION);

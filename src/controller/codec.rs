@@ -14,9 +14,11 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch, PartitionIndex,
     ProducerId, TopicId, Uuid,
 };
-use crate::metadata::codec::{MalformedRecord, decode_registration, encode_registration};
+use crate::metadata::codec::{
+    MalformedRecord, decode_log_ends, decode_registration, decode_strays, encode_log_ends, encode_registration,
+    encode_strays,
+};
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
-use crate::metadata::report_codec::{decode_log_ends, decode_strays, encode_log_ends, encode_strays};
 use crate::rpc::controller as proto;
 use crate::rpc::metadata::{Empty, TopicLogs};
 use bytes::Bytes;

@@ -1,10 +1,14 @@
-//! Collects the metadata records of a command in progress, and applies them to a private copy of the image.
+//! Defines the controller's inputs ([`Env`]) and the [`Draft`], which collects the metadata records of a command in
+//! progress and applies them to a private copy of the image.
 
-use super::{Env, Rejection, RejectionCode};
-use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId, Uuid};
+use super::{Rejection, RejectionCode};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, RecoveryId, TopicId, Uuid};
+use crate::base::rng::Rng;
+use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition;
-use crate::metadata::record::PartitionChange;
+use crate::metadata::record::{FeatureLevel, PartitionChange};
 use crate::metadata::{Image, MetadataRecord};
 use std::collections::BTreeMap;
 
@@ -12,13 +16,14 @@ pub(super) struct Draft<'a> {
     pub env: &'a Env<'a>,
     image: Image,
     records: Vec<MetadataRecord>,
-    /// The number of topic ids generated from the seed so far.
-    generated_ids: u64,
+    /// The generators of the high and the low half of new topic ids.
+    id_rngs: [Rng; 2],
 }
 
 impl<'a> Draft<'a> {
     pub fn new(image: &Image, env: &'a Env<'a>) -> Self {
-        Self { env, image: image.clone(), records: Vec::new(), generated_ids: 0 }
+        let id_rngs = [Rng::new((env.seed >> 64) as u64), Rng::new(env.seed as u64)];
+        Self { env, image: image.clone(), records: Vec::new(), id_rngs }
     }
 
     /// Returns the image with all of this draft's records applied.
@@ -79,9 +84,7 @@ impl<'a> Draft<'a> {
     /// Generates an unused topic id. As in Kafka, the id is a version 4 UUID.
     pub fn generate_topic_id(&mut self) -> TopicId {
         loop {
-            self.generated_ids += 1;
-            let high = splitmix64((self.env.seed >> 64) as u64, self.generated_ids);
-            let low = splitmix64(self.env.seed as u64, self.generated_ids);
+            let [high, low] = self.id_rngs.each_mut().map(Rng::next_u64);
             let mut bytes = (u128::from(high) << 64 | u128::from(low)).to_be_bytes();
             bytes[6] = bytes[6] & 0x0f | 0x40;
             bytes[8] = bytes[8] & 0x3f | 0x80;
@@ -92,14 +95,6 @@ impl<'a> Draft<'a> {
             }
         }
     }
-}
-
-/// Returns the `count`-th number of the splitmix64 sequence that starts at `seed`.
-fn splitmix64(seed: u64, count: u64) -> u64 {
-    let mut z = seed.wrapping_add(count.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ z >> 31
 }
 
 /// Pending partition changes, grouped by topic.
@@ -123,4 +118,43 @@ impl Changes {
             self.replicas.entry(topic).or_default().push((partition, after));
         }
     }
+}
+
+/// The inputs to a controller decision other than the command and the metadata image.
+pub struct Env<'a> {
+    /// The log index at which the records are expected to be appended. Epochs are derived from it, and stay unique and
+    /// increasing even if the actual index is higher.
+    pub index: MetadataIndex,
+    /// The current wall-clock time. It only affects preferences, such as the choice among equally safe leaders.
+    pub now: WallMillis,
+    /// A random seed for generating topic ids, unique to this decision.
+    pub seed: u128,
+    pub defaults: Defaults,
+    /// The id of the most recent metadata recovery.
+    pub recovery: RecoveryId,
+    /// The quorum members. Controller-only nodes do not register, so they are only listed here.
+    pub controllers: &'a [ControllerLevel],
+    /// Returns whether this controller is in contact with the node's registered incarnation, even if it is fenced.
+    pub is_connected: &'a dyn Fn(&Node) -> bool,
+    /// Validates the value of one configuration key.
+    pub check_config: &'a dyn Fn(&ConfigScope, &str, &str) -> Result<(), String>,
+    /// Validates the combination of all configuration values in a scope.
+    pub check_combined: &'a dyn Fn(&ConfigScope, &ConfigValues<'_>) -> Result<(), String>,
+    /// Returns the default value of a list-typed configuration key, or `None` for other keys.
+    pub list_default: &'a dyn Fn(&ConfigScope, &str) -> Option<String>,
+}
+
+/// A controller and the highest feature level that it supports, if it has reported one.
+pub type ControllerLevel = (NodeId, Option<FeatureLevel>);
+
+/// All configuration values that are set in one scope, by key.
+pub type ConfigValues<'a> = BTreeMap<&'a str, &'a str>;
+
+/// The defaults for new topics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Defaults {
+    /// `num.partitions`
+    pub partitions: usize,
+    /// `default.replication.factor`
+    pub replication_factor: usize,
 }

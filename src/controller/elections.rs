@@ -18,7 +18,8 @@
 //! The most complete replica has the highest last epoch, with ties broken by end offset. Below feature level 3, brokers
 //! do not report log ends, so rule 4 picks the last known leader and rule 5 the first active replica.
 //!
-//! After a metadata recovery, rule 3 does not apply, and rules 4 and 5 wait for all brokers (`recovery.rs`).
+//! After a metadata recovery, rule 3 does not apply, and rules 4 and 5 wait for all brokers
+//! ([`resume_after_recovery`]).
 //!
 //! A replica is active if it is not offline and its node is registered and active. Replicas on nodes that have free
 //! disk space and are not draining are tried first. A leader that is full, draining or shutting down ranks below the
@@ -29,16 +30,16 @@
 //! therefore rank last, in order of registration.
 
 use super::draft::{Changes, Draft};
-use super::{PartitionOutcome, Rejection, RejectionCode, recovery, upgrades};
+use super::{PartitionOutcome, Rejection, RejectionCode, features};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{MAX_ELECTIONS_PER_DECISION, RESTART_COOLDOWN};
 use crate::base::mutants::Mutant;
-use crate::metadata::nodes::{Node, NodeState};
-use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
+use crate::metadata::nodes::{LogEnds, Node, NodeState};
+use crate::metadata::partitions::{LeaderRecovery, MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::{FeatureLevel, PartitionChange};
-use crate::metadata::reports::LogEnds;
 use crate::metadata::{Image, MetadataRecord};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The intended state of a partition, which is the input to a leader election.
@@ -240,7 +241,7 @@ impl<'a> Elector<'a> {
     ) -> Option<usize> {
         let last_leader = new.last_known_leader.map_or(ReplicaSet::EMPTY, |node| partition.only(node));
         let has_log = |node| self.reported_end(node, index, partition).is_some_and(|end| end != LogEnd::MISSING);
-        let is_ready = recovery::awaited_brokers(self.image).next().is_none()
+        let is_ready = awaited_brokers(self.image).next().is_none()
             && partition
                 .members(partition.all().without(usable.active))
                 .all(|node| self.image.nodes().get(node).is_none());
@@ -388,7 +389,7 @@ pub(super) fn report_log_ends(
     epoch: BrokerEpoch,
     log_ends: &Arc<LogEnds>,
 ) -> Result<(), Rejection> {
-    upgrades::require(draft, FeatureLevel::DATA_PROTECTION)?;
+    features::require_level(draft, FeatureLevel::DATA_PROTECTION)?;
     if draft.node(node, epoch)?.log_ends != *log_ends {
         draft.record(MetadataRecord::NodeLogEnds { node, log_ends: Arc::clone(log_ends) });
         update_hosted(draft, node, |_, _, partition| {
@@ -483,4 +484,83 @@ fn elect_one(draft: &mut Draft<'_>, name: &str, index: PartitionIndex, kind: Ele
     changes.add(topic, PartitionChange { partition: index, state });
     draft.record_changes(changes);
     Ok(())
+}
+
+/// Returns a limited number of partitions whose leadership should move back to the preferred replica.
+///
+/// Each leader change briefly interrupts clients, and another restart may follow soon. Leadership therefore moves only
+/// when the preferred replica is in sync and none of the partition's brokers has registered recently.
+pub fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, PartitionIndex)> {
+    let nodes = |filter: &dyn Fn(&Node) -> bool| -> BTreeSet<NodeId> {
+        image.nodes().iter().filter(|node| filter(node)).map(|node| node.id).collect()
+    };
+    let (favored, restarted) = (nodes(&Node::accepts_load), nodes(&|node| registered_recently(node, now)));
+    let is_due = |partition: &Partition| {
+        let preferred = partition.preferred_leader();
+        partition.state.leader.is_some_and(|leader| leader != preferred)
+            && partition.state.isr.contains(0)
+            && favored.contains(&preferred)
+            && !partition.replicas.iter().any(|node| restarted.contains(node))
+    };
+    let due = image.topics().iter_by_name().flat_map(|topic| {
+        let due = topic.partitions().filter(|(_, partition)| is_due(partition));
+        due.map(|(index, _)| (topic.name.to_string(), index))
+    });
+    due.take(MAX_ELECTIONS_PER_DECISION).collect()
+}
+
+/// Returns the inactive brokers, which must be started or removed before partitions can resume after a recovery.
+pub fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
+    image.nodes().iter().filter(|node| node.is_broker() && !node.is_active()).map(|node| node.id)
+}
+
+/// Retries the election for each partition that awaits recovery. Call this after unfencing or removing a broker.
+///
+/// Metadata that was recovered from a minority or restored from a backup may be older than the logs, so neither its
+/// ISRs nor its assignments can be trusted. No leader is elected until every registered broker is active, and has
+/// therefore reported its stray replicas. A broker that holds a stray replica of a partition is added to that
+/// partition. The most complete replica then leads.
+pub(super) fn resume_after_recovery(draft: &mut Draft<'_>) {
+    if !draft.env.recovery.has_happened() {
+        return;
+    }
+    let mut changes = Changes::default();
+    for topic in draft.image().topics().iter() {
+        let elector = Elector::new(draft, topic.id);
+        for (index, partition) in topic.partitions().filter(|(_, partition)| partition.awaits_recovery()) {
+            match with_stray_replicas(draft.image(), topic.id, index, partition) {
+                Some(extended) => changes.replace(topic.id, index, partition, extended),
+                None => elector.update(&mut changes, index, partition, &ChangePlan::new(partition, Election::Keep)),
+            }
+        }
+    }
+    draft.record_changes(changes);
+}
+
+/// Adds active brokers with a stray replica of the partition to its replica list and ELR, or returns `None` if there
+/// are none. Such replicas come from reassignments that the recovered metadata has lost.
+fn with_stray_replicas(image: &Image, id: TopicId, index: PartitionIndex, partition: &Partition) -> Option<Partition> {
+    let holders = image.nodes().iter().filter(|node| {
+        let has_stray = node.strays.get(&id).is_some_and(|stray| stray.partitions.contains_key(&index));
+        has_stray && node.is_active() && partition.position(node.id).is_none()
+    });
+    let replicas = partition.replicas.iter().copied().chain(holders.map(|node| node.id));
+    let replicas: Vec<NodeId> = replicas.take(MAX_REPLICAS).collect();
+    (replicas.len() > partition.replicas.len()).then(|| {
+        let mut extended = partition.with_replicas(&replicas);
+        extended.state.elr = extended.state.elr.with(extended.all().without(partition.all()));
+        extended.state.partition_epoch = extended.state.partition_epoch.next();
+        extended
+    })
+}
+
+/// Raises the leader epoch of new partitions above the recovery epoch. The lost metadata may have had partitions with
+/// the same indexes, and their records must not be mistaken for new ones.
+pub(super) fn skip_lost_epochs(draft: &Draft<'_>, partitions: &mut [Partition]) {
+    let first_epoch = draft.env.recovery.epoch().next();
+    for state in partitions.iter_mut().map(|partition| &mut partition.state) {
+        if draft.env.recovery.has_happened() && state.leader_epoch < first_epoch {
+            (state.leader_epoch, state.unclean_epoch) = (first_epoch, Some(first_epoch));
+        }
+    }
 }

@@ -12,8 +12,10 @@
 //! - NEW_LEADER_ELECTED: the change was applied, and leadership moved to another ISR member because the leader is
 //!   shutting down, draining or out of disk space.
 
+use std::collections::BTreeSet;
+
 use super::draft::{Changes, Draft};
-use super::elections::{ChangePlan, Election, Elector};
+use super::elections::{ChangePlan, Election, Elector, update_hosted};
 use super::reassignments;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
@@ -163,4 +165,29 @@ fn plan_change(draft: &Draft<'_>, partition: &Partition, change: &AlterPartition
         _ if leader.draining || leader.is_full() => ChangePlan { election: Election::Move, ..plan },
         _ => plan,
     }
+}
+
+/// A node's report that it can no longer serve some of its replicas.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TakeOffline {
+    pub node: NodeId,
+    pub epoch: BrokerEpoch,
+    pub replicas: Vec<(TopicId, PartitionIndex)>,
+}
+
+/// Marks the reported replicas as offline. Ignores replicas that no longer exist or are already offline.
+///
+/// An offline replica is never the leader, and is in neither the ISR nor the ELR. It comes back online only when its
+/// node registers again (`nodes.rs`), and must then catch up.
+pub(super) fn take_offline(draft: &mut Draft<'_>, request: &TakeOffline) -> Result<(), Rejection> {
+    let node = draft.node(request.node, request.epoch)?.id;
+    let reported: BTreeSet<_> = request.replicas.iter().collect();
+    update_hosted(draft, node, |topic, index, partition| {
+        let replica = partition.only(node);
+        let offline = partition.state.offline.with(replica);
+        let isr = partition.state.isr.without(replica);
+        let plan = || ChangePlan { isr, lost: replica, offline, ..ChangePlan::new(partition, Election::Keep) };
+        reported.contains(&(topic, index)).then(plan)
+    });
+    Ok(())
 }

@@ -23,28 +23,22 @@
 //! `config`.
 
 mod draft;
-mod env;
 mod rejection;
 
 mod elections;
 mod isr;
-mod rebalance;
-mod recovery;
 
 mod bootstrap;
 mod nodes;
-mod offline;
 
 mod configs;
 mod features;
 mod partitions;
 mod placement;
 mod planner;
-mod producer_ids;
 mod reassignments;
 mod strays;
 mod topics;
-mod upgrades;
 
 pub mod liveness;
 
@@ -55,28 +49,23 @@ mod tests;
 
 pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
-pub use elections::{ElectLeaders, ElectionKind};
-pub use env::{ConfigValues, ControllerLevel, Defaults, Env};
-pub use features::{FeatureUpdate, UpdateFeatures};
-pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember};
-pub use nodes::{Fence, Register, ReportFull, Unfence};
-pub use offline::TakeOffline;
+pub use draft::{ConfigValues, ControllerLevel, Defaults, Env};
+pub use elections::{ElectLeaders, ElectionKind, awaited_brokers, find_imbalanced};
+pub use features::{FeatureUpdate, UpdateFeatures, supported_levels};
+pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, TakeOffline};
+pub use nodes::{Fence, ProducerIdBlock, Register, ReportFull, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
 pub use planner::{plan, plan_replication, plan_with_sizes};
-pub use producer_ids::ProducerIdBlock;
 pub use reassignments::{AlterReassignments, Reassignment};
-pub use rebalance::find_imbalanced;
-pub use recovery::awaited_brokers;
 pub use rejection::{PartitionOutcome, Rejection, RejectionCode};
 pub use strays::AdoptStrays;
 pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicRef, TopicSummary};
-pub use upgrades::supported_levels;
 
 use std::sync::Arc;
 
 use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, TopicId};
 use crate::base::machine::{Decision, Machine};
-use crate::metadata::reports::{LogEnds, Strays};
+use crate::metadata::nodes::{LogEnds, Strays};
 use crate::metadata::{Image, MetadataRecord};
 use draft::Draft;
 
@@ -230,7 +219,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         }
         Command::Drain { node, draining } => nodes::drain(draft, *node, *draining).map(|()| Reply::Done),
         Command::Remove { node } => nodes::remove(draft, *node).map(|()| Reply::Done),
-        Command::TakeOffline(request) => offline::take_offline(draft, request).map(|()| Reply::Done),
+        Command::TakeOffline(request) => isr::take_offline(draft, request).map(|()| Reply::Done),
         Command::ReportFull(request) => nodes::report_full(draft, request).map(|()| Reply::Done),
         Command::ReportDiskSize { node, epoch, bytes } => {
             nodes::report_disk_size(draft, *node, *epoch, *bytes).map(|()| Reply::Done)
@@ -252,7 +241,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::AlterConfigs(request) => Ok(Reply::AlteredConfigs(configs::alter(draft, request))),
         Command::UpdateFeatures(request) => features::update(draft, request).map(|()| Reply::Done),
         Command::AllocateProducerIds { node, epoch } => {
-            producer_ids::allocate(draft, *node, *epoch).map(Reply::ProducerIds)
+            nodes::allocate_producer_ids(draft, *node, *epoch).map(Reply::ProducerIds)
         }
     }
 }

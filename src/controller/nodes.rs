@@ -1,4 +1,5 @@
 //! Handles the node lifecycle: id allocation, registration, fencing, shutdown, draining, full disks and removal.
+//! Also allocates blocks of producer ids to brokers. No producer id is ever allocated twice.
 //!
 //! A node's state and the affected partitions change in the same batch. A fenced node is never in an ISR, and a replica
 //! that may have lost the tail of its log is never in an ELR.
@@ -7,9 +8,9 @@
 //! over. `liveness.rs` decides when to fence a node.
 
 use super::draft::Draft;
-use super::elections::{ChangePlan, Election, update_hosted};
-use super::{Rejection, RejectionCode, recovery, upgrades};
-use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId};
+use super::elections::{self, ChangePlan, Election, update_hosted};
+use super::{Rejection, RejectionCode, features};
+use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, ProducerId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::{BootKind, Node, NodeState, Registration};
 use crate::metadata::partitions::ReplicaSet;
@@ -189,7 +190,7 @@ pub(super) fn unfence(draft: &mut Draft<'_>, request: &Unfence) -> Result<bool, 
         return Ok(false);
     }
     draft.record(MetadataRecord::NodeUnfenced { node, epoch });
-    recovery::resume(draft);
+    elections::resume_after_recovery(draft);
     update_hosted(draft, node, |_, _, partition| {
         partition.state.leader.is_none().then(|| ChangePlan::new(partition, Election::Keep))
     });
@@ -268,7 +269,7 @@ pub(super) fn report_disk_size(
     epoch: BrokerEpoch,
     bytes: u64,
 ) -> Result<(), Rejection> {
-    upgrades::require(draft, FeatureLevel::DISK_SIZES)?;
+    features::require_level(draft, FeatureLevel::DISK_SIZES)?;
     if draft.node(node, epoch)?.disk_bytes != Some(bytes) {
         draft.record(MetadataRecord::NodeDiskSize { node, bytes });
     }
@@ -277,9 +278,31 @@ pub(super) fn report_disk_size(
 
 pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejection> {
     if is_alive(draft, draft.registered(node)?) {
-        return Err(RejectionCode::InvalidRequest.because(format!("node {node} is alive: stop it first")));
+        return Err(RejectionCode::InvalidRequest.because(format!("node {node} is still running; stop it first")));
     }
     draft.record(MetadataRecord::NodeRemoved { node });
-    recovery::resume(draft);
+    elections::resume_after_recovery(draft);
     Ok(())
+}
+
+/// The number of ids in a block, as in Kafka. Ids that are unused when the broker stops are never reused.
+const BLOCK_LEN: i64 = 1000;
+
+/// A range of `len` producer ids, starting at `first`, that is reserved for one broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerIdBlock {
+    pub first: ProducerId,
+    pub len: i64,
+}
+
+pub(super) fn allocate_producer_ids(
+    draft: &mut Draft<'_>,
+    node: NodeId,
+    epoch: BrokerEpoch,
+) -> Result<ProducerIdBlock, Rejection> {
+    draft.node(node, epoch)?;
+    let first = draft.image().cluster().next_producer_id;
+    let next = ProducerId(first.0 + BLOCK_LEN);
+    draft.record(MetadataRecord::ProducerIdsAllocated { node, epoch, next });
+    Ok(ProducerIdBlock { first, len: BLOCK_LEN })
 }

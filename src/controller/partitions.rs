@@ -2,7 +2,7 @@
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};
-use super::{Rejection, RejectionCode, recovery};
+use super::{Rejection, RejectionCode, elections};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::MetadataRecord;
@@ -103,7 +103,7 @@ fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(), Rejectio
         }
     };
     let mut partitions = assignment.into_partitions(draft.image(), id);
-    recovery::skip_lost_epochs(draft, &mut partitions);
+    elections::skip_lost_epochs(draft, &mut partitions);
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(current as i32), partitions });
     Ok(())
 }

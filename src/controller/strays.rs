@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, recovery, topics, upgrades};
+use super::{Rejection, RejectionCode, elections, features, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::metadata::configs::ConfigScope;
+use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::FeatureLevel;
-use crate::metadata::reports::{StrayTopic, Strays};
 use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
 use crate::metadata::{Image, MetadataRecord};
 
@@ -41,7 +41,7 @@ pub(super) fn report(
     epoch: BrokerEpoch,
     strays: &Arc<Strays>,
 ) -> Result<(), Rejection> {
-    upgrades::require(draft, FeatureLevel::DATA_PROTECTION)?;
+    features::require_level(draft, FeatureLevel::DATA_PROTECTION)?;
     if draft.node(node, epoch)?.strays != *strays {
         draft.record(MetadataRecord::NodeStrays { node, strays: Arc::clone(strays) });
     }
@@ -63,7 +63,7 @@ pub(super) fn purge(draft: &mut Draft<'_>, topic: TopicId) -> Result<(), Rejecti
 pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), Rejection> {
     let (image, topic) = (draft.image(), request.topic);
     let holders = find_holders(image, topic)?;
-    if let Some(absent) = recovery::awaited_brokers(image).next() {
+    if let Some(absent) = elections::awaited_brokers(image).next() {
         return Err(RejectionCode::BrokerNotAvailable.because(format!(
             "node {absent} is not active and may hold a more complete replica: start it or remove it first"
         )));
@@ -71,7 +71,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
     let mut partitions = build_partitions(&holders, first)?;
-    recovery::skip_lost_epochs(draft, &mut partitions);
+    elections::skip_lost_epochs(draft, &mut partitions);
     match existing {
         Some(existing) if partitions.is_empty() || request.name.is_some() || !request.configs.is_empty() => {
             return Err(topic_exists(existing));

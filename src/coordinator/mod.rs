@@ -18,15 +18,13 @@ pub mod transaction;
 
 mod log;
 mod pattern;
-mod placement;
 
 #[cfg(test)]
 mod tests;
 
-use crate::base::ids::Offset;
+use crate::base::ids::{Offset, PartitionIndex};
 
 pub use log::{AppendError, CoordinatorLog, LogRecord};
-pub use placement::partition_for;
 
 /// A response that may be sent once the log is committed up to and including `after`.
 #[derive(Clone, PartialEq, Debug)]
@@ -54,4 +52,12 @@ pub struct DelayedReply<T> {
     pub response: T,
     /// The log offset that must be committed before the response is sent.
     pub after: Option<Offset>,
+}
+
+/// Returns the absolute value of Java's `hashCode` of the ID, modulo the partition count. This matches Kafka, so
+/// offsets and transactions copied from a Kafka cluster are found in the same partitions.
+pub fn partition_for(id: &str, partitions: usize) -> PartitionIndex {
+    let hash = id.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
+    let positive = hash.checked_abs().unwrap_or(0);
+    PartitionIndex(positive % i32::try_from(partitions.max(1)).unwrap_or(i32::MAX))
 }

@@ -5,28 +5,27 @@
 #![allow(clippy::disallowed_methods, reason = "this module wraps the calls that are banned elsewhere")]
 
 mod children;
-mod clock;
 mod disk;
-mod entropy;
 mod executor;
 mod network;
 mod process;
 mod reserve;
 mod store;
-mod supervisor;
 
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::base::World;
+use crate::base::clock::{WallClock, WallMillis};
+use crate::base::entropy::Entropy;
 
 pub use children::{Child, ChildExit, die_with_parent};
 pub use executor::control_runtime;
 pub use process::{
     absolute, arguments, cpu_count, cpu_time, environment, handle_sighup, hostname, id, is_interactive, is_running,
-    is_terminal, raise_open_files_limit, resident_bytes, stdin_lines, temp_dir, terminate, wait_for_stop_signal,
-    write_back_times,
+    is_terminal, notify_supervisor, raise_open_files_limit, resident_bytes, stdin_lines, temp_dir, terminate,
+    wait_for_stop_signal, write_back_times,
 };
-pub use supervisor::notify_supervisor;
 
 /// Returns a [`World`] backed by this machine's network, disk, threads, clock and randomness.
 pub fn world() -> World {
@@ -35,7 +34,25 @@ pub fn world() -> World {
         disk: Arc::new(disk::SystemDisk::default()),
         stores: Arc::new(store::RocksStoreFactory),
         executor: Arc::new(executor::ThreadExecutor::default()),
-        clock: Arc::new(clock::SystemClock),
-        entropy: Arc::new(entropy::SystemEntropy),
+        clock: Arc::new(SystemClock),
+        entropy: Arc::new(SystemEntropy),
+    }
+}
+
+struct SystemClock;
+
+impl WallClock for SystemClock {
+    fn now(&self) -> WallMillis {
+        // A time before 1970 is reported as 0. It is wrong either way, and safety does not depend on it.
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        WallMillis(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
+    }
+}
+
+struct SystemEntropy;
+
+impl Entropy for SystemEntropy {
+    fn fill(&self, bytes: &mut [u8]) {
+        getrandom::fill(bytes).expect("failed to get random bytes from the operating system");
     }
 }

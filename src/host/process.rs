@@ -1,7 +1,11 @@
-//! Process utilities: arguments, environment, signals, terminal input and resource usage.
+//! Process utilities: arguments, environment, signals, terminal input, resource usage and systemd's `sd_notify`.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::io::{self, BufRead, IsTerminal};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -175,6 +179,23 @@ pub async fn handle_sighup(on_signal: impl Fn()) -> io::Error {
     std::future::pending().await
 }
 
+/// Sends a state such as `READY=1` to the service manager, if `NOTIFY_SOCKET` is set.
+pub fn notify_supervisor(state: &str) -> io::Result<()> {
+    match std::env::var_os("NOTIFY_SOCKET") {
+        Some(socket) => send_notification(&socket, state),
+        None => Ok(()),
+    }
+}
+
+/// Sends `state` to a Unix socket. A name that starts with `@` is in the abstract namespace.
+fn send_notification(socket: &OsStr, state: &str) -> io::Result<()> {
+    let address = match socket.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(socket)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -194,5 +215,26 @@ mod tests {
         let stat = ProcStat::parse(text).unwrap();
         assert_eq!((stat.name, stat.parent, stat.cpu_time), ("a) b (c", 2, Duration::from_millis(1750)));
         assert!(ProcStat::parse("17 (a) S 2").is_none());
+    }
+
+    #[test]
+    fn a_state_is_sent_to_a_file_or_to_an_abstract_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
+        let name = format!("dohle-test-{}", std::process::id());
+        let sockets = [
+            (path.as_os_str().to_owned(), UnixDatagram::bind(&path).unwrap()),
+            (
+                format!("@{name}").into(),
+                UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap(),
+            ),
+        ];
+        for (socket, receiver) in sockets {
+            send_notification(&socket, "READY=1").unwrap();
+            let mut buffer = [0; 64];
+            let length = receiver.recv(&mut buffer).unwrap();
+            assert_eq!(&buffer[..length], b"READY=1");
+        }
+        assert!(send_notification(dir.path().join("nobody").as_os_str(), "READY=1").is_err());
     }
 }

@@ -6,15 +6,15 @@
 //! The file is not copied into memory. A lookup takes only a few page cache reads, whereas a copy would permanently use
 //! 5 MB for each gigabyte of log.
 
-pub(crate) mod offset;
-pub(crate) mod time;
-
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
+use bytes::Buf;
+
 use super::LogError;
+use super::reader::Wait;
 use super::segment::dir::{FileKind, SegmentDir};
-use super::wait::Wait;
+use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::Offset;
 
@@ -270,5 +270,56 @@ impl IndexFile {
             return Err(wait.short_read_error("the index file is shorter than expected"));
         }
         Ok(bytes.chunks_exact(E::SIZE).map(|bytes| E::decode(self.base, bytes)).collect())
+    }
+}
+
+/// The last offset of a batch and the batch's position in the segment file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct OffsetEntry {
+    pub last_offset: Offset,
+    pub position: u32,
+}
+
+impl IndexEntry for OffsetEntry {
+    const SIZE: usize = 8;
+    const KIND: FileKind = FileKind::OffsetIndex;
+
+    fn encode(&self, base: Offset, out: &mut Vec<u8>) {
+        out.extend(((self.last_offset.0 - base.0) as i32).to_be_bytes());
+        out.extend(self.position.to_be_bytes());
+    }
+
+    fn decode(base: Offset, mut bytes: &[u8]) -> Self {
+        Self { last_offset: base.plus(i64::from(bytes.get_i32())), position: bytes.get_u32() }
+    }
+
+    fn offset(&self) -> Offset {
+        self.last_offset
+    }
+}
+
+/// The largest timestamp so far, and the last offset of the first batch that contains it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct TimeEntry {
+    pub timestamp: WallMillis,
+    pub last_offset: Offset,
+}
+
+impl IndexEntry for TimeEntry {
+    const SIZE: usize = 12;
+    const KIND: FileKind = FileKind::TimeIndex;
+
+    fn encode(&self, base: Offset, out: &mut Vec<u8>) {
+        out.extend(self.timestamp.0.to_be_bytes());
+        out.extend(((self.last_offset.0 - base.0) as i32).to_be_bytes());
+    }
+
+    fn decode(base: Offset, mut bytes: &[u8]) -> Self {
+        let timestamp = WallMillis(bytes.get_i64());
+        Self { timestamp, last_offset: base.plus(i64::from(bytes.get_i32())) }
+    }
+
+    fn offset(&self) -> Offset {
+        self.last_offset
     }
 }

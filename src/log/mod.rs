@@ -44,16 +44,10 @@ mod tests;
 pub use error::LogError;
 
 mod partition_log;
-pub use partition_log::{AppendInfo, Log};
+pub use partition_log::{AppendInfo, Log, LogOptions};
 
-mod options;
-pub use options::LogOptions;
-
-mod read;
 mod reader;
 pub use reader::{ColdRead, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest};
-
-mod wait;
 
 mod flush;
 pub use flush::Flush;

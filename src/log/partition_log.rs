@@ -1,4 +1,4 @@
-//! Defines [`Log`], the log of one partition, and implements appends, segment rolls and leader epochs.
+//! Defines [`Log`], the log of one partition, and implements appends, reads, segment rolls and leader epochs.
 //!
 //! A log always has an active segment, which is the last one and the only one written to. Between calls, the segments,
 //! leader epochs and tail cache agree on the log end offset. A failed or deleted log rejects all calls.
@@ -6,13 +6,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::LogError;
 use super::epochs::{EpochCache, EpochEnd, EpochStart};
-use super::reader::{ReadRequest, SegmentView};
-use super::segment::dir;
-use super::segment::dir::SegmentDir;
+use super::reader::{ColdRead, LogRead, LogSlice, MAX_COPY_BYTES, ReadRequest, SegmentView};
+use super::segment::dir::{self, SegmentDir};
 use super::segment::{AppendSummary, Segment};
 use super::tail_cache::TailCache;
-use super::{LogError, LogOptions};
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, TopicId};
@@ -433,6 +432,62 @@ impl Log {
     pub(super) fn view_at(&mut self, index: usize, request: &ReadRequest) -> Result<SegmentView, LogError> {
         let next = self.segments.get(index + 1).map_or(self.log_end, Segment::base);
         self.segments[index].view(&self.dir, request, next)
+    }
+
+    /// Starts a read from the tail cache or from a segment. Does not read any file yet.
+    pub fn read(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
+        self.check_usable()?;
+        self.check_range(request.from)?;
+        if request.from >= request.until || request.from >= self.log_end {
+            return Ok(LogRead::Memory(LogSlice::empty(request.from)));
+        }
+        if let Some(slice) = self.tail.read(request) {
+            return Ok(LogRead::Memory(slice));
+        }
+        let source = self.view(request)?;
+        Ok(LogRead::File(ColdRead { view: source, request: *request }))
+    }
+
+    /// Starts a read for a caller that only forwards the batches. Uses the tail cache only if the result is small and
+    /// complete.
+    pub fn locate(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
+        let capped = ReadRequest { max_bytes: request.max_bytes.min(MAX_COPY_BYTES), ..*request };
+        match self.read(&capped)? {
+            LogRead::Memory(slice) if capped == *request || slice.next >= request.until.min(self.log_end) => {
+                Ok(LogRead::Memory(slice))
+            }
+            _ => Ok(LogRead::File(ColdRead { view: self.view(request)?, request: *request })),
+        }
+    }
+}
+
+/// The settings of a log. All except `tail_bytes` are Kafka topic configurations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogOptions {
+    /// `segment.bytes`
+    pub segment_bytes: u32,
+    /// `segment.ms`
+    pub segment_ms: i64,
+    /// `segment.jitter.ms`: the maximum jitter subtracted from `segment.ms` for each segment.
+    pub segment_jitter_ms: i64,
+    /// `index.interval.bytes`
+    pub index_interval_bytes: u32,
+    /// `segment.index.bytes`
+    pub max_index_bytes: u32,
+    /// The maximum size of the in-memory cache of recently appended batches.
+    pub tail_bytes: usize,
+}
+
+impl Default for LogOptions {
+    fn default() -> Self {
+        Self {
+            segment_bytes: 1 << 30,
+            segment_ms: 7 * 24 * 3_600_000,
+            segment_jitter_ms: 0,
+            index_interval_bytes: 4096,
+            max_index_bytes: 10 << 20,
+            tail_bytes: 1 << 20,
+        }
     }
 }
 

@@ -18,11 +18,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::epochs::{EpochRebuilder, EpochStart};
-use super::reader::ReadRequest;
+use super::reader::{ReadRequest, Wait};
 use super::segment::Segment;
 use super::segment::dir::{DirListing, FileKind, SegmentDir};
 use super::segment::scan::{BatchDefect, BatchScanner};
-use super::wait::Wait;
 use super::{Log, LogError, LogOptions, ProducerEntry, checkpoint};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File};

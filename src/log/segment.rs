@@ -10,9 +10,7 @@ pub(crate) mod scan;
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use super::index::offset::OffsetEntry;
-use super::index::time::TimeEntry;
-use super::index::{Index, IndexEntry};
+use super::index::{Index, IndexEntry, OffsetEntry, TimeEntry};
 use super::reader::{ReadRequest, SegmentView};
 use super::segment::dir::{FileKind, SegmentDir};
 use super::segment::scan::{BatchDefect, BatchScanner};

@@ -2,12 +2,10 @@
 
 use bytes::Bytes;
 
-use super::index::IndexLookup;
-use super::index::time::TimeEntry;
-use super::reader::{ReadRequest, SegmentView};
+use super::index::{IndexLookup, TimeEntry};
+use super::reader::{ReadRequest, SegmentView, Wait};
 use super::segment::Segment;
 use super::segment::scan::BatchScanner;
-use super::wait::Wait;
 use super::{Log, LogError};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};

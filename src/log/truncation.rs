@@ -4,10 +4,9 @@ use std::io;
 use std::path::PathBuf;
 use std::slice;
 
-use super::reader::ReadRequest;
+use super::reader::{ReadRequest, Wait};
 use super::segment::Segment;
 use super::segment::dir::{FileKind, SegmentDir};
-use super::wait::Wait;
 use super::{Log, LogError};
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;

@@ -3,15 +3,15 @@
 //! Each record is validated: its epochs must follow the previous ones, and whatever it refers to must exist. An invalid
 //! record comes from a bug or a damaged disk, so the node stops and reports its log index.
 
-use super::cluster::ActiveController;
 use super::codec::MetadataError;
 use super::configs::{self, ConfigScope};
 use super::features::Feature;
+use super::image::{ActiveController, Cluster};
 use super::nodes::{Node, NodeState, Registration, node_id_digest};
 use super::partitions::Partition;
 use super::record::{FeatureLevel, MetadataBatch, MetadataRecord, PartitionChange};
 use super::topics::{Topic, partition_digest, tombstone_digest};
-use super::{Delta, Image, cluster::Cluster};
+use super::{Delta, Image};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId};
 use std::sync::Arc;

@@ -5,17 +5,18 @@
 //! Decoding is strict and never skips data. An unknown record type, an unsupported feature level, an id of the wrong
 //! length or mismatched columns cause an error that includes the position in the log.
 
+use std::collections::BTreeMap;
+
 use super::StateHash;
 use super::columns;
 use super::configs::ConfigScope;
 use super::features::Feature;
-use super::nodes::{BootKind, BrokerEndpoint, Registration};
+use super::nodes::{BootKind, BrokerEndpoint, LogEnds, Registration, StrayTopic, Strays};
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
-use super::report_codec::{decode_log_ends, decode_strays, encode_log_ends, encode_strays};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId, PartitionIndex,
-    ProducerId, TopicId, Uuid,
+    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId,
+    Offset, PartitionIndex, ProducerId, TopicId, Uuid,
 };
 use crate::config::Roles;
 use crate::config::listener::Protocol;
@@ -413,4 +414,60 @@ fn topic(bytes: &Bytes) -> Result<TopicId, MalformedRecord> {
 
 fn uuid(bytes: &Bytes, field: &'static str) -> Result<Uuid, MalformedRecord> {
     bytes.as_ref().try_into().map(Uuid).map_err(|_| MalformedRecord::InvalidId(field))
+}
+
+pub fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
+    let encode = |(key, topic): (&TopicId, &StrayTopic)| proto::TopicLogs {
+        topic_id: id(key.0),
+        name: topic.name.clone(),
+        bytes: topic.bytes,
+        logs: topic.partitions.iter().map(|(index, end)| encode_log(*index, LeaderEpoch(0), *end)).collect(),
+    };
+    strays.iter().map(encode).collect()
+}
+
+pub fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, MalformedRecord> {
+    let decode = |topic: proto::TopicLogs| {
+        let partitions = topic.logs.iter().map(decode_log).collect();
+        Ok((topic_id(&topic)?, StrayTopic { name: topic.name, bytes: topic.bytes, partitions }))
+    };
+    topics.into_iter().map(decode).collect()
+}
+
+pub fn encode_log_ends(log_ends: &LogEnds) -> Vec<proto::TopicLogs> {
+    let mut topics: BTreeMap<TopicId, Vec<proto::PartitionLog>> = BTreeMap::new();
+    for ((id, index), (leader_epoch, end)) in log_ends {
+        topics.entry(*id).or_default().push(encode_log(*index, *leader_epoch, *end));
+    }
+    let encode = |(key, logs): (TopicId, _)| proto::TopicLogs { topic_id: id(key.0), logs, ..Default::default() };
+    topics.into_iter().map(encode).collect()
+}
+
+pub fn decode_log_ends(topics: &[proto::TopicLogs]) -> Result<LogEnds, MalformedRecord> {
+    let mut log_ends = LogEnds::new();
+    for topic in topics {
+        let id = topic_id(topic)?;
+        for log in &topic.logs {
+            let (index, end) = decode_log(log);
+            log_ends.insert((id, index), (LeaderEpoch(log.leader_epoch), end));
+        }
+    }
+    Ok(log_ends)
+}
+
+fn encode_log(index: PartitionIndex, leader_epoch: LeaderEpoch, end: LogEnd) -> proto::PartitionLog {
+    proto::PartitionLog {
+        partition: index.0,
+        leader_epoch: leader_epoch.0,
+        last_epoch: end.epoch.0,
+        end_offset: end.offset.0,
+    }
+}
+
+fn decode_log(log: &proto::PartitionLog) -> (PartitionIndex, LogEnd) {
+    (PartitionIndex(log.partition), LogEnd { epoch: LeaderEpoch(log.last_epoch), offset: Offset(log.end_offset) })
+}
+
+fn topic_id(topic: &proto::TopicLogs) -> Result<TopicId, MalformedRecord> {
+    topic.topic_id.as_ref().try_into().map(Uuid).map(TopicId).map_err(|_| MalformedRecord::InvalidId("topic_id"))
 }

@@ -20,13 +20,11 @@
 
 pub mod record;
 
-pub mod cluster;
 pub mod configs;
 pub mod features;
 pub mod image;
 pub mod nodes;
 pub mod partitions;
-pub mod reports;
 pub mod topics;
 
 mod apply;
@@ -36,7 +34,6 @@ mod hash;
 pub mod codec;
 mod columns;
 pub mod recovery;
-pub mod report_codec;
 pub mod snapshot;
 
 pub use delta::Delta;

@@ -1,4 +1,4 @@
-//! Node metadata: allocated node ids, registrations and node states.
+//! Node metadata: allocated node ids, registrations, node states, and the brokers' reports about their logs.
 //!
 //! ```text
 //!              registered           unfenced                 shutting down
@@ -15,12 +15,12 @@
 
 use super::hash::{Digest, DigestKind};
 use super::record::FeatureLevel;
-use super::reports::{self, LogEnds, Strays};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{BrokerEpoch, DirectoryId, IncarnationId, NodeId};
+use crate::base::ids::{BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use imbl::OrdMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A registered node.
@@ -127,7 +127,7 @@ impl Node {
         let digest = Digest::new(DigestKind::Node).pair(self.id.0 as u32, state).word(self.epoch.0 as u64);
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
-        self.registration.digest(reports::digest(digest, &self.strays, &self.log_ends))
+        self.registration.digest(digest_reports(digest, &self.strays, &self.log_ends))
     }
 }
 
@@ -248,4 +248,38 @@ impl Nodes {
 /// Returns the digest of a node id allocation.
 pub(super) fn node_id_digest(node: NodeId, directory: DirectoryId) -> Digest {
     Digest::new(DigestKind::NodeId).word(node.0 as u64).bytes(&directory.0.0)
+}
+
+/// The stray replicas on one broker, by topic.
+///
+/// A *stray* is a replica of a topic that the metadata does not know. The broker sets it aside until an operator adopts
+/// or purges it.
+pub type Strays = BTreeMap<TopicId, StrayTopic>;
+
+/// The stray replicas of one topic.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct StrayTopic {
+    pub name: String,
+    pub bytes: u64,
+    pub partitions: BTreeMap<PartitionIndex, LogEnd>,
+}
+
+/// The log ends of one broker's leaderless partitions.
+///
+/// Each comes with the partition's leader epoch at the time of the report, and is valid only during that epoch.
+pub type LogEnds = BTreeMap<(TopicId, PartitionIndex), (LeaderEpoch, LogEnd)>;
+
+/// Adds both reports to a node's digest. Empty reports leave it unchanged, as older releases require.
+fn digest_reports(mut digest: Digest, strays: &Strays, log_ends: &LogEnds) -> Digest {
+    let with_end = |digest: Digest, index: &PartitionIndex, end: &LogEnd| {
+        digest.pair(index.0 as u32, end.epoch.0 as u32).word(end.offset.0 as u64)
+    };
+    for (id, topic) in strays {
+        digest = digest.bytes(&id.0.0).bytes(topic.name.as_bytes()).word(topic.bytes);
+        digest = topic.partitions.iter().fold(digest, |digest, (index, end)| with_end(digest, index, end));
+    }
+    for ((id, index), (leader_epoch, end)) in log_ends {
+        digest = with_end(digest.bytes(&id.0.0).word(leader_epoch.0 as u64), index, end);
+    }
+    digest
 }

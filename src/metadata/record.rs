@@ -5,14 +5,13 @@
 
 use super::StateHash;
 use super::configs::ConfigScope;
-use super::nodes::Registration;
+use super::nodes::{LogEnds, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
-use super::reports::{LogEnds, Strays};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, NodeId, PartitionIndex, ProducerId, TopicId,
 };
-use crate::config::ResolvedConfig;
+use crate::config::{ResolvedConfig, key};
 use std::fmt;
 use std::sync::Arc;
 
@@ -140,7 +139,7 @@ impl FeatureLevel {
 
     /// Returns the highest level that the node advertises, capped by `dohle.feature.level.max`.
     pub fn max_supported(settings: &ResolvedConfig) -> Self {
-        u32::try_from(settings.number("dohle.feature.level.max")).map_or(Self::MAX, Self).min(Self::MAX)
+        u32::try_from(settings.number(key!("dohle.feature.level.max"))).map_or(Self::MAX, Self).min(Self::MAX)
     }
 }
 

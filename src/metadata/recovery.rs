@@ -2,7 +2,7 @@
 //!
 //! The brokers' disks may reflect metadata changes that the image lacks. So every counter jumps past the values that
 //! such changes could have used, and every partition loses its leader until the logs have been compared
-//! (`controller/recovery.rs`).
+//! (`controller/elections.rs`).
 
 use super::Image;
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};

@@ -1,13 +1,23 @@
 //! Lanes, the kinds of connections to the peer port. The first byte of a connection selects its lane.
 //!
 //! One further byte value marks a liveness probe, to which the node replies with the same byte (`probe.rs`).
+//!
+//! Each lane has its own HTTP/2 settings. Replication has credit-based flow control, so it uses large frames and
+//! windows that cover the credit. The adaptive window is disabled because it overrides both window sizes. The control
+//! lane uses the defaults.
 
+use std::fmt;
 use std::io;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
+use tonic::transport::{Endpoint, Server};
 
-use crate::base::limits::LANE_HANDSHAKE_TIMEOUT;
+use crate::base::limits::{
+    LANE_HANDSHAKE_TIMEOUT, REPLICATION_CONNECTION_WINDOW_BYTES, REPLICATION_HTTP2_FRAME_BYTES, REPLICATION_KEEPALIVE,
+    REPLICATION_KEEPALIVE_TIMEOUT, REPLICATION_STREAM_WINDOW_BYTES,
+};
 use crate::base::network::Connection;
 
 /// The kind of traffic on a connection between nodes.
@@ -19,6 +29,16 @@ pub enum Lane {
     Live,
     /// Replication to replicas added by a reassignment, until they are in sync.
     CatchUp,
+}
+
+impl fmt::Display for Lane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Control => "control",
+            Self::Live => "live",
+            Self::CatchUp => "catch-up",
+        })
+    }
 }
 
 /// The first byte of each lane. None of them can start a plausible Kafka frame, HTTP, TLS or SSH.
@@ -61,9 +81,43 @@ impl Lane {
             }
         }
     }
+
+    /// Returns the client settings for this lane.
+    pub(super) fn endpoint(self) -> Endpoint {
+        // The URI is a placeholder: the connection already exists, but HTTP/2 requires an authority.
+        let endpoint = Endpoint::from_static("http://peer");
+        match self {
+            Self::Control => endpoint,
+            Self::Live | Self::CatchUp => endpoint
+                .initial_stream_window_size(REPLICATION_STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(REPLICATION_CONNECTION_WINDOW_BYTES)
+                .http2_adaptive_window(false)
+                .max_frame_size(REPLICATION_HTTP2_FRAME_BYTES)
+                .http2_keep_alive_interval(KEEPALIVE)
+                .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+                .keep_alive_while_idle(true),
+        }
+    }
+
+    /// Returns the server settings for this lane.
+    pub fn server(self) -> Server {
+        match self {
+            Self::Control => Server::builder(),
+            Self::Live | Self::CatchUp => Server::builder()
+                .initial_stream_window_size(REPLICATION_STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(REPLICATION_CONNECTION_WINDOW_BYTES)
+                .http2_adaptive_window(Some(false))
+                .max_frame_size(REPLICATION_HTTP2_FRAME_BYTES)
+                .http2_keepalive_interval(Some(KEEPALIVE))
+                .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT)),
+        }
+    }
 }
 
 /// Sends a liveness probe on a new connection.
 pub(super) async fn send_probe(connection: &mut Connection) -> io::Result<()> {
     connection.write_u8(PROBE).await
 }
+
+const KEEPALIVE: Duration = REPLICATION_KEEPALIVE;
+const KEEPALIVE_TIMEOUT: Duration = REPLICATION_KEEPALIVE_TIMEOUT;

@@ -8,7 +8,6 @@ mod channel;
 mod lane;
 mod probe;
 mod serve;
-mod tuning;
 
 pub use channel::{Peer, PeerError, channel_over};
 pub use lane::Lane;

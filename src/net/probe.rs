@@ -8,11 +8,11 @@
 //! unresponsive. A refused connection also waits out the timeout, which spaces out probes and allows for a restart.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -22,7 +22,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::lane;
 use crate::base::executor::BoxFuture;
 use crate::base::ids::NodeId;
-use crate::base::limits::{PROBE_TICK_MS, PROBE_TICKS};
+use crate::base::limits::{PROBE_TICK, PROBE_TICKS};
 use crate::base::network::Network;
 
 /// The result of a liveness probe.
@@ -34,6 +34,16 @@ pub enum LivenessResult {
     Unresponsive,
     /// The probe failed because of a local error.
     Unknown,
+}
+
+impl fmt::Display for LivenessResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Alive => "alive",
+            Self::Unresponsive => "unresponsive",
+            Self::Unknown => "unknown",
+        })
+    }
 }
 
 /// Probes the process that listens on a peer port.
@@ -73,7 +83,7 @@ impl Prober {
 async fn await_response(response: impl Future<Output = io::Result<u8>>) -> LivenessResult {
     let mut response = pin!(response);
     let mut failure = None;
-    let mut ticks = interval(Duration::from_millis(PROBE_TICK_MS));
+    let mut ticks = interval(PROBE_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for _ in 0..=PROBE_TICKS {
         tokio::select! {
@@ -109,12 +119,13 @@ fn classify_error(error: ErrorKind) -> LivenessResult {
 #[cfg(test)]
 mod tests {
     use std::future::pending;
+    use std::time::Duration;
 
     use tokio::time::{Instant, advance};
 
     use super::*;
 
-    const TIMEOUT: Duration = Duration::from_millis(PROBE_TICK_MS * PROBE_TICKS as u64);
+    const TIMEOUT: Duration = PROBE_TICK.saturating_mul(PROBE_TICKS);
 
     #[tokio::test(start_paused = true)]
     async fn probe_times_out() {
@@ -126,7 +137,7 @@ mod tests {
     /// Returns a response after the given number of ticks.
     async fn respond_after(ticks: u32) -> io::Result<u8> {
         for _ in 0..ticks {
-            advance(Duration::from_millis(PROBE_TICK_MS)).await;
+            advance(PROBE_TICK).await;
         }
         Ok(0)
     }

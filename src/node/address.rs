@@ -3,15 +3,18 @@
 //! Other controllers persist the advertised peer address. The node therefore keeps a detected address until its port
 //! changes or a seed shows that the node has moved.
 
-use std::net::IpAddr;
-use std::time::Duration;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::identity::NodeIdentity;
 use crate::base::World;
-use crate::base::limits::SEED_TIMEOUT_MS;
+use crate::base::executor::BoxFuture;
+use crate::base::limits::SEED_TIMEOUT;
+use crate::base::network::{Connection, Listener, Network};
 use crate::config::listener::Address;
 use crate::config::{NodeConfig, Seeds};
 
@@ -91,7 +94,7 @@ impl<'a> SeedProbe<'a> {
         let mut probe = Self { own_seed: None, local: None };
         for seed in seeds {
             let address = seed.to_string();
-            let result = timeout(Duration::from_millis(SEED_TIMEOUT_MS), world.network.connect(&address)).await;
+            let result = timeout(SEED_TIMEOUT, world.network.connect(&address)).await;
             let Ok(Ok(connection)) = result else { continue };
             let (Ok(local), Ok(remote)) = (connection.local_addr(), connection.peer_addr()) else { continue };
             probe.local.get_or_insert(local.ip());
@@ -101,6 +104,38 @@ impl<'a> SeedProbe<'a> {
             }
         }
         probe
+    }
+}
+
+/// Returns a copy of `world` in which connections to `advertised` go to the local address `bound`.
+///
+/// A broker connects to its co-located controller through the advertised address, like any other controller. That
+/// address may be unreachable from the node itself, for example if it is a container's published port, a name that only
+/// other hosts can resolve, or an address from a previous network.
+pub(super) fn with_loopback(world: &World, advertised: &str, bound: SocketAddr) -> World {
+    let ip = if bound.ip().is_unspecified() { IpAddr::V4(Ipv4Addr::LOCALHOST) } else { bound.ip() };
+    let bound = SocketAddr::new(ip, bound.port()).to_string();
+    let network = LoopbackNetwork { inner: Arc::clone(&world.network), advertised: advertised.to_owned(), bound };
+    World { network: Arc::new(network), ..world.clone() }
+}
+
+struct LoopbackNetwork {
+    inner: Arc<dyn Network>,
+    advertised: String,
+    bound: String,
+}
+
+impl Network for LoopbackNetwork {
+    fn listen<'a>(&'a self, at: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        self.inner.listen(at)
+    }
+
+    fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+        self.inner.connect(if to == self.advertised { &self.bound } else { to })
+    }
+
+    fn own_address(&self) -> Option<IpAddr> {
+        self.inner.own_address()
     }
 }
 

@@ -17,7 +17,7 @@ use crate::base::executor::Task;
 use crate::base::ids::{DirectoryId, NodeId};
 use crate::base::limits::{BOOTSTRAP_STAGGER, QUORUM_JOIN_INTERVAL};
 use crate::base::mutants::Mutant;
-use crate::config::{NodeConfig, Seeds, cluster_settings};
+use crate::config::{NodeConfig, Seeds, cluster_settings, key};
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::controller::{CreateCluster, Defaults};
 use crate::metadata::record::FeatureLevel;
@@ -365,8 +365,8 @@ impl Startup<'_> {
                 configs: cluster_settings(settings),
             },
             defaults: Defaults {
-                partitions: count("num.partitions"),
-                replication_factor: count("default.replication.factor"),
+                partitions: count(key!("num.partitions")),
+                replication_factor: count(key!("default.replication.factor")),
             },
             settings: settings.clone(),
         }
@@ -374,10 +374,10 @@ impl Startup<'_> {
 
     fn tuning(&self) -> RaftTuning {
         let number = |key| self.config.settings.number(key).unsigned_abs();
-        let snapshot_after_entries = number("dohle.quorum.snapshot.entries");
+        let snapshot_after_entries = number(key!("dohle.quorum.snapshot.entries"));
         RaftTuning {
-            election_ms: number("dohle.quorum.election.timeout.ms"),
-            request_ms: number("dohle.quorum.request.timeout.ms"),
+            election_ms: number(key!("dohle.quorum.election.timeout.ms")),
+            request_ms: number(key!("dohle.quorum.request.timeout.ms")),
             snapshot_after_entries,
             kept_entries: 20 * snapshot_after_entries,
             ..RaftTuning::default()
@@ -385,7 +385,7 @@ impl Startup<'_> {
     }
 
     fn failure_detector_config(&self) -> FailureDetectorConfig {
-        let session_ms = self.config.settings.number("broker.session.timeout.ms");
+        let session_ms = self.config.settings.number(key!("broker.session.timeout.ms"));
         let session_ms = u64::try_from(session_ms).expect("the configuration table enforces a minimum of 1");
         FailureDetectorConfig { session_timeout: Duration::from_millis(session_ms), ..FailureDetectorConfig::default() }
     }

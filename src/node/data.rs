@@ -18,8 +18,8 @@ use crate::base::executor::{Reactor, Task, Worker};
 use crate::base::ids::{BrokerEpoch, IncarnationId};
 use crate::base::limits::SHUTDOWN_LINGER;
 use crate::broker::{Broker, BrokerIdentity, EpochWriter, JoinInfo, RunningBroker};
-use crate::config::NodeConfig;
 use crate::config::listener::Listener;
+use crate::config::{NodeConfig, key};
 use crate::log::{DirMeta, LastShutdown};
 use crate::metadata::nodes::{BootKind, BrokerEndpoint as AdvertisedListener, Registration};
 use crate::metadata::record::FeatureLevel;
@@ -96,7 +96,7 @@ impl DataPlane {
 
     /// Transfers leadership to other brokers, then keeps serving briefly so that clients learn the new leaders.
     pub(super) async fn transfer_leadership(&self) {
-        let is_enabled = self.running.broker.settings().boolean("controlled.shutdown.enable");
+        let is_enabled = self.running.broker.settings().boolean(key!("controlled.shutdown.enable"));
         if is_enabled && self.running.broker.controlled_shutdown().await {
             sleep(SHUTDOWN_LINGER).await;
         }
@@ -184,7 +184,7 @@ fn broker_identity(
         listeners,
         peer_address: membership.peer_address.clone(),
         admin_address: admin_address.to_owned(),
-        rack: config.settings.optional_text("broker.rack").map(str::to_owned),
+        rack: config.settings.optional_text(key!("broker.rack")).map(str::to_owned),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         max_feature_level: FeatureLevel::max_supported(&config.settings),
     };

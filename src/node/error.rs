@@ -12,15 +12,18 @@ use crate::quorum::QuorumError;
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("failed to access the data directory {}: {cause}", .path.display())]
+    #[error(
+        "failed to access the data directory {}: {cause}\nhint: check its permissions, or set another --data-dir",
+        .path.display()
+    )]
     DataDirectory { path: PathBuf, cause: io::Error },
     #[error(
-        "the data directory {} belongs to a node that is running; stop it, or choose another with --data-dir",
+        "the data directory {} is in use by a running node\nhint: stop that node, or set another --data-dir",
         .path.display()
     )]
     InUse { path: PathBuf },
-    #[error("{port_name} cannot listen on {address}: {cause}")]
-    Listen { port_name: &'static str, address: String, cause: io::Error },
+    #[error("failed to bind {port_name} to {address}: {cause}\nhint: set another address with {flag}")]
+    Listen { port_name: &'static str, flag: &'static str, address: String, cause: io::Error },
     #[error("failed to open the log directories: {cause}")]
     LogDirs { cause: String },
     #[error(
@@ -72,8 +75,8 @@ pub enum StartError {
     CopiedDirectory { path: PathBuf, node: NodeId, address: String },
     #[error(
         "the metadata was recovered twice independently: this node has recovery {ours}, but node {node} has recovery \
-         {theirs}. Stop all controllers, run `dohle quorum recover` on the one whose metadata you want to keep, and \
-         start that node first. See docs/recovery.md"
+         {theirs}\nhint: stop all controllers, run `dohle quorum recover` on the one whose metadata you want to keep, \
+         and start that node first. See docs/recovery.md"
     )]
     ConflictingRecovery { ours: RecoveryId, theirs: RecoveryId, node: NodeId },
     #[error(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::base::limits::{HEALTH_POLL_MS, NO_CONTROLLER_POLL_MS, NO_CONTROLLER_WARNING};
+use crate::base::limits::{HEALTH_POLL, NO_CONTROLLER_POLL, NO_CONTROLLER_WARNING};
 use crate::broker::Broker;
 use crate::quorum::Controller;
 use crate::telemetry::{Condition, Health};
@@ -44,7 +44,7 @@ pub(super) async fn watch_controllers(broker: Broker, health: Health) {
 
 /// Returns the polling interval. It is shorter without an active controller, so that readiness returns quickly.
 fn poll_interval(is_active: bool) -> Duration {
-    Duration::from_millis(if is_active { HEALTH_POLL_MS } else { NO_CONTROLLER_POLL_MS })
+    if is_active { HEALTH_POLL } else { NO_CONTROLLER_POLL }
 }
 
 /// Tracks outages of the active controller, so that each is logged only once.

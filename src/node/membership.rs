@@ -1,12 +1,19 @@
-//! The node's membership in its cluster, as established at startup.
+//! The node's membership in its cluster, and the tasks that track the controllers and detect a second cluster.
+
+use std::path::{Path, PathBuf};
+
+use tokio::time::sleep;
+use tracing::{error, warn};
 
 use super::error::StartError;
 use super::identity::NodeIdentity;
 use super::session::PreviousRun;
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, DirectoryId, IncarnationId, NodeId};
+use crate::base::limits::REDISCOVERY_INTERVAL;
+use crate::broker::Broker;
 use crate::config::NodeConfig;
-use crate::quorum::{Member, Roster};
+use crate::quorum::{Bootstrap, Member, Quorum, Roster, SetOnce};
 
 /// The ids and addresses with which this node's broker registers in the cluster.
 #[derive(Clone, Debug)]
@@ -41,4 +48,72 @@ pub(super) fn load_membership(
         peer_address,
         controllers,
     })
+}
+
+/// Keeps the broker connected to the controllers. If no known controller responds, gets new addresses from the local
+/// controller, or from the seeds if there is none.
+pub(super) async fn follow_controllers(world: World, bootstrap: Bootstrap, broker: Broker, quorum: SetOnce<Quorum>) {
+    loop {
+        if !broker.has_controller_contact() {
+            let found = match quorum.get() {
+                Ok(quorum) => quorum.leader().into_iter().collect(),
+                Err(_) => bootstrap.controllers_among_seeds(&world).await,
+            };
+            found.into_iter().for_each(|controller| broker.add_controller_address(controller.address));
+        } else if quorum.get().is_err() {
+            // On a controller, `quorum::follow_controllers` updates the roster instead.
+            bootstrap.update_controllers(broker.controllers().iter().filter_map(Member::from_message).collect());
+        }
+        sleep(REDISCOVERY_INTERVAL).await;
+    }
+}
+
+/// Writes the list of controllers to `node.toml` whenever it changes.
+pub(super) async fn persist_roster(world: World, config: NodeConfig, bootstrap: Bootstrap, mut identity: NodeIdentity) {
+    let worker = world.executor.worker("identity");
+    loop {
+        identity.roster.controllers = bootstrap.wait_for_new_controllers(&identity.roster.controllers).await;
+        let (disk, data_dir, current) = (world.disk.clone(), config.data_dir.clone(), identity.clone());
+        if let Err(error) = worker.call(move || current.write(&*disk, &data_dir)).await {
+            warn!(
+                event = "node.state_write_failed",
+                %error,
+                "failed to persist the list of controllers. The next start will use their old addresses"
+            );
+        }
+    }
+}
+
+const MARKER_FILE: &str = "second-cluster.txt";
+
+/// Fails if an earlier run has stopped because it detected the former cluster.
+pub(super) fn check_second_cluster_marker(world: &World, data_dir: &Path) -> Result<(), StartError> {
+    match world.disk.read(&data_dir.join(MARKER_FILE)) {
+        Ok(None) => Ok(()),
+        Ok(Some(text)) => Err(StartError::Failed { reason: String::from_utf8_lossy(&text).trim().to_owned() }),
+        Err(cause) => Err(StartError::DataDirectory { path: data_dir.to_owned(), cause }),
+    }
+}
+
+/// Waits for a call from the former cluster, then writes the marker and stops the node.
+///
+/// A controller bootstraps a second cluster if it loses its data directory and has no other seed. Clients cannot
+/// distinguish the two clusters, so the node must not accept writes. The marker keeps it stopped across restarts.
+pub(super) async fn watch_second_cluster(world: World, bootstrap: Bootstrap, data_dir: PathBuf) {
+    let caller = bootstrap.wait_for_older_cluster().await;
+    let seed = if caller.is_empty() { "a controller of the former cluster" } else { &caller };
+    let marker = data_dir.join(MARKER_FILE);
+    let message = format!(
+        "this node bootstrapped a new cluster, but nodes of an older cluster still expect their controller at its \
+         address. It has probably lost its data directory. To rejoin, move {} away and start the node with --seeds set \
+         to {seed}. If it was the only voter, restore its directory and run `dohle quorum recover` on it instead. To \
+         keep the new cluster, stop the older nodes and delete {}. See docs/recovery.md",
+        data_dir.display(),
+        marker.display(),
+    );
+    if let Err(error) = world.disk.replace(&marker, format!("{message}\n").as_bytes()) {
+        error!(event = "bootstrap.marker_failed", %error, "failed to record that this node must stay stopped");
+    }
+    world.executor.failure().report(message);
+    std::future::pending().await
 }

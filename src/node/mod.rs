@@ -11,16 +11,12 @@
 mod address;
 mod control;
 mod data;
-mod data_dir;
 mod error;
 mod health;
 mod identity;
-mod loopback;
 mod membership;
 mod ports;
 pub mod recovery;
-mod roster;
-mod second_cluster;
 pub mod session;
 
 use std::io;
@@ -35,7 +31,7 @@ use crate::base::disk::FileLock;
 use crate::base::executor::Task;
 use crate::base::limits::QUORUM_STATUS_TIMEOUT;
 use crate::broker::{Broker, ControllerLink};
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, key};
 use crate::quorum::{Controller, Quorum, SetOnce};
 use crate::server::admin::{AdminPort, NodeServices, QuorumQuery};
 use crate::server::grpc;
@@ -79,12 +75,12 @@ impl Node {
     }
 
     async fn assemble(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
-        let config = &data_dir::resolve(world, config)?;
+        let config = &identity::resolve_data_dir(world, config)?;
         let health = Health::default();
         let data_directory = lock_data_directory(world, &config.data_dir)?;
-        second_cluster::check_marker(world, &config.data_dir)?;
+        membership::check_second_cluster_marker(world, &config.data_dir)?;
         if config.roles.broker {
-            let lost_ids = config.settings.list("dohle.lost.log.dir.ids");
+            let lost_ids = config.settings.list(key!("dohle.lost.log.dir.ids"));
             crate::broker::check_for_missing_log_dirs(&world.disk, &config.data_dir, &config.log_dirs, lost_ids)?;
         }
         health.set(Condition::DataDirectory, true);
@@ -94,7 +90,7 @@ impl Node {
         let known = NodeIdentity::read(&*world.disk, &config.data_dir, config.node_id)?;
 
         let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
-        let world = &loopback::world(world, &peer_address, peer_bound);
+        let world = &address::with_loopback(world, &peer_address, peer_bound);
         let startup = Startup { world, config, health: &health, peer_address: &peer_address };
         let plane = startup.control_services(known.as_ref())?;
         let services = grpc::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
@@ -218,13 +214,13 @@ fn spawn_watchers(
 ) -> Vec<Task> {
     let ControlServices { bootstrap, quorum, .. } = services;
     let (executor, is_controller) = (&world.executor, quorum.get().is_ok());
-    let roster = roster::persist_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
+    let roster = membership::persist_roster(world.clone(), config.clone(), bootstrap.clone(), identity.clone());
     let mut tasks = vec![executor.spawn_essential("node.roster", Box::pin(roster))];
-    let second_cluster = second_cluster::watch(world.clone(), bootstrap.clone(), config.data_dir.clone());
+    let second_cluster = membership::watch_second_cluster(world.clone(), bootstrap.clone(), config.data_dir.clone());
     tasks.push(executor.spawn_essential("node.second_cluster", Box::pin(second_cluster)));
     if let Some(data) = data {
         let broker = data.broker().clone();
-        let follow = roster::follow_controllers(world.clone(), bootstrap.clone(), broker, quorum.clone());
+        let follow = membership::follow_controllers(world.clone(), bootstrap.clone(), broker, quorum.clone());
         tasks.push(executor.spawn_essential("node.controllers", Box::pin(follow)));
     }
     if config.roles.controller && !is_controller {

@@ -32,20 +32,26 @@ pub(super) struct Port {
 
 impl Ports {
     pub async fn bind(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
-        let admin = Port::bind(world, "the admin port", &config.admin_listen).await?;
-        let peer = Port::bind(world, "the peer port", &config.peer_listen).await?;
+        let admin = Port::bind(world, "the admin port", "--admin-listen", &config.admin_listen).await?;
+        let peer = Port::bind(world, "the peer port", "--peer-listen", &config.peer_listen).await?;
         let mut kafka = Vec::with_capacity(config.listeners.len());
         for listener in &config.listeners {
-            kafka.push(Port::bind(world, "a Kafka listener", &listener.bind).await?);
+            kafka.push(Port::bind(world, "a Kafka listener", "--listen", &listener.bind).await?);
         }
         Ok(Self { admin, peer, kafka })
     }
 }
 
 impl Port {
-    async fn bind(world: &World, port_name: &'static str, address: &Address) -> Result<Self, StartError> {
+    /// Listens on `address`. An error mentions `port_name` and the `flag` that sets the address.
+    async fn bind(
+        world: &World,
+        port_name: &'static str,
+        flag: &'static str,
+        address: &Address,
+    ) -> Result<Self, StartError> {
         let address = address.to_string();
-        let failed = |cause| StartError::Listen { port_name, address: address.clone(), cause };
+        let failed = |cause| StartError::Listen { port_name, flag, address: address.clone(), cause };
         let listener = world.network.listen(&address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         Ok(Self { listener, address })

@@ -1,8 +1,13 @@
 //! Defines [`BrokerContext`], which gives partitions access to the broker's clocks, reactors and shared state.
 
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::effects::PartitionEffects;
-use super::maintenance::full_log_dirs::FullLogDirs;
-use super::moment::Moment;
+use super::full_log_dirs::FullLogDirs;
 use super::read::tail_memory::TailMemory;
 use super::replication::lease::Lease;
 use super::replication::suspects::Suspects;
@@ -14,10 +19,6 @@ use crate::base::ids::NodeId;
 use crate::base::limits::PRODUCER_RETRY_WINDOW_MS;
 use crate::base::time::Millis;
 use crate::replica::StreamId;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
-use tokio::time::Instant;
 
 /// The value of `BrokerContext::now` at process start.
 const START_TIME: Millis = Millis(PRODUCER_RETRY_WINDOW_MS);
@@ -98,5 +99,21 @@ impl BrokerContext {
 
     pub(super) fn wall(&self) -> WallMillis {
         self.world.clock.now()
+    }
+}
+
+/// A simultaneous reading of the monotonic clock (used for expiry) and the wall clock (used for timestamps).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Moment {
+    pub now: Millis,
+    pub wall: WallMillis,
+}
+
+impl Moment {
+    /// Estimates the monotonic append time of a batch written by another broker or an earlier process. Timestamps can
+    /// be arbitrary, so the age is capped at `PRODUCER_RETRY_WINDOW_MS`, after which no producer retries.
+    pub(super) fn to_monotonic(self, timestamp: WallMillis) -> Millis {
+        let age = u64::try_from(self.wall.0.saturating_sub(timestamp.0)).unwrap_or(0);
+        Millis(self.now.0.saturating_sub(age.min(PRODUCER_RETRY_WINDOW_MS)))
     }
 }

@@ -10,8 +10,8 @@
 
 mod effects;
 mod error;
+mod full_log_dirs;
 mod maintenance;
-mod moment;
 mod read;
 mod replication;
 mod settings;
@@ -19,20 +19,18 @@ mod traffic;
 mod write;
 
 mod context;
-mod post_unlock;
 mod state;
 
 mod role;
 
-pub use context::BrokerContext;
+pub use context::{BrokerContext, Moment};
 pub use effects::{PartitionEffect, PartitionEffects};
 pub use error::{NotLeaderReason, PartitionError};
-pub use maintenance::full_log_dirs::FullLogDirs;
-pub use maintenance::retention::DeleteResult;
-pub use moment::Moment;
+pub use full_log_dirs::FullLogDirs;
+pub use maintenance::DeleteResult;
 pub use read::fetch::{FetchResult, FetchSpec, Isolation};
 pub use read::watch::{Watch, WatchQueue};
-pub use replication::leader::OutgoingData;
+pub use replication::streams::OutgoingData;
 pub use replication::suspects::Suspects;
 pub use replication::throttle::ReassignmentThrottle;
 pub use role::TargetRole;
@@ -41,5 +39,5 @@ pub use state::{Partition, SendQueue};
 pub use traffic::{Traffic, TrafficCounts, TrafficKind};
 pub use write::appends::AppendResult;
 pub use write::coordinator_log::{ReplayChunk, ReplayRange};
-pub use write::parking::ParkedAppend;
-pub use write::producer_state::ProducerLoader;
+pub use write::produce::ParkedAppend;
+pub use write::transactions::ProducerLoader;

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use super::effects::PartitionEffect;
-use super::post_unlock::PostUnlock;
+use super::effects::{PartitionEffect, PostUnlock};
 use super::state::{DeleteWaiter, FollowerState, LeaderState, Partition, PartitionInner, Role};
 use super::{NotLeaderReason, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};

@@ -5,7 +5,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, TopicId};
 use crate::base::limits::FLUSH_INTERVAL_MS;
 use crate::config::key::{Key, Value};
-use crate::config::{ResolvedConfig, table};
+use crate::config::{ResolvedConfig, TopicKeyName, key, table};
 use crate::log::{CleanerConfig, LogOptions, Retention};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
@@ -60,11 +60,11 @@ impl TopicSettings {
         let lookup = ConfigLookup { topic, image, me, node };
         Self {
             log: LogOptions {
-                segment_bytes: lookup.number("segment.bytes").try_into().unwrap_or(u32::MAX),
+                segment_bytes: lookup.number(key!("segment.bytes")).try_into().unwrap_or(u32::MAX),
                 segment_ms: lookup.segment_ms(),
-                segment_jitter_ms: lookup.number("segment.jitter.ms"),
-                index_interval_bytes: lookup.number("index.interval.bytes").try_into().unwrap_or(u32::MAX),
-                max_index_bytes: lookup.number("segment.index.bytes").try_into().unwrap_or(u32::MAX),
+                segment_jitter_ms: lookup.number(key!("segment.jitter.ms")),
+                index_interval_bytes: lookup.number(key!("index.interval.bytes")).try_into().unwrap_or(u32::MAX),
+                max_index_bytes: lookup.number(key!("segment.index.bytes")).try_into().unwrap_or(u32::MAX),
                 ..LogOptions::default()
             },
             cleanup: lookup.cleanup_policy(),
@@ -72,14 +72,14 @@ impl TopicSettings {
             policy: IsrPolicy {
                 min_insync_replicas: image.configs().min_insync_replicas(topic),
                 durability: lookup.durability(),
-                replica_lag_time_max_ms: node.number("replica.lag.time.max.ms").unsigned_abs(),
+                replica_lag_time_max_ms: node.number(key!("replica.lag.time.max.ms")).unsigned_abs(),
             },
-            max_message_bytes: lookup.number("max.message.bytes").try_into().unwrap_or(usize::MAX),
+            max_message_bytes: lookup.number(key!("max.message.bytes")).try_into().unwrap_or(usize::MAX),
             keys_required: lookup.has_policy("compact"),
             timestamps: lookup.timestamps(),
             compression: lookup.compression(),
-            validates_compressed: lookup.boolean("compression.validation.enable"),
-            producer_idle_ms: node.number("producer.id.expiration.ms").unsigned_abs(),
+            validates_compressed: lookup.boolean(key!("compression.validation.enable")),
+            producer_idle_ms: node.number(key!("producer.id.expiration.ms")).unsigned_abs(),
         }
     }
 
@@ -96,8 +96,8 @@ impl TopicSettings {
     }
 }
 
-fn topic_key(name: &str) -> &'static Key {
-    table::topic_key(name).expect("the key must be in the topic configuration table")
+fn topic_key<T>(name: TopicKeyName<T>) -> &'static Key {
+    table::topic_key(name.name()).expect("the name was checked at compile time")
 }
 
 struct ConfigLookup<'a> {
@@ -108,7 +108,7 @@ struct ConfigLookup<'a> {
 }
 
 impl ConfigLookup<'_> {
-    fn value(&self, name: &str) -> Value {
+    fn value<T>(&self, name: TopicKeyName<T>) -> Value {
         let key = topic_key(name);
         let configured = self.dynamic_value(key, &[ConfigScope::Node(self.me), ConfigScope::Cluster]);
         configured.unwrap_or_else(|| self.node.inherited(key).0)
@@ -123,35 +123,35 @@ impl ConfigLookup<'_> {
         own.or_else(|| scopes.iter().find_map(inherited)).and_then(|text| key.parse_stored(text))
     }
 
-    fn number(&self, name: &str) -> i64 {
+    fn number(&self, name: TopicKeyName<i64>) -> i64 {
         match self.value(name) {
             Value::Integer(number) => number,
             other => unreachable!("expected {name} to be a number, got {other:?}"),
         }
     }
 
-    fn boolean(&self, name: &str) -> bool {
+    fn boolean(&self, name: TopicKeyName<bool>) -> bool {
         match self.value(name) {
             Value::Boolean(value) => value,
             other => unreachable!("expected {name} to be a boolean, got {other:?}"),
         }
     }
 
-    fn fraction(&self, name: &str) -> f64 {
+    fn fraction(&self, name: TopicKeyName<f64>) -> f64 {
         match self.value(name) {
             Value::Double(number) => number,
             other => unreachable!("expected {name} to be a double, got {other:?}"),
         }
     }
 
-    fn list(&self, name: &str) -> Vec<String> {
+    fn list(&self, name: TopicKeyName<Vec<String>>) -> Vec<String> {
         match self.value(name) {
             Value::List(elements) => elements,
             other => unreachable!("expected {name} to be a list, got {other:?}"),
         }
     }
 
-    fn text(&self, name: &str) -> String {
+    fn text(&self, name: TopicKeyName<String>) -> String {
         match self.value(name) {
             Value::Text(text) => text,
             other => unreachable!("expected {name} to be a string, got {other:?}"),
@@ -159,49 +159,53 @@ impl ConfigLookup<'_> {
     }
 
     fn has_policy(&self, policy: &str) -> bool {
-        self.list("cleanup.policy").iter().any(|wanted| wanted == policy)
+        self.list(key!("cleanup.policy")).iter().any(|wanted| wanted == policy)
     }
 
     /// Returns `segment.ms`, capped by `max.compaction.lag.ms` if compacted, since the active segment is never
     /// compacted.
     fn segment_ms(&self) -> i64 {
-        let own = self.number("segment.ms");
-        if self.has_policy("compact") { own.min(self.number("max.compaction.lag.ms")) } else { own }
+        let own = self.number(key!("segment.ms"));
+        if self.has_policy("compact") { own.min(self.number(key!("max.compaction.lag.ms"))) } else { own }
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
         let limit = |name| Some(self.number(name)).filter(|number| *number >= 0);
-        let retention =
-            || Retention { ms: limit("retention.ms"), bytes: limit("retention.bytes").map(i64::unsigned_abs) };
+        let retention = || Retention {
+            ms: limit(key!("retention.ms")),
+            bytes: limit(key!("retention.bytes")).map(i64::unsigned_abs),
+        };
         CleanupPolicy {
             delete: self.has_policy("delete").then(retention),
             compact: self.has_policy("compact").then(|| self.compaction_rules()),
-            delete_delay_ms: self.number("file.delete.delay.ms").unsigned_abs(),
+            delete_delay_ms: self.number(key!("file.delete.delay.ms")).unsigned_abs(),
         }
     }
 
     fn compaction_rules(&self) -> CleanerConfig {
         CleanerConfig {
-            min_dirty_ppm: (self.fraction("min.cleanable.dirty.ratio") * 1e6) as u32,
-            min_lag_ms: self.number("min.compaction.lag.ms"),
-            max_lag_ms: self.number("max.compaction.lag.ms"),
-            delete_retention_ms: self.number("delete.retention.ms"),
+            min_dirty_ppm: (self.fraction(key!("min.cleanable.dirty.ratio")) * 1e6) as u32,
+            min_lag_ms: self.number(key!("min.compaction.lag.ms")),
+            max_lag_ms: self.number(key!("max.compaction.lag.ms")),
+            delete_retention_ms: self.number(key!("delete.retention.ms")),
         }
     }
 
     fn flush(&self) -> FlushPolicy {
-        let configured = Some(self.number("flush.ms")).filter(|ms| *ms < i64::MAX).map(i64::unsigned_abs);
+        let configured = Some(self.number(key!("flush.ms"))).filter(|ms| *ms < i64::MAX).map(i64::unsigned_abs);
         let default = (self.durability() == Durability::Interval).then_some(FLUSH_INTERVAL_MS);
-        FlushPolicy { ms: configured.or(default), records: self.number("flush.messages") }
+        FlushPolicy { ms: configured.or(default), records: self.number(key!("flush.messages")) }
     }
 
     /// Returns the durability mode. `flush.messages=1` counts as `fsync`, because in Kafka it flushes every record
     /// before acknowledging it. Per-broker settings are ignored, or a leader could wait for flushes that followers
     /// never make.
     fn durability(&self) -> Durability {
-        let cluster_value = |name| self.dynamic_value(topic_key(name), &[ConfigScope::Cluster]);
-        match cluster_value("durability") {
-            _ if cluster_value("flush.messages") == Some(Value::Integer(1)) => Durability::Fsync,
+        let cluster_value = |key| self.dynamic_value(key, &[ConfigScope::Cluster]);
+        match cluster_value(topic_key::<String>(key!("durability"))) {
+            _ if cluster_value(topic_key::<i64>(key!("flush.messages"))) == Some(Value::Integer(1)) => {
+                Durability::Fsync
+            }
             Some(Value::Text(text)) if text == "fsync" => Durability::Fsync,
             Some(Value::Text(text)) if text == "interval" => Durability::Interval,
             _ => Durability::Replicated,
@@ -209,7 +213,7 @@ impl ConfigLookup<'_> {
     }
 
     fn compression(&self) -> Option<Compression> {
-        let codec = match self.text("compression.type").to_ascii_lowercase().as_str() {
+        let codec = match self.text(key!("compression.type")).to_ascii_lowercase().as_str() {
             "uncompressed" => Codec::None,
             "gzip" => Codec::Gzip,
             "snappy" => Codec::Snappy,
@@ -220,20 +224,20 @@ impl ConfigLookup<'_> {
         let level = |name| i32::try_from(self.number(name)).ok();
         let default = Compression::new(codec);
         let configured = match codec {
-            Codec::Gzip => level("compression.gzip.level").filter(|level| *level > 0),
-            Codec::Zstd => level("compression.zstd.level"),
+            Codec::Gzip => level(key!("compression.gzip.level")).filter(|level| *level > 0),
+            Codec::Zstd => level(key!("compression.zstd.level")),
             Codec::None | Codec::Snappy | Codec::Lz4 => None,
         };
         Some(Compression { level: configured.unwrap_or(default.level), ..default })
     }
 
     fn timestamps(&self) -> TimestampType {
-        if self.text("message.timestamp.type").eq_ignore_ascii_case("LogAppendTime") {
+        if self.text(key!("message.timestamp.type")).eq_ignore_ascii_case("LogAppendTime") {
             return TimestampType::Append;
         }
         TimestampType::Create {
-            before_max_ms: self.number("message.timestamp.before.max.ms"),
-            after_max_ms: self.number("message.timestamp.after.max.ms"),
+            before_max_ms: self.number(key!("message.timestamp.before.max.ms")),
+            after_max_ms: self.number(key!("message.timestamp.after.max.ms")),
         }
     }
 }

@@ -1,27 +1,26 @@
 //! Defines [`Partition`] and the state behind its lock: the log, the replica's role and the waiting requests.
 
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::context::BrokerContext;
 use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
-use super::replication::send_queue::ReadyQueue;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::time::Millis;
 use crate::log::Log;
-use crate::replica::epochs::{EpochEnd, EpochLookup};
 use crate::replica::follower::{Follower, FollowerEffects, Watermarks};
 use crate::replica::leader::{Leader, LeaderEffects};
 use crate::replica::producers::Producers;
 use crate::replica::verifications::Verifications;
 use crate::replica::waiters::ProduceWaiters;
-use crate::replica::{LogOffsets, StreamId};
+use crate::replica::{EpochEnd, EpochLookup, LogOffsets, StreamId};
 
 /// The queue of partitions with data to send on one follower connection.
 pub type SendQueue = ReadyQueue<Arc<Partition>>;
@@ -269,5 +268,35 @@ impl PartitionInner {
     /// Returns the offset below which all records are replicated and no transaction is open.
     pub(super) fn last_stable_offset(&self) -> Offset {
         self.producers.last_stable_offset(self.role.high_watermark(), self.log.log_start())
+    }
+}
+
+/// The partitions with data to send on one follower connection. Each is queued at most once.
+pub struct ReadyQueue<P> {
+    queue: Mutex<VecDeque<(StreamId, P)>>,
+    notify: Notify,
+}
+
+impl<P> ReadyQueue<P> {
+    pub fn push(&self, stream: StreamId, partition: P) {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner).push_back((stream, partition));
+        self.notify.notify_one();
+    }
+
+    /// Waits for and returns the next stream with data to send.
+    pub async fn next(&self) -> (StreamId, P) {
+        loop {
+            let first = self.queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            if let Some(first) = first {
+                return first;
+            }
+            self.notify.notified().await;
+        }
+    }
+}
+
+impl<P> Default for ReadyQueue<P> {
+    fn default() -> Self {
+        Self { queue: Mutex::default(), notify: Notify::new() }
     }
 }

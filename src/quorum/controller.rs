@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -12,10 +11,9 @@ use tonic::Status;
 use super::active::decision_loop::{CommittedReply, ControllerConfig, DecisionLoop, PendingCommand, SubmitError};
 use super::feed::FeedSubscriber;
 use super::image::ImageReceiver;
-use super::liveness::failover_stats::FailoverStats;
-use super::liveness::last_contact::LastContacts;
+use super::liveness::probes::{SuspectProber, SuspectsReceiver};
 use super::liveness::sessions::{Session, SessionEvent, SessionMonitor, StreamId};
-use super::liveness::suspects::{SuspectProber, SuspectsReceiver};
+use super::liveness::stats::{FailoverStats, LastContacts};
 use super::membership::raft_members::{MemberProgress, VoterSets};
 use super::membership::reconciler::VoterReconciler;
 use super::raft::handle::{LeaderTerm, Quorum};
@@ -24,7 +22,7 @@ use super::raft::types::{Member, RaftId};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
-use crate::base::limits::{MAX_QUEUED_COMMANDS, MAX_QUEUED_SESSION_EVENTS, MAX_VOTER_SILENCE_MS};
+use crate::base::limits::{MAX_QUEUED_COMMANDS, MAX_QUEUED_SESSION_EVENTS, MAX_VOTER_SILENCE};
 use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::metadata::Image;
@@ -103,8 +101,10 @@ impl Controller {
             failovers: controller.failovers.clone(),
             detector_config,
         };
+        let metadata = controller.image.clone();
+        let is_stopping_or_fenced = move |id| metadata.borrow().nodes().get(id).is_some_and(|node| !node.is_active());
         let tasks = ControllerTasks {
-            _crash_election: quorum.spawn_crash_watcher(world),
+            _crash_election: quorum.spawn_crash_watcher(world, is_stopping_or_fenced),
             _sessions: world.executor.spawn_essential("controller.sessions", Box::pin(sessions.run())),
             _active: world.executor.spawn_essential("controller.active", Box::pin(active.run())),
         };
@@ -148,7 +148,7 @@ impl Controller {
 
     /// Returns whether this controller leads and has lost contact with another voter.
     pub fn has_silent_voter(&self) -> bool {
-        let limit = Duration::from_millis(MAX_VOTER_SILENCE_MS);
+        let limit = MAX_VOTER_SILENCE;
         let is_silent = |it: &MemberProgress| it.is_voter && it.last_contact.is_none_or(|silence| silence > limit);
         self.leader_term().is_leader && self.quorum.progress().iter().any(is_silent)
     }

@@ -2,7 +2,6 @@
 
 use bytes::{Buf, BufMut};
 
-use super::TransactionMarker;
 use super::batch::Batch;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
@@ -79,4 +78,16 @@ impl TransactionMarker {
         let outcome = if self.is_commit { TxnOutcome::Commit } else { TxnOutcome::Abort };
         EndTxnMarker { outcome, coordinator_epoch: self.coordinator_epoch }.batch(self.producer, self.epoch, now)
     }
+}
+
+/// A commit or abort marker to be written to a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TransactionMarker {
+    pub producer: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// The leader epoch of the coordinator's partition. Markers from an older epoch are rejected.
+    pub coordinator_epoch: i32,
+    pub is_commit: bool,
+    /// The `transaction.version`. From version 2, the producer epoch is bumped at the end of every transaction.
+    pub version: i16,
 }

@@ -47,10 +47,7 @@ pub use rebuild::{DecodedBatch, RecordView};
 mod builder;
 pub use builder::BatchBuilder;
 
-mod transaction_marker;
-pub use transaction_marker::TransactionMarker;
-
 mod control;
-pub use control::{AbortedTransaction, EndTxnMarker, TxnOutcome};
+pub use control::{AbortedTransaction, EndTxnMarker, TransactionMarker, TxnOutcome};
 
 mod varint;

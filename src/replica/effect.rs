@@ -2,9 +2,8 @@
 //!
 //! The caller executes effects in order under the lock it already holds, except those that wait (sending, proposing).
 
-use super::epochs::EpochEnd;
 use super::isr::IsrProposal;
-use super::{LogOffsets, StreamId};
+use super::{EpochEnd, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use crate::base::time::Millis;
 

@@ -12,10 +12,9 @@
 //! only after an unclean election. The caller updates the log, and `replication` manages the connection to the leader.
 
 use super::effect::{Ack, FollowerEffect, OpenRequest, OpenResponse, ReplicaFault};
-use super::epochs::{EpochEnd, EpochLookup};
 use super::isr::IsrPolicy;
 use super::leader::{Leader, LeaderAssignment, LeaderEffects};
-use super::{LogOffsets, StreamId};
+use super::{EpochEnd, EpochLookup, LogOffsets, StreamId};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;

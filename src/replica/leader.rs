@@ -15,10 +15,9 @@
 use std::mem;
 
 use super::effect::{Ack, FollowerId, LeaderEffect, OpenRequest, OpenResponse};
-use super::epochs::{EpochEnd, EpochLookup};
 use super::follower::Follower;
 use super::isr::{BrokerStatus, IsrPolicy, IsrProposal, ProposalOutcome, RemoteReplica, ReplicaInfo};
-use super::{Durability, LogOffsets, StreamId};
+use super::{Durability, EpochEnd, EpochLookup, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;

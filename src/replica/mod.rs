@@ -68,10 +68,9 @@
 //! * Report an outcome for every proposal, even if it timed out.
 //! * Pass the ISR and min ISR from the same metadata version, and a proposal's outcome only after the metadata in which
 //!   it was decided. The controller uses the min ISR of that version to decide if a removed replica stays electable.
-//! * Provide an epoch cache that meets the contract of [`epochs::EpochLookup`].
+//! * Provide an epoch cache that meets the contract of [`EpochLookup`].
 
 pub mod effect;
-pub mod epochs;
 pub mod isr;
 
 pub mod leader;
@@ -79,15 +78,13 @@ pub mod leader;
 pub mod follower;
 
 pub mod producers;
-mod sequences;
-mod transactions;
 pub mod verifications;
 pub mod waiters;
 
 #[cfg(test)]
 mod tests;
 
-use crate::base::ids::Offset;
+use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
 
 /// The start, end and flushed end of one replica's log.
@@ -134,3 +131,33 @@ impl Durability {
 /// The id of a follower's replication stream for one partition, unique within a broker process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StreamId(pub u64);
+
+/// Read access to a log's leader epochs. Truncating the log must drop every epoch that starts at or after the new end.
+///
+/// ```text
+///   epoch      1           2     4
+///   offset     0 ········· 10 ·· 15 ········ 21 = log end
+///   epoch 1 ends at 10, epochs 2 and 3 end at 15, and epoch 4 ends at 21
+/// ```
+pub trait EpochLookup {
+    /// Returns the largest known epoch at or below `epoch`, if any. Its end is the next epoch's start or the log end.
+    ///
+    /// Epochs without records must be included, or a follower that has such an epoch could get the wrong end offset.
+    fn end_offset_for(&self, epoch: LeaderEpoch) -> Option<EpochEnd>;
+
+    /// Returns the epoch of the log's last record, or `None` if the log is empty.
+    ///
+    /// Epochs without records must be skipped. Otherwise a follower that truncated to the start of its last epoch would
+    /// repeat the same divergence exchange with its leader forever.
+    fn last_epoch(&self) -> Option<LeaderEpoch>;
+
+    /// Returns the offset below which compaction may have removed superseded records.
+    fn compacted_to(&self) -> Offset;
+}
+
+/// A leader epoch and the first offset after it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EpochEnd {
+    pub epoch: LeaderEpoch,
+    pub end: Offset,
+}

@@ -8,13 +8,24 @@
 //!
 //! Read `frames` first, then `leader`, then `follower`.
 
-mod broker_view;
+mod follower;
 pub mod frames;
-
 mod leader;
 
-mod follower;
+use std::sync::Arc;
 
-pub use broker_view::BrokerView;
+use crate::base::ids::{PartitionIndex, TopicId};
+use crate::metadata::Image;
+use crate::partition::Partition;
+
 pub use follower::ReplicationFollower;
 pub use leader::ReplicationLeader;
+
+/// Read access to the broker's metadata and local replicas.
+pub trait BrokerView: Send + Sync + 'static {
+    /// Returns the broker's current metadata image.
+    fn image(&self) -> Arc<Image>;
+
+    /// Returns this broker's replica of the partition, if it hosts one.
+    fn partition(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<Partition>>;
+}

@@ -86,8 +86,8 @@ impl LaneRouter {
         let reactor = self.catch_up.as_ref().filter(|_| lane == Lane::CatchUp).unwrap_or(reactor);
         match connection.detach() {
             Ok(connection) => {
-                let services = lane.server().add_service(grpc::replication::service(self.leader.clone()));
-                let services = services.add_service(grpc::peer::service(self.broker.clone()));
+                let services = lane.server().add_service(grpc::peer::replication_service(self.leader.clone()));
+                let services = services.add_service(grpc::peer::kafka_service(self.broker.clone()));
                 reactor.run(Box::new(move || Box::pin(serve_replication(services, connection)))).await;
             }
             Err(error) => debug!(event = "peer.connection_lost", %error, "failed to detach a peer connection"),

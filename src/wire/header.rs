@@ -1,4 +1,4 @@
-//! Encodes and decodes request and response headers.
+//! Encodes and decodes request and response headers, and combines a header and a message into a frame.
 //!
 //! ```text
 //! request   v1   api key i16, version i16, correlation id i32, client id string?
@@ -15,10 +15,12 @@
 use bytes::Bytes;
 
 use super::api::ApiKey;
+use super::frame::Frame;
+use super::message::{Message, Request};
 use super::reader::{DecodeError, Reader};
 use super::tagged::TaggedFields;
 use super::text::Text;
-use super::writer::Writer;
+use super::writer::{EncodeError, Writer};
 
 const REQUEST: &str = "request header";
 const RESPONSE: &str = "response header";
@@ -112,6 +114,34 @@ impl ResponseHeader {
 
     fn is_flexible(api: ApiKey, version: i16) -> bool {
         api != ApiKey::ApiVersions && api.is_flexible(version)
+    }
+}
+
+impl Frame {
+    /// Encodes the response to the request with the header `request`.
+    pub fn response<M: Message>(w: &mut Writer, request: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
+        assert!(M::API == request.api, "{} is not a response to {:?}", M::NAME, request.api);
+        w.begin();
+        ResponseHeader::for_request(request).write(M::API, request.version, w);
+        message.encode(request.version, w);
+        w.finish()
+    }
+
+    /// Encodes a request from a header and an already encoded body.
+    pub fn request_with(w: &mut Writer, header: &RequestHeader, body: &Bytes) -> Result<Self, EncodeError> {
+        w.begin();
+        header.write(w);
+        w.splice_or_copy(body);
+        w.finish()
+    }
+
+    /// Encodes a request in the version that `header` specifies.
+    pub fn request<M: Request>(w: &mut Writer, header: &RequestHeader, message: &M) -> Result<Self, EncodeError> {
+        assert!(M::API == header.api, "{} does not match a {:?} header", M::NAME, header.api);
+        w.begin();
+        header.write(w);
+        message.encode(header.version, w);
+        w.finish()
     }
 }
 

@@ -1,12 +1,12 @@
-//! The traits that all generated requests and responses implement.
+//! The traits that generated types implement: requests, responses, and data that starts with its own version number.
 
 use std::fmt;
 
 use bytes::Bytes;
 
-use super::api::ApiKey;
+use super::api::{ApiKey, Versions};
 use super::reader::{DecodeError, Reader};
-use super::writer::Writer;
+use super::writer::{EncodeError, Writer};
 
 /// A request or a response, with the fields of all its versions.
 pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'static {
@@ -52,4 +52,52 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
 /// A request message, linked to its response type.
 pub trait Request: Message {
     type Response: Message;
+}
+
+/// A struct that is encoded as an int16 version followed by the fields of that version.
+pub trait Versioned: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'static {
+    /// The type name, such as `OffsetCommitValue`.
+    const NAME: &'static str;
+    const VERSIONS: Versions;
+    /// The first version with compact lengths and tagged fields.
+    const FLEXIBLE_FROM: Option<i16>;
+
+    /// Returns the version in which Kafka 4.3 writes this value.
+    fn version(&self) -> i16;
+
+    /// Reads the fields of `version` and sets the others to their defaults. Generated; called by [`Self::decode`].
+    fn read(version: i16, r: &mut Reader) -> Result<Self, DecodeError>;
+
+    /// Writes the fields of `version`. Generated; called by [`Self::encode`].
+    fn write(&self, version: i16, w: &mut Writer);
+
+    /// Decodes a value. Ignores trailing bytes, as Kafka does.
+    fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let (version, fields) = split_version(bytes).map_err(|error| error.in_message(Self::NAME, -1))?;
+        if !Self::VERSIONS.contains(version) {
+            return Err(DecodeError::version(Self::NAME, version));
+        }
+        let mut r = Reader::new(fields, Self::is_flexible(version));
+        Self::read(version, &mut r).map_err(|error| error.in_message(Self::NAME, version))
+    }
+
+    fn encode(&self, w: &mut Writer) -> Result<Bytes, EncodeError> {
+        let version = self.version();
+        w.begin_value();
+        w.set_message(Self::NAME, version, Self::is_flexible(version));
+        w.int16(version);
+        self.write(version, w);
+        Ok(w.finish()?.into_body())
+    }
+
+    fn is_flexible(version: i16) -> bool {
+        Self::FLEXIBLE_FROM.is_some_and(|from| version >= from)
+    }
+}
+
+/// Splits `bytes` into the leading int16 version and the encoded fields.
+pub(super) fn split_version(bytes: Bytes) -> Result<(i16, Bytes), DecodeError> {
+    let mut r = Reader::new(bytes, false);
+    let version = r.int16("version")?;
+    Ok((version, r.rest()))
 }

@@ -12,10 +12,10 @@ pub(super) mod words {
     pub(in crate::wire) use crate::wire::api::{ApiKey, Versions};
     pub(in crate::wire) use crate::wire::error::ErrorCode;
     pub(in crate::wire) use crate::wire::message::{Message, Request};
+    pub(in crate::wire) use crate::wire::message::{Versioned, split_version};
     pub(in crate::wire) use crate::wire::reader::{DecodeError, Reader};
     pub(in crate::wire) use crate::wire::tagged::{KnownTags, TaggedFields};
     pub(in crate::wire) use crate::wire::text::Text;
-    pub(in crate::wire) use crate::wire::versioned::{Versioned, split_version};
     pub(in crate::wire) use crate::wire::writer::{EncodeError, Writer};
 }
 

@@ -22,7 +22,7 @@
 //!   or from a file.
 //! - Unknown tagged fields are preserved, in order.
 //!
-//! The record format is in `record/`, authorization in `server/kafka/auth/access.rs`, and sockets in `server/`. Kafka's
+//! The record format is in `record/`, authorization in `server/kafka/auth.rs`, and sockets in `server/`. Kafka's
 //! inter-broker and controller APIs are not implemented, because Dohle's nodes use `rpc/`.
 
 pub mod api;
@@ -33,10 +33,8 @@ pub mod messages;
 
 pub mod consumer_protocol;
 pub mod internal_topics;
-pub mod versioned;
 
 pub mod reader;
-pub mod records;
 pub mod tagged;
 pub mod text;
 pub mod writer;
@@ -44,17 +42,13 @@ pub mod writer;
 pub mod frame;
 pub mod header;
 
-mod encode;
-
 pub use api::ApiKey;
 pub use error::ErrorCode;
-pub use frame::Frame;
+pub use frame::{Frame, Records};
 pub use header::RequestHeader;
-pub use message::{Message, Request};
+pub use message::{Message, Request, Versioned};
 pub use reader::DecodeError;
-pub use records::Records;
 pub use text::Text;
-pub use versioned::Versioned;
 pub use writer::{EncodeError, Writer};
 
 use crate::base::ids::Uuid;

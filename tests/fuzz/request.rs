@@ -14,12 +14,13 @@ mod schemas;
 mod wire_filler;
 
 use bytes::Bytes;
+use dohle::base::rng::Rng;
 use dohle::wire::{ApiKey, Frame, Request, RequestHeader, Writer, messages};
 use libfuzzer_sys::fuzz_target;
 
 use allocations::allocated_by;
 use schemas as wire_language; // where `wire_filler` looks for the schema compiler
-use wire_filler::{Filler, Random};
+use wire_filler::Filler;
 
 fuzz_target!(init: common::write_seeds(seeds), |input: &[u8]| run(input));
 
@@ -61,7 +62,7 @@ fn with_memory_limit<T>(input_bytes: usize, decode: impl FnOnce() -> T) -> T {
 /// Returns the requests recorded from real clients, and random requests for every version of every API.
 fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = common::read_fixtures("frames", "request");
-    let mut random = Random::new(1);
+    let mut random = Rng::new(1);
     for schema in schemas::load() {
         let api = ApiKey::from_number(schema.key).unwrap();
         for version in schema.scope.versions.each() {

@@ -189,7 +189,7 @@ async fn a_controller_only_node_serves_reads_and_redirects_writes_to_a_broker() 
     assert_eq!(run_json(&address, "topic describe orders").await["partitions"][0]["isr"], json!([1]));
 
     let unknown = run_failing(&address, "topic describe orderz").await;
-    assert_eq!(unknown, (Some(4), "error: topic orderz does not exist\n".to_owned()));
+    assert_eq!(unknown, (Some(4), "error: topic orderz does not exist\nhint: run `dohle topic list`\n".to_owned()));
     let redirected = run_failing(&address, "topic create traces").await;
     assert_eq!(
         redirected,

@@ -48,6 +48,6 @@ fn an_unreachable_cluster_exits_with_status_3() {
     let (warnings, errors): (Vec<_>, Vec<_>) = stderr.lines().partition(|line| line.contains("deploy/install.sh"));
     assert_eq!(warnings.len(), usize::from(cfg!(unoptimised)), "{stderr}");
     let first = errors[0];
-    assert!(first.starts_with("127.0.0.1:1 cannot be reached: "), "{stderr}");
+    assert!(first.starts_with("cannot connect to 127.0.0.1:1: "), "{stderr}");
     assert!(first.ends_with("; trying again for 5 s"), "{stderr}");
 }

@@ -122,7 +122,8 @@ fn quorum_commands_change_the_voters_and_reject_unsafe_changes() {
     assert_eq!(rejected.0, Some(5), "{rejected:?}");
     assert!(rejected.1.contains("would lose its majority"), "{rejected:?}");
     cluster.restart(2);
-    assert_eq!(dohle(&cluster, 1, "quorum add 9"), (Some(4), "error: node 9 is not registered\n".to_owned()));
+    let unknown = "error: node 9 is not registered\nhint: run `dohle node list`\n";
+    assert_eq!(dohle(&cluster, 1, "quorum add 9"), (Some(4), unknown.to_owned()));
 }
 
 #[test]

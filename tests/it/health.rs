@@ -160,7 +160,7 @@ fn a_dead_node_can_be_removed_and_rejoin() {
         let response = wire.call_latest(&UnregisterBrokerRequest { broker_id, ..Default::default() });
         (response.error_code, response.error_message.unwrap_or_default().to_string())
     };
-    assert_eq!(unregister(3), (ErrorCode::InvalidRequest, "node 3 is alive: stop it first".to_owned()));
+    assert_eq!(unregister(3), (ErrorCode::InvalidRequest, "node 3 is still running; stop it first".to_owned()));
     for use_kafka_api in [true, false] {
         cluster.kill(3);
         let admin = cluster.admin(1).to_owned();

@@ -11,6 +11,7 @@ mod clients;
 mod cluster;
 mod controller;
 mod controllers;
+mod docs;
 mod feed;
 mod harness;
 mod health;

@@ -276,7 +276,7 @@ fn a_panic_or_an_error_exit_of_a_running_node_is_a_crash() {
     assert!(is_crash("thread 'reactor' panicked at src/lib.rs:1:1:", killed));
     assert!(is_crash(STARTED, error));
     assert!(!is_crash(STARTED, success) && !is_crash(STARTED, killed));
-    assert!(!is_crash("the admin port cannot listen", error));
+    assert!(!is_crash("failed to bind the admin port", error));
 }
 
 /// Sends a GET request to an admin port, and returns the status code and the JSON body.

@@ -154,13 +154,13 @@ async fn start(
     )
     .await
     .unwrap();
-    let control = Server::builder().add_service(grpc::raft::service(quorum.clone(), |_, _| {}));
+    let control = Server::builder().add_service(grpc::peer::raft_service(quorum.clone(), |_, _| {}));
     let listener = Box::new(CountingListener(listener, Arc::clone(counters)));
     // Leak both handles, so that their tasks run until the runtime shuts down.
     let services =
         PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
     std::mem::forget(PeerPort::open(&world, listener, services));
-    std::mem::forget(quorum.spawn_crash_watcher(&world));
+    std::mem::forget(quorum.spawn_crash_watcher(&world, |_| false));
     quorum
 }
 

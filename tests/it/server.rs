@@ -54,7 +54,7 @@ fn the_data_directory_is_locked_until_the_server_exits() {
     let second = server(&data).output().unwrap();
     assert_eq!(second.status.code(), Some(1));
     let text = String::from_utf8(second.stderr).unwrap();
-    assert!(text.contains("belongs to a node that is running; stop it, or choose another with --data-dir"), "{text}");
+    assert!(text.contains("is in use by a running node\nhint: stop that node, or set another --data-dir"), "{text}");
     first.kill();
     start(&data).wait_for_event("node.started");
 }
@@ -94,7 +94,7 @@ fn a_bind_error_includes_the_port_and_address() {
         .unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(text.contains(&format!("the admin port cannot listen on {address}: Address already in use")), "{text}");
+    assert!(text.contains(&format!("failed to bind the admin port to {address}: Address already in use")), "{text}");
 }
 
 #[test]
@@ -117,7 +117,8 @@ fn a_bind_error_stops_startup_before_the_bootstrap() {
         };
         let output = node(port, &[]).output().unwrap();
         let text = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.code() == Some(1) && text.contains(&format!("cannot listen on {taken}: ")), "{text}");
+        assert!(output.status.code() == Some(1) && text.contains(&format!(" to {taken}: ")), "{text}");
+        assert!(text.contains(&format!("\nhint: set another address with {port}\n")), "{text}");
         // The failed start left no state behind, so the node can still join the seed's cluster.
         let mut second = Server::start("the second server", &mut node("", &["--seeds", peer]));
         assert_eq!(&second.wait_for_event("node.started")["cluster"], cluster, "{port}");

@@ -8,6 +8,8 @@
 
 use std::sync::LazyLock;
 
+use dohle::base::rng::Rng;
+
 use crate::wire_language::compiler::schema::{Api, Field, Kind, Scope};
 use crate::wire_language::compiler::{self, Source};
 
@@ -25,40 +27,16 @@ pub fn schemas() -> &'static [Api] {
     &SCHEMAS
 }
 
-/// A small, portable and deterministic random number generator (xorshift64*).
-pub struct Random(u64);
-
-impl Random {
-    pub fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
-    }
-
-    pub fn below(&mut self, end: usize) -> usize {
-        (self.next() >> 16) as usize % end
-    }
-
-    pub fn one_in(&mut self, count: usize) -> bool {
-        self.below(count) == 0
-    }
-}
-
 /// A generator for one random message of one version, which sometimes includes unknown tagged fields.
 pub struct Filler<'a> {
     scope: &'a Scope,
     version: i16,
-    random: &'a mut Random,
+    random: &'a mut Rng,
     bytes: Vec<u8>,
 }
 
 impl<'a> Filler<'a> {
-    pub fn new(scope: &'a Scope, version: i16, random: &'a mut Random) -> Self {
+    pub fn new(scope: &'a Scope, version: i16, random: &'a mut Rng) -> Self {
         Self { scope, version, random, bytes: Vec::new() }
     }
 
@@ -93,7 +71,7 @@ impl<'a> Filler<'a> {
         let mut tag = 100;
         for _ in 0..unknown {
             tag += 1 + self.random.below(1000) as u32;
-            let payload: Vec<u8> = (0..self.random.below(300)).map(|_| self.random.next() as u8).collect();
+            let payload: Vec<u8> = (0..self.random.below(300)).map(|_| self.random.next_u64() as u8).collect();
             self.tagged_field(tag, &payload);
         }
     }
@@ -146,7 +124,7 @@ impl<'a> Filler<'a> {
             Kind::Bytes | Kind::Records => {
                 let size = if self.random.one_in(50) { 5000 } else { self.count(non_default) };
                 self.length(Some(size), kind);
-                let bytes: Vec<u8> = (0..size).map(|_| self.random.next() as u8).collect();
+                let bytes: Vec<u8> = (0..size).map(|_| self.random.next_u64() as u8).collect();
                 self.bytes.extend(bytes);
             }
             Kind::Array(element) => {

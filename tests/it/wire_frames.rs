@@ -14,12 +14,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use dohle::base::rng::Rng;
 use dohle::wire::header::{HeaderError, ResponseHeader};
 use dohle::wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer, messages};
 use kafka_protocol::messages::{RequestKind, ResponseKind};
 
 use crate::allocations::allocated_by;
-use crate::wire_filler::{Filler, Random, schemas};
+use crate::wire_filler::{Filler, schemas};
 
 /// The type-erased decoders and encoders of one API.
 struct Codec {
@@ -174,7 +175,7 @@ fn an_unsupported_api_versions_request_gets_a_version_0_response() {
 /// Calls `check` with random bodies for every API, version and direction.
 fn each_random_body(seed: u64, rounds: usize, mut check: impl FnMut(ApiKey, i16, bool, Bytes)) {
     println!("seed {seed}");
-    let mut random = Random::new(seed);
+    let mut random = Rng::new(seed);
     for schema in schemas() {
         let api = ApiKey::from_number(schema.key).unwrap();
         for version in schema.scope.versions.each() {
@@ -281,7 +282,7 @@ fn decoder_never_panics_or_overallocates() {
     let seed = env_number("DOHLE_SEED").unwrap_or(20_260_903);
     let end = env_number("DOHLE_FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
     println!("seed {seed}");
-    let mut random = Random::new(seed);
+    let mut random = Rng::new(seed);
     let mut bodies: Vec<(ApiKey, i16, Bytes)> = recorded().into_iter().filter_map(body).collect();
     each_random_body(seed, 2, |api, version, _, body| bodies.push((api, version, body)));
 
@@ -295,7 +296,7 @@ fn decoder_never_panics_or_overallocates() {
     }
 }
 
-fn mutate_and_decode(api: ApiKey, version: i16, body: &Bytes, random: &mut Random) {
+fn mutate_and_decode(api: ApiKey, version: i16, body: &Bytes, random: &mut Rng) {
     let mutated = mutate(body, random);
     let decode_both = || (codec(api).decode_both)(version, &mutated);
     let (result, allocated) = allocated_by(|| catch_unwind(AssertUnwindSafe(decode_both)));
@@ -315,7 +316,7 @@ fn body(frame: RecordedFrame) -> Option<(ApiKey, i16, Bytes)> {
 }
 
 /// Applies one to three random mutations to `body`.
-pub fn mutate(body: &Bytes, random: &mut Random) -> Bytes {
+pub fn mutate(body: &Bytes, random: &mut Rng) -> Bytes {
     let mut bytes = body.to_vec();
     for _ in 0..=random.below(3) {
         let at = random.below(bytes.len().max(1));
@@ -323,7 +324,7 @@ pub fn mutate(body: &Bytes, random: &mut Random) -> Bytes {
             0 => bytes.truncate(at),
             1 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][random.below(5)],
             2 if at + 4 <= bytes.len() => bytes[at..at + 4].copy_from_slice(&[0x7f, 0xff, 0xff, 0xff]),
-            _ => bytes.insert(at.min(bytes.len()), random.next() as u8),
+            _ => bytes.insert(at.min(bytes.len()), random.next_u64() as u8),
         }
     }
     bytes.into()

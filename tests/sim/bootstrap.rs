@@ -13,7 +13,7 @@ use dohle::metadata::Image;
 use crate::hosts::{Host, Hosts, NAMES, are_serving};
 use crate::runner::{Coverage, Report};
 use crate::world::logs;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 const VOTER_COUNT: usize = 3;
@@ -64,7 +64,7 @@ const CRASH_COUNT: u64 = (VOTER_COUNT * STAGES.len() * VOTER_COUNT * FAULTS.len(
 pub const COUNT: u64 = CRASH_COUNT + SCENARIOS.len() as u64;
 
 pub fn run(seed: u64, trace: Trace) -> Report {
-    let rng = Rng::new(seed);
+    let rng = SharedRng::new(seed);
     let errors = logs::capture(&trace);
     let mut hosts = Hosts::new(&rng, &trace);
     let number = (seed - 1) % COUNT;

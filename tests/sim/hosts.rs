@@ -19,7 +19,7 @@ use dohle::node::Node;
 use turmoil::Sim;
 
 use crate::world::Machine;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 pub const NAMES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];
@@ -157,7 +157,7 @@ pub struct Hosts<'a> {
 }
 
 impl Hosts<'_> {
-    pub fn new(rng: &Rng, trace: &Trace) -> Self {
+    pub fn new(rng: &SharedRng, trace: &Trace) -> Self {
         let mut sim = turmoil::Builder::new()
             .rng_seed(rng.next_u64())
             .simulation_duration(Duration::from_secs(600))

@@ -33,7 +33,7 @@ use turmoil::Sim;
 use crate::runner::{Coverage, Report};
 use crate::world::Machine;
 use crate::world::disk::DiskOp;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -65,7 +65,7 @@ pub const COVERAGE: Coverage =
     Coverage { min_per_run: &[("acknowledged", 500)], required_in_set: &["leader changes", "machine crashes"] };
 
 pub fn run(seed: u64, defect: Option<Nondeterminism>, trace: Trace) -> Report {
-    let rng = Rng::new(seed);
+    let rng = SharedRng::new(seed);
     let cluster = Arc::new(Cluster::new(&rng, &trace));
     let mut sim = turmoil::Builder::new()
         .rng_seed(rng.next_u64())
@@ -110,7 +110,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(rng: &Rng, trace: &Trace) -> Self {
+    fn new(rng: &SharedRng, trace: &Trace) -> Self {
         let is_throttled = rng.chance(50);
         let machine = |name: &&str| {
             let machine = Machine::new(name, &rng.fork(), trace).with_disk_stalls();
@@ -268,13 +268,13 @@ async fn serve(cluster: &Arc<Cluster>, slot: usize, world: &World, trace: &Trace
             .map_err(io::Error::other)?;
     cluster.quorums().insert(slot, quorum.clone());
     let peers = world.network.listen(&format!(":{PEER_PORT}")).await?;
-    let control = Server::builder().add_service(grpc::raft::service(quorum.clone(), |_, _| {}));
+    let control = Server::builder().add_service(grpc::peer::raft_service(quorum.clone(), |_, _| {}));
     let _peer_port = PeerPort::open(
         world,
         peers,
         PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() },
     );
-    let _election_task = quorum.spawn_crash_watcher(world);
+    let _election_task = quorum.spawn_crash_watcher(world, |_| false);
     if slot == 0 {
         quorum.initialize(cluster.members.clone()).await.map_err(io::Error::other)?;
     }
@@ -382,7 +382,7 @@ async fn write(connection: &mut Option<turmoil::net::TcpStream>, node: &str, num
 }
 
 /// Runs the simulation to completion while injecting faults, and returns the number of machine crashes.
-fn run_with_faults(sim: &mut Sim<'_>, cluster: &Cluster, rng: &Rng, trace: &Trace) -> usize {
+fn run_with_faults(sim: &mut Sim<'_>, cluster: &Cluster, rng: &SharedRng, trace: &Trace) -> usize {
     let mut machine_crashes = 0;
     let mut next_fault = Duration::from_millis(rng.between(1_000, 3_000));
     let mut heal_at = None;
@@ -451,7 +451,7 @@ fn heal(sim: &mut Sim<'_>) {
     }
 }
 
-fn inject_fault(sim: &mut Sim<'_>, cluster: &Cluster, rng: &Rng, trace: &Trace) -> usize {
+fn inject_fault(sim: &mut Sim<'_>, cluster: &Cluster, rng: &SharedRng, trace: &Trace) -> usize {
     let at = sim.elapsed().as_micros();
     let slot = rng.below(NODES.len() as u64) as usize;
     let name = NODES[slot];

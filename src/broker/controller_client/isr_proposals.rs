@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::link::{SubmitError, broker_origin};
-use crate::base::limits::COMMAND_TIMEOUT_MS;
+use crate::base::limits::COMMAND_TIMEOUT;
 use crate::broker::Broker;
 use crate::controller::{AlterPartition, AlterPartitions, AlteredPartition, Command, IsrMember, RejectionCode, Reply};
 use crate::metadata::partitions::LeaderRecovery;
@@ -30,7 +30,7 @@ pub(crate) async fn propose(broker: Broker, proposals: Vec<(Arc<Partition>, IsrP
         epoch,
         partitions: proposals.iter().map(|(partition, proposal)| to_request(partition, proposal)).collect(),
     });
-    let max_wait = Duration::from_millis(COMMAND_TIMEOUT_MS);
+    let max_wait = COMMAND_TIMEOUT;
     let altered = match submit(&broker, &command, max_wait).await {
         Ok(Reply::AlteredPartitions(altered)) => altered,
         Ok(other) => unreachable!("unexpected reply to AlterPartitions: {other:?}"),

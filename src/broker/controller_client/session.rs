@@ -8,27 +8,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
+use proto::session_request::Message;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::indirect_probe::IndirectProber;
 use super::link::{ControllerLink, SubmitError, broker_origin, client};
 use crate::base::executor::Task;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::{
-    COMMAND_TIMEOUT_MS, CONTROLLER_RETRY, FEED_TIMEOUT, HEARTBEAT_INTERVAL, HEARTBEAT_TIMEOUT,
+    COMMAND_TIMEOUT, CONTROLLER_RETRY, FEED_TIMEOUT, HEARTBEAT_INTERVAL, HEARTBEAT_TIMEOUT, MAX_PROBES,
     MAX_QUEUED_SESSION_MESSAGES,
 };
 use crate::broker::Broker;
-use crate::broker::lifecycle::cluster_settings::sync_cluster_settings;
-use crate::broker::lifecycle::registration::JoinInfo;
-use crate::controller::{Command, Register, Rejection, RejectionCode, Reply, ReportFull, TakeOffline, Unfence};
+use crate::broker::handle::JoinInfo;
+use crate::config::{cluster_settings, key};
+use crate::controller::{
+    AlterConfigs, Command, ConfigOperation, ConfigTarget, Register, Rejection, RejectionCode, Reply, ReportFull,
+    TakeOffline, Unfence,
+};
 use crate::metadata::Image;
+use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::nodes::Node;
 use crate::metadata::record::FeatureLevel;
+use crate::net::{LivenessResult, Prober};
 use crate::rpc::controller as proto;
-use proto::session_request::Message;
 
 /// Registers the broker and keeps it unfenced until it stops. Returns once every controller has received `Goodbye`.
 pub(crate) async fn run(broker: Broker, join_info: JoinInfo) {
@@ -106,12 +110,7 @@ async fn register(broker: &Broker, join_info: &JoinInfo) -> BrokerEpoch {
     });
     let (mut last_error, mut duplicate_since) = (String::new(), None);
     loop {
-        match broker
-            .0
-            .link
-            .submit(&request, &broker_origin("Register"), Duration::from_millis(COMMAND_TIMEOUT_MS))
-            .await
-        {
+        match broker.0.link.submit(&request, &broker_origin("Register"), COMMAND_TIMEOUT).await {
             Ok((Reply::Registered { epoch }, _)) => return epoch,
             Ok((other, _)) => unreachable!("unexpected reply to Register: {other:?}"),
             Err(SubmitError::Rejected(rejection)) if is_fatal(broker, &rejection, &mut duplicate_since) => {
@@ -144,7 +143,8 @@ fn is_fatal(broker: &Broker, rejection: &Rejection, duplicate_since: &mut Option
     match rejection.code {
         RejectionCode::NotController => false,
         RejectionCode::DuplicateBrokerRegistration => {
-            let session_ms = u64::try_from(broker.settings().number("broker.session.timeout.ms")).unwrap_or_default();
+            let session_ms =
+                u64::try_from(broker.settings().number(key!("broker.session.timeout.ms"))).unwrap_or_default();
             duplicate_since.get_or_insert_with(Instant::now).elapsed() > 2 * Duration::from_millis(session_ms)
         }
         _ => true,
@@ -187,7 +187,7 @@ async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Re
         return Ok(true);
     }
     let request = Command::ReportStrays { node: me.id, epoch, strays };
-    match broker.submit(&request, &broker_origin("ReportStrays"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await {
+    match broker.submit(&request, &broker_origin("ReportStrays"), COMMAND_TIMEOUT).await {
         Err(SubmitError::Rejected(rejection)) if rejection.code == RejectionCode::PolicyViolation => {
             warn!(event = "broker.strays_not_reported", %rejection, "there are too many stray replicas to report");
             Ok(true)
@@ -206,7 +206,7 @@ async fn report_log_ends(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> 
         return Ok(());
     }
     let request = Command::ReportLogEnds { node: me.id, epoch, log_ends };
-    broker.submit(&request, &broker_origin("ReportLogEnds"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+    broker.submit(&request, &broker_origin("ReportLogEnds"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Returns the reason to stop, if this broker was removed or another process has registered with its node id.
@@ -229,7 +229,7 @@ async fn report_full_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) ->
         return Ok(());
     }
     let request = Command::ReportFull(ReportFull { node: broker.node(), epoch, log_dirs });
-    broker.submit(&request, &broker_origin("ReportFull"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+    broker.submit(&request, &broker_origin("ReportFull"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Reports the total disk size, once the feature level allows it.
@@ -240,7 +240,7 @@ async fn report_disk_size(broker: &Broker, image: &Image, epoch: BrokerEpoch) ->
         return Ok(());
     }
     let request = Command::ReportDiskSize { node: broker.node(), epoch, bytes };
-    broker.submit(&request, &broker_origin("ReportDiskSize"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+    broker.submit(&request, &broker_origin("ReportDiskSize"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Reports offline replicas, so that the controller removes them from the ISR and does not elect them.
@@ -256,7 +256,7 @@ async fn report_offline(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> R
     }
     warn!(event = "broker.replicas_offline", replicas = replicas.len(), "reporting offline replicas to the controller");
     let request = Command::TakeOffline(TakeOffline { node: broker.node(), epoch, replicas });
-    broker.submit(&request, &broker_origin("TakeOffline"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+    broker.submit(&request, &broker_origin("TakeOffline"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Requests unfencing if the broker is fenced and has applied its own registration. A broker that was unfenced before
@@ -285,7 +285,7 @@ async fn request_unfence(
     // The image contains the registration, even if several records of one entry share its index.
     let applied = image.applied().max(MetadataIndex(epoch.0.unsigned_abs()));
     let request = Command::Unfence(Unfence { node: broker.node(), epoch, applied });
-    broker.0.link.submit(&request, &broker_origin("Unfence"), Duration::from_millis(COMMAND_TIMEOUT_MS)).await.map(drop)
+    broker.0.link.submit(&request, &broker_origin("Unfence"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Keeps a session open with one controller, reconnecting as needed, until the broker stops.
@@ -389,4 +389,74 @@ async fn wait_for_stop(stopping: &mut watch::Receiver<bool>) {
 async fn send(sender: &mpsc::Sender<proto::SessionRequest>, message: Message) -> Result<(), String> {
     let sent = sender.send(proto::SessionRequest { message: Some(message) }).await;
     sent.map_err(|_| "the session stream was closed".to_owned())
+}
+
+/// The indirect probes that one controller has requested.
+///
+/// Each node has at most one probe in flight. Nothing is reported if the probe could not be sent.
+pub(crate) struct IndirectProber {
+    broker: Broker,
+    probes: Prober,
+}
+
+impl IndirectProber {
+    pub(crate) fn new(broker: Broker) -> Self {
+        let probes = Prober::new(Arc::clone(&broker.world().network));
+        Self { broker, probes }
+    }
+
+    /// Starts probing those of the nodes whose address is in the metadata.
+    pub(crate) fn probe(&mut self, silent: impl Iterator<Item = NodeId>) {
+        let image = self.broker.image();
+        for node in silent.take(MAX_PROBES).filter(|node| *node != self.broker.node()) {
+            let Some(known) = image.nodes().get(node) else { continue };
+            self.probes.start(node, known.registration.peer_address.clone());
+        }
+    }
+
+    /// Returns the next probe result to report to the controller. Stays pending while no probe is in flight.
+    pub(crate) async fn next_probe_report(&mut self) -> Message {
+        loop {
+            let (node, result) = self.probes.next().await;
+            debug!(event = "broker.peer_probed", %node, %result, "probed a node on behalf of a controller");
+            let context = &self.broker.0.context;
+            match result {
+                LivenessResult::Alive => {
+                    context.suspects.on_connected(node);
+                    return Message::ReachableNodes(proto::ReachableNodes { node_ids: vec![node.0] });
+                }
+                LivenessResult::Unresponsive => {
+                    context.suspects.on_disconnected(node, context.now());
+                    return Message::UnreachableNodes(proto::UnreachableNodes { node_ids: vec![node.0] });
+                }
+                LivenessResult::Unknown => {}
+            }
+        }
+    }
+}
+
+/// Submits the settings that the cluster has no value for, and warns about those that the cluster overrides.
+/// A configuration file cannot enable unclean elections this way, because an operator may have disabled them since.
+pub(crate) async fn sync_cluster_settings(broker: &Broker, image: &Image) -> Result<(), SubmitError> {
+    let mut operations = Vec::new();
+    for (key, value) in cluster_settings(broker.settings()) {
+        let cluster_value = image.configs().value(&ConfigScope::Cluster, &key);
+        match cluster_value.or((key == UNCLEAN_LEADER_ELECTION).then_some("false")) {
+            None => operations.push((key, ConfigOperation::Set(value))),
+            Some(effective) if effective == value => {}
+            Some(effective) => warn!(
+                event = "config.overridden_by_cluster",
+                key,
+                value,
+                effective,
+                "ignored a local setting that differs from the cluster's value. Change it with kafka-configs \
+                 --entity-type brokers --entity-default"
+            ),
+        }
+    }
+    if operations.is_empty() {
+        return Ok(());
+    }
+    let request = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Cluster, operations));
+    broker.submit(&request, &broker_origin("AlterConfigs"), COMMAND_TIMEOUT).await.map(drop)
 }

@@ -1,4 +1,5 @@
-//! Creates the internal topics that store coordinator state, on first use.
+//! Creates the internal topics that store coordinator state on first use, and finds the coordinator of a group or
+//! transactional id, which is the leader of its partition.
 //!
 //! A topic gets one replica per broker, up to the configured replication factor, and the controller adds replicas as
 //! more brokers join. In a new cluster, creation first waits briefly for the brokers that are expected to join.
@@ -8,14 +9,20 @@ use std::sync::Arc;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::base::limits::{INTERNAL_TOPIC_BROKER_WAIT, INTERNAL_TOPIC_TIMEOUT};
+use super::{Coordinators, Shard, StateMachine};
+use crate::base::ids::NodeId;
+use crate::base::limits::{FIND_COORDINATOR_TIMEOUT, INTERNAL_TOPIC_BROKER_WAIT, INTERNAL_TOPIC_TIMEOUT};
 use crate::broker::controller_client::link::{SubmitError, broker_origin};
 use crate::broker::{Broker, InternalTopic};
 use crate::config::table::topic_key;
 use crate::config::{ResolvedConfig, Value};
 use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
+use crate::coordinator::group::GroupCoordinatorShard;
+use crate::coordinator::partition_for;
+use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
+use crate::wire::ErrorCode;
 
 impl Broker {
     /// Returns an image that contains the internal topic, creating the topic if necessary.
@@ -66,6 +73,38 @@ impl Broker {
         let replicas = active_brokers(&self.image()).clamp(1, configured.max(1));
         Ok(i16::try_from(replicas).unwrap_or(i16::MAX))
     }
+
+    /// Returns the local shard for a group or transactional id, if this broker has a replica of its partition.
+    pub fn coordinator<C: HostedCoordinator>(&self, id: &str) -> Result<Arc<Shard<C>>, ErrorCode> {
+        let image = self.image();
+        let topic = image.topics().named(C::TOPIC.name).ok_or(ErrorCode::CoordinatorNotAvailable)?;
+        let index = partition_for(id, topic.partition_count());
+        C::coordinators(self).get(index).ok_or(ErrorCode::NotCoordinator)
+    }
+
+    /// Returns all shards of one kind whose partitions this broker leads.
+    pub fn coordinators<C: HostedCoordinator>(&self) -> Vec<Arc<Shard<C>>> {
+        C::coordinators(self).all().into_iter().filter(|shard| shard.is_leader()).collect()
+    }
+
+    /// Returns the broker that coordinates a group or transactional id, creating the internal topic on first use. If
+    /// the current leader is suspected to be dead, waits briefly for a new one.
+    pub async fn find_coordinator<C: HostedCoordinator>(&self, id: &str) -> Option<NodeId> {
+        if let Err(error) = self.ensure_internal_topic(C::TOPIC).await {
+            warn!(
+                event = "internal_topic.create_failed",
+                topic = C::TOPIC.name,
+                %error,
+                "failed to create an internal topic"
+            );
+            return None;
+        }
+        let is_healthy = |node: &NodeId| !self.0.context.suspects.contains(*node, self.0.context.now());
+        let mut images = self.images();
+        let has_leader = images.wait_for(|image| leader_for(image, C::TOPIC, id).as_ref().is_some_and(is_healthy));
+        drop(timeout(FIND_COORDINATOR_TIMEOUT, has_leader).await);
+        leader_for(&self.image(), C::TOPIC, id).filter(is_healthy)
+    }
 }
 
 fn configs(topic: &InternalTopic, settings: &ResolvedConfig, replication_factor: i16) -> Vec<(String, String)> {
@@ -83,7 +122,7 @@ fn segment_bytes(topic: &InternalTopic, settings: &ResolvedConfig) -> i64 {
     let Some(Value::Integer(nearest)) = nearest.filter(|nearest| *nearest != Value::Integer(configured)) else {
         return configured;
     };
-    let key = topic.segment_bytes;
+    let key = topic.segment_bytes.name();
     warn!(event = "internal_topic.invalid_segment_size", key, configured, used = nearest, "adjusted the segment size");
     nearest
 }
@@ -98,6 +137,30 @@ fn ignore_already_exists(created: CreatedTopic) -> Result<(), SubmitError> {
         Err(error) if error.code != RejectionCode::TopicAlreadyExists => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// A kind of coordinator that every broker hosts.
+pub trait HostedCoordinator: StateMachine {
+    /// Returns the shards of this kind on `broker`.
+    fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>>;
+}
+
+impl HostedCoordinator for GroupCoordinatorShard {
+    fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>> {
+        &broker.0.groups
+    }
+}
+
+impl HostedCoordinator for TxnCoordinatorShard {
+    fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>> {
+        &broker.0.transactions
+    }
+}
+
+fn leader_for(image: &Image, topic: &InternalTopic, id: &str) -> Option<NodeId> {
+    let topic = image.topics().named(topic.name)?;
+    let leader = topic.partition(partition_for(id, topic.partition_count()))?.state.leader?;
+    image.nodes().is_active(leader).then_some(leader)
 }
 
 #[cfg(test)]

@@ -13,14 +13,12 @@
 //! Requests run on the reactor that received them, under the shard's lock. Only replay and timers use a task.
 //!
 //! Start with `state_machine.rs` (the state machine trait), then read `shard.rs` (a state machine and its partition),
-//! `requests.rs` (request handling), `driver.rs` (loading and timers) and `lookup.rs` (coordinator lookup).
+//! `requests.rs` (request handling), `driver.rs` (loading and timers) and `internal_topics.rs` (coordinator lookup).
 
 mod alarm;
 mod driver;
 pub(crate) mod internal_topics;
-mod lookup;
 mod requests;
-mod settings;
 mod shard;
 mod state_machine;
 
@@ -38,7 +36,7 @@ use alarm::{Alarm, locked};
 pub use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 pub(super) use alarm::ChangedTopics;
 pub(super) use driver::run;
-pub use lookup::HostedCoordinator;
+pub use internal_topics::HostedCoordinator;
 pub use shard::Shard;
 pub use state_machine::{GroupContext, StateMachine, StepContext};
 

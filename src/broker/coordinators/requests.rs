@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::shard::{Phase, Shard, ShardState};
 use super::state_machine::StateMachine;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::limits::{COORDINATOR_COMMIT_TIMEOUT_MS, COORDINATOR_LOAD_TIMEOUT_MS};
+use crate::base::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT_MS};
 use crate::base::time::Millis;
 use crate::coordinator::{Reply, RequestId};
 use crate::partition::PartitionError;
@@ -152,7 +152,7 @@ pub(super) struct PendingResponse<T> {
 impl<T> PendingResponse<T> {
     async fn wait_for_commit(self) -> Result<T, ErrorCode> {
         let Some(committed) = self.committed else { return Ok(self.response) };
-        match timeout(Duration::from_millis(COORDINATOR_COMMIT_TIMEOUT_MS), committed).await {
+        match timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await {
             Ok(Ok(Ok(()))) => Ok(self.response),
             Ok(_) => Err(ErrorCode::NotCoordinator),
             Err(_) => Err(ErrorCode::CoordinatorNotAvailable),

@@ -1,23 +1,24 @@
-//! The trait through which a shard runs a coordinator state machine, and its implementation for groups.
+//! The trait through which a shard runs a coordinator state machine, with its implementation and settings for groups.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 
 use super::alarm::ChangedTopics;
-use super::settings::group_settings;
 use super::{CONSUMER_OFFSETS, InternalTopic};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
 use crate::base::limits::GROUP_MEMORY_WARNING_INTERVAL_MS;
 use crate::base::time::Millis;
-use crate::config::ResolvedConfig;
-use crate::coordinator::group::{Env, GroupCoordinatorShard, GroupSettings, MemberBudget, Response};
+use crate::config::{KeyName, Origin, ResolvedConfig, key};
+use crate::coordinator::group::{
+    ConsumerSettings, Env, GroupCoordinatorShard, GroupSettings, MemberBudget, MigrationPolicy, Response,
+};
 use crate::coordinator::{CoordinatorLog, DelayedReply};
 use crate::metadata::Image;
 use crate::partition::{BrokerContext, Moment};
 use crate::wire::DecodeError;
 
-const MEMBER_MEMORY: &str = "dohle.group.member.memory.bytes";
+const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
 
 /// A coordinator's state machine, whose state is rebuilt by replaying one partition of its internal topic.
 pub trait StateMachine: Default + Send + 'static {
@@ -94,7 +95,7 @@ impl GroupContext {
             warn!(
                 event = "coordinator.member_memory_exhausted",
                 used_bytes = self.member_budget.used_bytes(),
-                setting = MEMBER_MEMORY,
+                setting = MEMBER_MEMORY.name(),
                 "rejected a group member because the memory for members is exhausted"
             );
         }
@@ -159,5 +160,57 @@ impl StateMachine for GroupCoordinatorShard {
         if !deleted.is_empty() {
             self.on_topics_deleted(env, &deleted);
         }
+    }
+}
+
+const MINUTE_MS: i64 = 60_000;
+
+pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings {
+    let number = |name| node.number(name);
+    let count = |name| usize::try_from(node.number(name)).unwrap_or(usize::MAX);
+    let int = |name| i32::try_from(node.number(name)).unwrap_or(i32::MAX);
+    GroupSettings {
+        initial_rebalance_delay_ms: number(key!("group.initial.rebalance.delay.ms")).unsigned_abs(),
+        min_session_timeout_ms: int(key!("group.min.session.timeout.ms")),
+        max_session_timeout_ms: int(key!("group.max.session.timeout.ms")),
+        max_size: count(key!("group.max.size")),
+        offsets_retention_ms: number(key!("offsets.retention.minutes")).saturating_mul(MINUTE_MS),
+        offsets_retention_check_ms: number(key!("offsets.retention.check.interval.ms")).unsigned_abs(),
+        offset_metadata_max_bytes: count(key!("offset.metadata.max.bytes")),
+        consumer: ConsumerSettings {
+            session_timeout_ms: number(key!("group.consumer.session.timeout.ms")).unsigned_abs(),
+            heartbeat_interval_ms: explicit_value(node, key!("group.consumer.heartbeat.interval.ms")),
+            assignment_interval_ms: number(key!("group.consumer.assignment.interval.ms")).unsigned_abs(),
+            max_size: count(key!("group.consumer.max.size")),
+            assignors: node.list(key!("group.consumer.assignors")).to_vec(),
+            migration: parse_migration(node.text(key!("group.consumer.migration.policy"))),
+            regex_refresh_interval_ms: number(key!("group.consumer.regex.refresh.interval.ms")).unsigned_abs(),
+        },
+    }
+}
+
+/// Returns a setting only if the operator set it explicitly, so that Dohle can use a better default than Kafka's.
+fn explicit_value(node: &ResolvedConfig, name: KeyName<i64>) -> Option<u64> {
+    (*node.origin(name) != Origin::Default).then(|| node.number(name).unsigned_abs())
+}
+
+fn parse_migration(policy: &str) -> MigrationPolicy {
+    match policy.to_ascii_lowercase().as_str() {
+        "upgrade" => MigrationPolicy::Upgrade,
+        "downgrade" => MigrationPolicy::Downgrade,
+        "disabled" => MigrationPolicy::Disabled,
+        _ => MigrationPolicy::Bidirectional,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_initial_rebalance_delay_is_the_reported_one() {
+        let node = ResolvedConfig::default();
+        assert_eq!(node.number(key!("group.initial.rebalance.delay.ms")), 3_000);
+        assert_eq!(group_settings(&node).initial_rebalance_delay_ms, 3_000);
     }
 }

@@ -2,5 +2,4 @@
 
 pub(crate) mod connections;
 pub(crate) mod recently_fenced;
-pub(crate) mod rpc;
 pub(crate) mod suspect_wait;

@@ -7,12 +7,11 @@
 //! The wait is bounded, and ends once every suspect is fenced or reachable again. A single broker never waits.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::base::limits::{METADATA_ELECTION_WAIT_MS, METADATA_SUSPICION_WAIT};
+use crate::base::limits::{METADATA_ELECTION_WAIT, METADATA_SUSPICION_WAIT};
 use crate::base::time::Millis;
 use crate::metadata::Image;
 use crate::partition::Suspects;
@@ -38,11 +37,13 @@ pub(crate) async fn wait_for_suspects(
             }
         }
     };
-    drop(timeout(Duration::from_millis(METADATA_ELECTION_WAIT_MS), resolved).await);
+    drop(timeout(METADATA_ELECTION_WAIT, resolved).await);
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::base::clock::WallMillis;
     use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, Uuid};
@@ -107,6 +108,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wait_for_a_suspect_is_bounded() {
         let delay = measure_delay(async |suspects, _| suspects.on_disconnected(OTHER, Millis(0)));
-        assert_eq!(delay.await, u128::from(METADATA_ELECTION_WAIT_MS));
+        assert_eq!(delay.await, METADATA_ELECTION_WAIT.as_millis());
     }
 }

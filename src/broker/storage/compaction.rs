@@ -17,6 +17,7 @@ use tracing::{debug, warn};
 use crate::base::executor::Worker;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::broker::Broker;
+use crate::config::key;
 use crate::log::{Compaction, CompactionStep, DeletedFiles};
 use crate::partition::Partition;
 
@@ -66,8 +67,8 @@ impl CompactionQueue {
 
 async fn compact(broker: Broker, partition: Arc<Partition>, worker: Arc<dyn Worker>) -> Vec<(DeletedFiles, Duration)> {
     let settings = broker.settings();
-    let key_bytes = usize::try_from(settings.number("log.cleaner.dedupe.buffer.size")).unwrap_or(usize::MAX);
-    let bytes_per_second = settings.double("log.cleaner.io.max.bytes.per.second").max(1.0);
+    let key_bytes = usize::try_from(settings.number(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
+    let bytes_per_second = settings.double(key!("log.cleaner.io.max.bytes.per.second")).max(1.0);
     let mut obsolete = Vec::new();
     let (topic, index) = (&partition.name, partition.index);
     let started = {

@@ -29,7 +29,7 @@ use crate::base::disk::DiskSpace;
 use crate::base::ids::{BrokerEpoch, DirectoryId, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
 use crate::log::{DirMeta, LastShutdown, Log, LogError, RecoveryParams};
-use crate::metadata::reports::Strays;
+use crate::metadata::nodes::Strays;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, PartitionError, ProducerLoader, TopicSettings};
 use dir::{CheckpointEntry, Dir};
 pub use saved_ids::{MissingLogDir, check_for_missing_log_dirs};

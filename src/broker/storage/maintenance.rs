@@ -18,6 +18,7 @@ use crate::base::executor::Worker;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::limits::MAINTENANCE_PAUSE;
 use crate::broker::Broker;
+use crate::config::key;
 use crate::log::DeletedFiles;
 use crate::partition::Partition;
 
@@ -51,7 +52,7 @@ impl LogMaintenance {
     pub(crate) fn new(broker: &Broker) -> Self {
         let interval = |name| Duration::from_millis(broker.settings().number(name).unsigned_abs());
         Self {
-            intervals: ["log.retention.check.interval.ms", "log.cleaner.backoff.ms"].map(interval),
+            intervals: [key!("log.retention.check.interval.ms"), key!("log.cleaner.backoff.ms")].map(interval),
             worker: broker.world().executor.worker("log-upkeep"),
             by_time: BTreeMap::new(),
             by_key: BTreeMap::new(),
@@ -157,7 +158,7 @@ fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [D
         expiring.retain(|(partition, _)| !failed_dirs.contains(&partition.log_dir()));
     }
     let obsolete = expiring.into_iter().filter_map(|(partition, start)| delete_segments(partition, start)).collect();
-    let compacts = broker.settings().boolean("log.cleaner.enable");
+    let compacts = broker.settings().boolean(key!("log.cleaner.enable"));
     let unflushed = due.iter().filter(|partition| partition.is_idle_and_unflushed()).cloned().collect();
     let checked =
         due.iter().map(|partition| (Arc::clone(partition), partition.finish_maintenance(check, backoff))).collect();

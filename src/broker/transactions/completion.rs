@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{join_all, pending};
@@ -17,12 +16,12 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::completion_queue::{CompletionQueue, TxnCompletion};
 use super::markers::build_request;
+use super::state_machine::{CompletionQueue, TxnCompletion};
 use crate::base::executor::LocalFuture;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex};
 use crate::base::limits::{
-    MAX_COMPLETING_TRANSACTIONS, MAX_MARKER_BACKOFF_MS, MAX_MARKERS_PER_REQUEST, MIN_MARKER_BACKOFF_MS,
+    MAX_COMPLETING_TRANSACTIONS, MAX_MARKER_BACKOFF, MAX_MARKERS_PER_REQUEST, MIN_MARKER_BACKOFF,
 };
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
@@ -104,7 +103,7 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
     }
     // Partitions get their roles before the image is published. In an older image, a new topic would look deleted.
     drop(broker.images().wait_for(|image| has_reached(image, &shard.partition, epoch)).await);
-    let (mut pause_ms, mut semaphore) = (MIN_MARKER_BACKOFF_MS, &permits.first);
+    let (mut pause, mut semaphore) = (MIN_MARKER_BACKOFF, &permits.first);
     // Stop when the leader epoch changes, because a different record may have been committed at the decision's offset.
     while shard.is_leader_in(epoch) {
         let attempt = {
@@ -119,8 +118,8 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
         if remaining.is_empty() || Mutant::MarkersTriedOnce.is_enabled() {
             return;
         }
-        sleep(Duration::from_millis(pause_ms)).await;
-        (pause_ms, semaphore) = ((2 * pause_ms).min(MAX_MARKER_BACKOFF_MS), &permits.retry);
+        sleep(pause).await;
+        (pause, semaphore) = ((2 * pause).min(MAX_MARKER_BACKOFF), &permits.retry);
     }
 }
 

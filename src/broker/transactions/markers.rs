@@ -2,14 +2,12 @@
 //!
 //! Markers for `__consumer_offsets` go through the group coordinator, which then applies the transaction's offsets.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::peer_requests::PeerRequest;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId};
-use crate::base::limits::COORDINATOR_COMMIT_TIMEOUT_MS;
+use crate::base::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::{CONSUMER_OFFSETS, HostedCoordinator};
@@ -103,7 +101,7 @@ impl Broker {
         let (epoch, at) = partition.append_marker(&marker)?;
         let committed = partition.commit_waiter(epoch, at).filter(|_| !Mutant::MarkersNotAwaited.is_enabled());
         let Some(committed) = committed else { return Ok(()) };
-        match timeout(Duration::from_millis(COORDINATOR_COMMIT_TIMEOUT_MS), committed).await {
+        match timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await {
             Ok(Ok(committed)) => committed,
             Ok(Err(_)) => Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Removed }),
             Err(_) => Err(PartitionError::RequestTimedOut),

@@ -11,15 +11,12 @@
 //! Brokers use Kafka requests for both flows (`peer_requests.rs`), even to themselves. An administrator who writes a
 //! marker, or a client that adds a partition, therefore takes the same code path.
 
-mod add_partitions;
 mod completion;
-mod completion_queue;
 mod markers;
 mod peer_requests;
 mod state_machine;
 mod verification;
 
 pub(super) use completion::{refill_producer_ids, run};
-pub(super) use completion_queue::CompletionQueue;
-pub(super) use state_machine::{TransactionContext, transaction_settings};
+pub(super) use state_machine::{CompletionQueue, TransactionContext, transaction_settings};
 pub use verification::TransactionClaim;

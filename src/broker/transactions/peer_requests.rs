@@ -2,14 +2,13 @@
 
 use std::error::Error;
 use std::future::Future;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout;
 use tonic::Status;
 
 use crate::base::ids::NodeId;
-use crate::base::limits::PEER_REQUEST_TIMEOUT_MS;
+use crate::base::limits::PEER_REQUEST_TIMEOUT;
 use crate::broker::Broker;
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
@@ -29,7 +28,7 @@ impl Broker {
     /// responding.
     pub(super) async fn send_to_broker<R: PeerRequest>(&self, node: NodeId, request: R) -> Option<R::Response> {
         if node == self.node() {
-            let max_wait = Duration::from_millis(PEER_REQUEST_TIMEOUT_MS);
+            let max_wait = PEER_REQUEST_TIMEOUT;
             return timeout(max_wait, request.handle(R::VERSION, self)).await.ok();
         }
         let response = self.call_peer(node, encode_request(&request)?).await?;

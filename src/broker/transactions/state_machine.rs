@@ -1,14 +1,15 @@
-//! Adapts the transaction coordinator's state machine so that a shard can run it.
+//! Adapts the transaction coordinator's state machine to a shard, and queues the transactions that need markers.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use super::completion_queue::{CompletionQueue, TxnCompletion};
-use crate::base::ids::Offset;
+use tokio::sync::Notify;
+
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 use crate::base::time::Millis;
 use crate::broker::controller_client::producer_ids::ProducerIds;
 use crate::broker::coordinators::{InternalTopic, StateMachine, StepContext, TRANSACTION_STATE};
-use crate::config::ResolvedConfig;
-use crate::coordinator::transaction::{Env, Response, TransactionSettings, TxnCoordinatorShard};
+use crate::config::{ResolvedConfig, key};
+use crate::coordinator::transaction::{Env, MarkerRequest, Response, TransactionSettings, TxnCoordinatorShard};
 use crate::wire::DecodeError;
 
 /// The resources that all transaction coordinator shards of a broker share.
@@ -65,10 +66,40 @@ impl StateMachine for TxnCoordinatorShard {
 
 pub fn transaction_settings(node: &ResolvedConfig) -> TransactionSettings {
     TransactionSettings {
-        max_timeout_ms: i32::try_from(node.number("transaction.max.timeout.ms")).unwrap_or(i32::MAX),
-        id_expiration_ms: node.number("transactional.id.expiration.ms"),
+        max_timeout_ms: i32::try_from(node.number(key!("transaction.max.timeout.ms"))).unwrap_or(i32::MAX),
+        id_expiration_ms: node.number(key!("transactional.id.expiration.ms")),
         id_expiration_check_ms: node
-            .number("transaction.remove.expired.transaction.cleanup.interval.ms")
+            .number(key!("transaction.remove.expired.transaction.cleanup.interval.ms"))
             .unsigned_abs(),
+    }
+}
+
+/// Transactions that are waiting for `completion.rs` to write their markers.
+#[derive(Default)]
+pub struct CompletionQueue {
+    queued: Mutex<Vec<TxnCompletion>>,
+    /// Notified when transactions are queued.
+    pub pushed: Notify,
+}
+
+/// A transaction whose markers must be written, and the coordinator shard that decided its outcome.
+pub struct TxnCompletion {
+    /// The coordinator's partition of `__transaction_state`.
+    pub partition: PartitionIndex,
+    /// The coordinator's leader epoch.
+    pub epoch: LeaderEpoch,
+    pub markers: MarkerRequest,
+}
+
+impl CompletionQueue {
+    pub fn push(&self, completions: impl Iterator<Item = TxnCompletion>) {
+        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        queued.extend(completions);
+        self.pushed.notify_one();
+    }
+
+    /// Removes and returns all queued transactions.
+    pub fn take(&self) -> Vec<TxnCompletion> {
+        std::mem::take(&mut *self.queued.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -5,17 +5,23 @@
 //! clients add the partition to the transaction themselves. For newer clients, the verification request adds it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
 use std::slice;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
+
+use super::peer_requests::PeerRequest;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
-use crate::broker::Broker;
+use crate::broker::{Broker, Shard};
+use crate::config::key;
 use crate::coordinator::group::GroupCoordinatorShard;
-use crate::coordinator::transaction::TxnCoordinatorShard;
+use crate::coordinator::transaction::{Response, TxnCoordinatorShard, build_result};
 use crate::partition::Partition;
 use crate::wire::messages::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnResult, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTopic,
+    AddPartitionsToTxnTransaction,
 };
 use crate::wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::wire::{ErrorCode, Text};
@@ -45,7 +51,8 @@ impl Broker {
     /// order.
     pub async fn verify_transaction(&self, claim: &TransactionClaim, partitions: &[Arc<Partition>]) -> Vec<ErrorCode> {
         let mut codes = vec![ErrorCode::None; partitions.len()];
-        let must_verify = claim.add_partitions || self.settings().boolean("transaction.partition.verification.enable");
+        let must_verify =
+            claim.add_partitions || self.settings().boolean(key!("transaction.partition.verification.enable"));
         let must_verify = must_verify && (claim.add_partitions || !Mutant::LateBatchTaken.is_enabled());
         for attempt in 0..=MAX_ATTEMPTS {
             let unverified = partitions.iter().zip(&mut codes).filter(|(_, code)| !code.is_error());
@@ -142,5 +149,40 @@ fn offset_commit_error(version: i16, code: ErrorCode) -> ErrorCode {
         ErrorCode::OperationNotAttempted => ErrorCode::CoordinatorLoadInProgress,
         code if code.is_retriable() => ErrorCode::CoordinatorLoadInProgress,
         code => code,
+    }
+}
+
+impl PeerRequest for AddPartitionsToTxnRequest {
+    const VERSION: i16 = 5;
+
+    async fn handle(self, version: i16, broker: &Broker) -> AddPartitionsToTxnResponse {
+        let results = join_all(self.transactions.into_iter().map(async |request| {
+            let added = async {
+                let shard = broker.coordinator::<TxnCoordinatorShard>(&request.transactional_id)?;
+                shard.add_partitions(version, request.clone()).await
+            };
+            added.await.unwrap_or_else(|code| build_result(&request, |_, _| code))
+        }));
+        AddPartitionsToTxnResponse { results_by_transaction: results.await, ..Default::default() }
+    }
+}
+
+impl Shard<TxnCoordinatorShard> {
+    /// Adds partitions to a transaction, or verifies that they are in it. The request runs before this function
+    /// returns, unless the shard is loading.
+    pub fn add_partitions(
+        self: &Arc<Self>,
+        version: i16,
+        request: AddPartitionsToTxnTransaction,
+    ) -> impl Future<Output = Result<AddPartitionsToTxnResult, ErrorCode>> + use<> {
+        let response = self.submit_deferred(move |transactions, env, to| {
+            transactions.add_partitions(env, version, &request, to);
+        });
+        async move {
+            match response.await? {
+                Response::AddPartitions(result) => Ok(result),
+                other => unreachable!("unexpected response to AddPartitionsToTxn: {other:?}"),
+            }
+        }
     }
 }

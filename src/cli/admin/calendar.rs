@@ -1,5 +1,7 @@
 //! Parses and formats UTC timestamps and durations for the command line.
 
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime};
 use toml::value::{Datetime, Offset, Time};
 
 const SECOND_MS: i64 = 1000;
@@ -7,39 +9,14 @@ const MINUTE_MS: i64 = 60 * SECOND_MS;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
 const DAY_MS: i64 = 24 * HOUR_MS;
 
-/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp in UTC.
+const UNIX_EPOCH: DateTime = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0);
+
+/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp in UTC, or as a number if the year would have
+/// more than four digits.
 pub(super) fn format_utc(ms: i64) -> String {
-    let (days, in_day) = (ms.div_euclid(DAY_MS), ms.rem_euclid(DAY_MS));
-    let (year, month, day) = civil_from_days(days);
-    let (hours, minutes, seconds) = (in_day / HOUR_MS, in_day / MINUTE_MS % 60, in_day / 1000 % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{:03}Z", in_day % 1000)
-}
-
-/// The number of days in an era, the 400-year cycle of the Gregorian calendar.
-const ERA_DAYS: i64 = 146_097;
-
-/// The number of days from 0000-03-01 to 1970-01-01.
-const EPOCH_SHIFT_DAYS: i64 = 719_468;
-
-/// Converts days since the Unix epoch to `(year, month, day)`. The algorithm starts each year in March, so that the
-/// leap day comes last, and groups years into 400-year eras, which all have the same length.
-fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let shifted_days = days + EPOCH_SHIFT_DAYS;
-    let (era, in_era) = (shifted_days.div_euclid(ERA_DAYS), shifted_days.rem_euclid(ERA_DAYS));
-    let year_in_era = (in_era - in_era / 1_460 + in_era / 36_524 - in_era / (ERA_DAYS - 1)) / 365;
-    let in_year = in_era - (365 * year_in_era + year_in_era / 4 - year_in_era / 100);
-    let months_since_march = (5 * in_year + 2) / 153;
-    let day = in_year - (153 * months_since_march + 2) / 5 + 1;
-    let month = if months_since_march < 10 { months_since_march + 3 } else { months_since_march - 9 };
-    (era * 400 + year_in_era + i64::from(month <= 2), month, day)
-}
-
-/// Converts a valid date to days since the Unix epoch. This is the inverse of `civil_from_days`.
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month > 2 { year } else { year - 1 };
-    let (era, in_era) = (year.div_euclid(400), year.rem_euclid(400));
-    let in_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * ERA_DAYS + in_era * 365 + in_era / 4 - in_era / 100 + in_year - EPOCH_SHIFT_DAYS
+    UNIX_EPOCH
+        .checked_add(SignedDuration::from_millis(ms))
+        .map_or_else(|_| ms.to_string(), |time| format!("{time:.3}Z"))
 }
 
 /// Parses a timestamp into milliseconds since the Unix epoch. The default time zone is UTC, as in Kafka's tools.
@@ -56,7 +33,8 @@ pub(super) fn parse_time(text: &str) -> Result<i64, String> {
         Some(Offset::Custom { minutes }) => i64::from(minutes) * MINUTE_MS,
         Some(Offset::Z) | None => 0,
     };
-    Ok(days_from_civil(date.year.into(), date.month.into(), date.day.into()) * DAY_MS + in_day - zone_offset_ms)
+    let date = Date::new(date.year as i16, date.month as i8, date.day as i8).map_err(|_| expected())?;
+    Ok(date.duration_since(UNIX_EPOCH.date()).as_secs() * SECOND_MS + in_day - zone_offset_ms)
 }
 
 const MIDNIGHT: Time = Time { hour: 0, minute: 0, second: None, nanosecond: None };

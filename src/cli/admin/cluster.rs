@@ -6,12 +6,13 @@ use clap::Subcommand;
 
 use super::nodes::format_nodes;
 use super::target::{AdminClient, CliError, Target};
-use super::{quorum, readiness, render, restart, upgrade};
+use super::{join_ids, quorum, readiness, render, restart};
 use crate::base::World;
-use crate::cli::Console;
-use crate::cli::table::Table;
+use crate::cli::console::Table;
+use crate::cli::{Console, Output};
 use crate::host;
-use crate::rpc::admin::{ClusterStatus, NodeState};
+use crate::rpc::admin::cluster_client::ClusterClient;
+use crate::rpc::admin::{ClusterStatus, DescribeUpgradeRequest, FinalizeUpgradeRequest, NodeState, UpgradeStatus};
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum ClusterCommand {
@@ -49,7 +50,7 @@ Outside a lab, restart each node with your service manager, and check health thr
     Restart(restart::RestartArgs),
     /// Check or finalize a rolling upgrade, after restarting each node with the new release
     #[command(subcommand)]
-    Upgrade(upgrade::UpgradeCommand),
+    Upgrade(UpgradeCommand),
 }
 
 pub(super) async fn run(
@@ -63,7 +64,7 @@ pub(super) async fn run(
         ClusterCommand::Restart(arguments) => return restart::run(&arguments, target, world, console).await,
         ClusterCommand::Upgrade(command) => {
             let node = AdminClient::connect(address(), world).await?;
-            return upgrade::run(command, &node, target.output).await.map(|text| console.print(&text));
+            return run_upgrade(command, &node, target.output).await.map(|text| console.print(&text));
         }
         ClusterCommand::Status { wait: false, .. } => readiness::fetch_status(&address(), world).await?,
         ClusterCommand::Status { wait: true, timeout, brokers } => {
@@ -104,7 +105,7 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     if status.partitions_awaiting_recovery > 0 {
         let hint = match status.awaited_brokers.as_slice() {
             [] => "if this persists, see docs/recovery.md".to_owned(),
-            nodes => format!("start or remove these brokers: {}", super::join_ids(nodes)),
+            nodes => format!("start or remove these brokers: {}", join_ids(nodes)),
         };
         info.push(["  awaiting recovery".into(), format!("{} ({hint})", status.partitions_awaiting_recovery)]);
     }
@@ -135,4 +136,54 @@ fn rebalance_hint(status: &ClusterStatus) -> Option<String> {
         format!("\nnode {idle} has no replicas\nhint: run `dohle rebalance plan` to preview moving replicas to it\n")
     };
     eligible.any(|node| node.replicas > 1).then(hint)
+}
+
+#[derive(Subcommand)]
+pub(in crate::cli) enum UpgradeCommand {
+    /// Show the cluster's feature level, the level each node supports, and the next upgrade step
+    #[command(after_help = "Examples:
+  dohle cluster upgrade status
+  dohle cluster upgrade status -o json | jq .feature_level")]
+    Status,
+    /// Raise the feature level once all nodes run the new release; this cannot be undone
+    #[command(after_help = "\
+Exits with status 5 if any node, including a stopped one, does not support the new feature level yet.
+
+Examples:
+  dohle cluster upgrade finalize")]
+    Finalize,
+}
+
+pub(super) async fn run_upgrade(
+    command: UpgradeCommand,
+    admin: &AdminClient,
+    output: Output,
+) -> Result<String, CliError> {
+    let mut client = ClusterClient::new(admin.channel());
+    let upgrade = match command {
+        UpgradeCommand::Status => admin.call(client.describe_upgrade(DescribeUpgradeRequest {})).await?,
+        UpgradeCommand::Finalize => admin.call(client.finalize_upgrade(FinalizeUpgradeRequest {})).await?,
+    };
+    Ok(render(&upgrade, output, format_upgrade))
+}
+
+fn format_upgrade(upgrade: &UpgradeStatus) -> String {
+    let mut table = Table::new(["NODE", "VERSION", "MAX-FEATURE-LEVEL"]);
+    for node in &upgrade.nodes {
+        let version = node.version.clone().unwrap_or_default();
+        table.push([node.node_id.to_string(), version, format!("{}", node.max_feature_level)]);
+    }
+    format!("{}\nthe cluster is at feature level {}; {}\n", table.render(), upgrade.feature_level, next_step(upgrade))
+}
+
+fn next_step(UpgradeStatus { feature_level, nodes }: &UpgradeStatus) -> String {
+    let highest = nodes.iter().map(|node| node.max_feature_level).fold(*feature_level, u32::max);
+    let outdated: Vec<_> = nodes.iter().filter(|n| n.max_feature_level < highest).map(|n| n.node_id).collect();
+    if highest == *feature_level {
+        "no node supports a higher level".to_owned()
+    } else if outdated.is_empty() {
+        format!("run `dohle cluster upgrade finalize` to raise it to {highest} (this cannot be undone)")
+    } else {
+        format!("to reach level {highest}, restart these nodes with the new release: {}", join_ids(&outdated))
+    }
 }

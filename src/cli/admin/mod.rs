@@ -4,8 +4,6 @@
 //! The group and transaction commands use the Kafka protocol instead, and define their own JSON types.
 
 mod calendar;
-mod kafka;
-mod output;
 mod target;
 
 mod cluster;
@@ -22,7 +20,6 @@ mod restart;
 mod strays;
 mod topics;
 mod transactions;
-mod upgrade;
 
 #[cfg(test)]
 mod tests;
@@ -35,10 +32,9 @@ pub(super) use self::target::CliError;
 use super::{Console, Exit};
 use crate::base::World;
 use crate::host;
-use output::{id_or_none, join_ids, render, to_json};
 use quorum::QuorumCommand;
 use recovery::MetadataCommand;
-use target::{AdminClient, Target};
+use target::{AdminClient, Target, id_or_none, join_ids, render, to_json};
 
 #[derive(Subcommand)]
 pub(super) enum AdminCommand {
@@ -54,7 +50,7 @@ pub(super) enum AdminCommand {
     Rebalance(WithTarget<rebalance::RebalanceCommand>),
     /// Create, list, describe and delete topics
     Topic(WithTarget<topics::TopicCommand>),
-    /// Adopt or purge replicas whose topic is missing from the metadata
+    /// List, adopt or purge replicas whose topic is missing from the metadata
     Stray(WithTarget<strays::StrayCommand>),
     /// List, describe, reset and delete consumer groups
     Group(WithTarget<groups::GroupCommand>),
@@ -84,9 +80,13 @@ pub(super) fn run(command: AdminCommand, world: &World, console: &mut Console) -
             return Exit::Failed;
         }
     };
+    let resource = command.resource();
     match runtime.block_on(dispatch(command, world, console)) {
         Ok(()) => Exit::Success,
-        Err(CliError { exit, message }) => {
+        Err(CliError { exit, mut message }) => {
+            if let Some(resource) = resource.filter(|_| exit == Exit::NotFound && !message.contains("\nhint: ")) {
+                message += &format!("\nhint: run `dohle {resource} list`");
+            }
             console.print_error(&message, output);
             exit
         }
@@ -130,6 +130,20 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
 }
 
 impl AdminCommand {
+    /// Returns the kind of resource that this command looks up by name, as in `dohle <resource> list`.
+    fn resource(&self) -> Option<&'static str> {
+        match self {
+            Self::Quorum(WithTarget { command: QuorumCommand::Recover(_), .. }) => None,
+            Self::Quorum(_) | Self::Node(_) => Some("node"),
+            // A reset creates a missing group, so only its topics can be unknown.
+            Self::Topic(_) | Self::Group(WithTarget { command: groups::GroupCommand::Reset(_), .. }) => Some("topic"),
+            Self::Group(_) => Some("group"),
+            Self::Stray(_) => Some("stray"),
+            Self::Transaction(_) => Some("transaction"),
+            Self::Cluster(_) | Self::Metadata(_) | Self::Rebalance(_) | Self::Events(_) | Self::Health(_) => None,
+        }
+    }
+
     fn target(&self) -> &Target {
         match self {
             Self::Cluster(args) => &args.target,

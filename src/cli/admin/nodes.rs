@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::rebalance::{MoveLimit, Progress, reassign};
 use super::target::{AdminClient, CliError};
 use super::{quorum, render};
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::cluster_client::ClusterClient;
 use crate::rpc::admin::nodes_client::NodesClient;
@@ -43,7 +43,10 @@ Use this in scripts, Kubernetes hooks and systemd units. If the check fails, wai
 
 Examples:
   dohle node can-stop 3 && systemctl stop dohle")]
-    CanStop { node: i32 },
+    CanStop {
+        /// Id of the node to check
+        node: i32,
+    },
     /// Move all leaders and replicas off a node
     #[command(after_help = "\
 Moves leadership first, then replicas in batches. Partitions stay available. It is safe to press Ctrl-C and rerun.
@@ -54,7 +57,10 @@ Examples:
   dohle node drain 3 --leaders-only  # Prepare for a restart or an upgrade")]
     Drain(DrainArgs),
     /// Allow a drained node to take leaders and replicas again; run `dohle rebalance apply` to move some back
-    Undrain { node: i32 },
+    Undrain {
+        /// Id of the drained node
+        node: i32,
+    },
     /// Drain a node, remove it from the quorum, wait for it to stop, and unregister it
     #[command(after_help = "\
 If the node is already down, its replicas are rebuilt from the other brokers. If it is a voter, another node with
@@ -63,6 +69,7 @@ the controller role replaces it.
 Examples:
   dohle node decommission 4")]
     Decommission {
+        /// Id of the node to decommission
         node: i32,
         #[command(flatten)]
         pace: MoveLimit,
@@ -90,6 +97,7 @@ pub(in crate::cli) struct RemoveArgs {
 
 #[derive(Args)]
 pub(in crate::cli) struct DrainArgs {
+    /// Id of the node to drain
     node: i32,
     /// Move leadership only, and leave the replicas in place
     #[arg(long)]

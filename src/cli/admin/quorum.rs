@@ -9,7 +9,7 @@ use super::rebalance::Progress;
 use super::recovery::RecoverArgs;
 use super::target::{AdminClient, CliError};
 use super::{id_or_none, join_ids, render};
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::quorum_client::QuorumClient;
 use crate::rpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
@@ -30,7 +30,10 @@ configured number, or to undo `dohle quorum remove`.
 
 Examples:
   dohle quorum add 4")]
-    Add { node: i32 },
+    Add {
+        /// Id of the node to add, which must have the controller role
+        node: i32,
+    },
     /// Remove a voter; another node with the controller role replaces it if one is available
     #[command(after_help = "\
 If the voter is the leader, leadership is transferred first. The request is rejected if too few voters would remain
@@ -38,10 +41,18 @@ to form a majority.
 
 Examples:
   dohle quorum remove 1")]
-    Remove { node: i32 },
+    Remove {
+        /// Node id of the voter to remove
+        node: i32,
+    },
     /// Replace one voter with another in a single step
     #[command(after_help = "Examples:\n  dohle quorum replace 1 4  # Replace node 1 with node 4")]
-    Replace { old: i32, new: i32 },
+    Replace {
+        /// Node id of the voter to remove
+        old: i32,
+        /// Id of the node that replaces it, which must have the controller role
+        new: i32,
+    },
     /// Make a stopped controller the only voter after a permanent loss of quorum
     #[command(after_help = "\
 Run this on exactly one surviving controller, as the user that runs the node. See docs/recovery.md.

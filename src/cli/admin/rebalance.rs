@@ -11,13 +11,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::kafka::{self, RETRY_TIMEOUT};
-use super::target::{AdminClient, CliError};
+use super::target::{AdminClient, CliError, RETRY_TIMEOUT, connect_kafka};
 use super::{join_ids, render};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::base::limits::MAX_REBALANCE_SIZES;
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::client::{ClientError, Cluster};
 use crate::rpc::admin::nodes_client::NodesClient;
@@ -238,7 +237,7 @@ type Sizes = BTreeMap<(String, i32), u64>;
 
 /// Fetches the size of each partition, defined as the size of its largest replica.
 async fn fetch_sizes(admin: &AdminClient, world: &World) -> Result<Sizes, CliError> {
-    let cluster = kafka::connect(admin, world, "dohle-rebalance").await?;
+    let cluster = connect_kafka(admin, world, "dohle-rebalance").await?;
     cluster.refresh(&[]).await?;
     let mut sizes = Sizes::new();
     for broker in cluster.brokers().into_keys() {

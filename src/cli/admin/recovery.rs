@@ -12,7 +12,7 @@ use super::{join_ids, render};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::base::limits::MAX_LOGGED_PARTITIONS;
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 use crate::cli::{Console, Exit, Output};
 use crate::host;
 use crate::node::recovery::{Backup, PreparedRecovery, RecoveryError, RecoverySummary};

@@ -5,7 +5,7 @@ use clap::Subcommand;
 use super::target::{AdminClient, CliError};
 use super::{join_ids, render, topics};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 use crate::cli::{Exit, Output};
 use crate::rpc::admin::cluster_client::ClusterClient;
 use crate::rpc::admin::strays_client::StraysClient;
@@ -25,6 +25,7 @@ Examples:
   dohle stray adopt 4L6g3nShT-eMCtK--X86sw
   dohle stray adopt 4L6g3nShT-eMCtK--X86sw --name orders-old --config cleanup.policy=compact")]
     Adopt {
+        /// Id of the topic, as shown by `dohle stray list`
         topic_id: String,
         /// Name of the recreated topic [default: its previous name]
         #[arg(long)]
@@ -36,6 +37,7 @@ Examples:
     /// Permanently delete a topic's stray replicas on all brokers
     #[command(after_help = "Examples:\n  dohle stray purge 4L6g3nShT-eMCtK--X86sw --yes")]
     Purge {
+        /// Id of the topic, as shown by `dohle stray list`
         topic_id: String,
         /// Confirm the deletion
         #[arg(long)]

@@ -1,4 +1,5 @@
-//! Resolves the admin address, connects to the node, and maps gRPC errors to messages and exit codes.
+//! What all admin commands share: connecting to the admin port or the brokers, mapping errors to messages and exit
+//! codes, and formatting output as text or JSON.
 
 use std::error::Error;
 use std::future::Future;
@@ -7,17 +8,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
+use serde::Serialize;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
 use crate::base::World;
-use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_REQUEST_TIMEOUT_MS};
+use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_REQUEST_TIMEOUT};
+use crate::base::spelling::nearest;
 use crate::cli::{Console, Exit, Output};
+use crate::client::{ClientError, Cluster};
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::net;
 use crate::rpc::STALE_HEADER;
+use crate::rpc::admin::nodes_client::NodesClient;
+use crate::rpc::admin::{ListNodesRequest, Node, NodeState};
+use crate::wire::Text;
 
 const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";
 const DEFAULT_ADDRESS: &str = "localhost:9094";
@@ -94,7 +101,7 @@ impl AdminClient {
         &self,
         request: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, CliError> {
-        match timeout(Duration::from_millis(ADMIN_REQUEST_TIMEOUT_MS), request).await {
+        match timeout(ADMIN_REQUEST_TIMEOUT, request).await {
             Ok(Ok(response)) => {
                 self.is_stale.store(response.metadata().contains_key(STALE_HEADER), Ordering::Relaxed);
                 Ok(response.into_inner())
@@ -120,7 +127,7 @@ impl AdminClient {
         let mut stream = self.call(request).await?;
         let mut messages = Vec::new();
         loop {
-            let next = timeout(Duration::from_millis(ADMIN_REQUEST_TIMEOUT_MS), stream.message()).await;
+            let next = timeout(ADMIN_REQUEST_TIMEOUT, stream.message()).await;
             match next.map_err(|_| self.timeout_error())?.map_err(|status| self.status_error(&status))? {
                 Some(message) => messages.push(message),
                 None => return Ok(messages),
@@ -131,7 +138,7 @@ impl AdminClient {
     fn timeout_error(&self) -> CliError {
         let address = &self.address;
         let message =
-            format!("timed out after {}s waiting for a response from {address}", ADMIN_REQUEST_TIMEOUT_MS / 1000);
+            format!("timed out after {}s waiting for a response from {address}", ADMIN_REQUEST_TIMEOUT.as_secs());
         CliError { exit: Exit::CannotConnect, message }
     }
 
@@ -195,6 +202,61 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
         cause = source;
     }
     cause
+}
+
+/// How long to retry a request while coordinators or partition leaders are changing.
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn connect_kafka(admin: &AdminClient, world: &World, client_id: &str) -> Result<Cluster, CliError> {
+    let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
+    let brokers = nodes.iter().filter(|node| node.is_broker && node.state() == NodeState::Active);
+    Ok(Cluster::new(world.into(), brokers.filter_map(kafka_address).collect(), client_id))
+}
+
+fn kafka_address(node: &Node) -> Option<String> {
+    let listener = node.listeners.first()?;
+    Some(Address { host: listener.host.clone(), port: u16::try_from(listener.port).ok()? }.to_string())
+}
+
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> Self {
+        let exit = match &error {
+            ClientError::Unreachable { .. } | ClientError::NoAddress | ClientError::Expired { .. } => {
+                Exit::CannotConnect
+            }
+            _ => Exit::Failed,
+        };
+        Self { exit, message: error.to_string() }
+    }
+}
+
+/// Returns a "does not exist" error for `id` that suggests the most similar name in `existing`, if any.
+pub(super) fn not_found(kind: &str, id: &str, existing: &[Text]) -> CliError {
+    let hint = nearest(id, existing.iter().map(Text::as_str)).map(|hint| format!("\nhint: did you mean {hint}?"));
+    let message = format!("{kind} {id} does not exist{}", hint.unwrap_or_default());
+    CliError { exit: Exit::NotFound, message }
+}
+
+/// Formats `value` in the requested output format, using `as_text` for tables.
+pub(super) fn render<T: Serialize>(value: &T, output: Output, as_text: impl FnOnce(&T) -> String) -> String {
+    match output {
+        Output::Table => as_text(value),
+        Output::Json => format!("{}\n", to_json(value, serde_json::to_string_pretty)),
+    }
+}
+
+pub(super) fn to_json<T: Serialize>(value: &T, serialize: impl FnOnce(&T) -> serde_json::Result<String>) -> String {
+    serialize(value).expect("output types have string keys, so JSON serialization cannot fail")
+}
+
+/// Formats node ids as a comma-separated list.
+pub(super) fn join_ids(nodes: &[i32]) -> String {
+    nodes.iter().map(i32::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Formats a node id, or returns "none" if there is no id.
+pub(super) fn id_or_none(node: Option<i32>) -> String {
+    node.map_or_else(|| "none".to_owned(), |node| node.to_string())
 }
 
 #[cfg(test)]

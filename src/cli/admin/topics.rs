@@ -8,7 +8,7 @@ use super::target::{AdminClient, CliError};
 use super::{id_or_none, join_ids, render};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::Output;
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 use crate::rpc::admin::topics_client::TopicsClient;
 use crate::rpc::admin::{
     CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DescribeTopicRequest, ListTopicsRequest,
@@ -42,10 +42,16 @@ pub(in crate::cli) enum TopicCommand {
 Examples:
   dohle topic describe orders
   dohle topic describe orders -o json | jq '.partitions[] | {partition, leader, isr}'")]
-    Describe { topic: String },
+    Describe {
+        /// Name of the topic
+        topic: String,
+    },
     /// Permanently delete a topic and its records
     #[command(after_help = "Examples:\n  dohle topic delete orders")]
-    Delete { topic: String },
+    Delete {
+        /// Name of the topic to delete
+        topic: String,
+    },
 }
 
 #[derive(Args, Clone, PartialEq, Eq, Debug)]
@@ -55,6 +61,7 @@ Examples:
   dohle topic create orders --config retention.ms=86400000 --config cleanup.policy=compact
   dohle topic create orders --if-not-exists  # Succeed even if the topic already exists")]
 pub(in crate::cli) struct CreateArgs {
+    /// Name of the new topic
     pub(super) topic: String,
     /// Number of partitions [default: the cluster's num.partitions]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]

@@ -4,13 +4,12 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::calendar::format_utc;
-use super::kafka::{RETRY_TIMEOUT, connect, not_found};
 use super::render;
-use super::target::{AdminClient, CliError};
+use super::target::{AdminClient, CliError, RETRY_TIMEOUT, connect_kafka, not_found};
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::cli::Output;
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 use crate::client::{ClientError, Cluster, Coordinator, TransactionView, TxnStartOffsets};
 use crate::wire::Text;
 
@@ -36,6 +35,7 @@ cannot read past it until the transaction ends.
 Examples:
   dohle transaction describe payments-1")]
     Describe {
+        /// Transactional id of the producer, as shown by `dohle transaction list`
         #[arg(value_name = "TRANSACTIONAL_ID")]
         id: String,
     },
@@ -47,6 +47,7 @@ isolation.level=read_committed skip the aborted records.
 Examples:
   dohle transaction abort payments-1")]
     Abort {
+        /// Transactional id of the producer, as shown by `dohle transaction list`
         #[arg(value_name = "TRANSACTIONAL_ID")]
         id: String,
     },
@@ -94,7 +95,7 @@ pub(super) async fn run(
     world: &World,
     output: Output,
 ) -> Result<String, CliError> {
-    let (cluster, now) = (connect(admin, world, "dohle-transaction").await?, world.clock.now());
+    let (cluster, now) = (connect_kafka(admin, world, "dohle-transaction").await?, world.clock.now());
     match command {
         TransactionCommand::List => {
             let mut all = cluster.with_all_coordinators(RETRY_TIMEOUT, Coordinator::transactions).await?;

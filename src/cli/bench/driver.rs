@@ -80,8 +80,10 @@ pub(super) enum DriverError {
     Decode(#[from] DecodeError),
     #[error("received a response with no request in flight")]
     UnexpectedResponse,
-    #[error("expected correlation id {expected}, but the response has {actual:?}")]
-    OutOfOrder { actual: Option<i32>, expected: i32 },
+    #[error("received a response that is too short to contain a correlation id")]
+    TruncatedResponse,
+    #[error("expected correlation id {expected}, but the response has {actual}")]
+    OutOfOrder { actual: i32, expected: i32 },
     #[error("the response does not include partition {0}")]
     MissingPartition(PartitionIndex),
     #[error("request for partition {partition} was rejected: {}", .code.message())]
@@ -163,9 +165,9 @@ impl Pipeline {
         config: PhaseConfig,
         stats: &mut PhaseStats,
     ) -> Result<(), DriverError> {
-        let actual = response.first_chunk().map(|id| i32::from_be_bytes(*id));
+        let actual = response.first_chunk().map(|id| i32::from_be_bytes(*id)).ok_or(DriverError::TruncatedResponse)?;
         let (expected, sent_at) = self.pending.pop_front().ok_or(DriverError::UnexpectedResponse)?;
-        if actual != Some(expected) {
+        if actual != expected {
             return Err(DriverError::OutOfOrder { actual, expected });
         }
         let done = workload.check_response(response)?;

@@ -96,7 +96,7 @@ pub(super) struct BenchArguments {
     /// Version of the Produce API to use
     #[arg(long, default_value_t = 13, value_parser = clap::value_parser!(i16).range(3..=13))]
     produce_version: i16,
-    /// Warm-up time before the produce and commit phases
+    /// Warm-up time before the produce and commit phases, in seconds
     #[arg(long, default_value_t = 2)]
     warm_up_seconds: u64,
     /// Duration of the produce phase
@@ -152,12 +152,14 @@ pub(super) fn run(arguments: &BenchArguments, world: &World, console: &mut Conso
             });
             Exit::Success
         }
+        Err(BenchError::Client(error)) if is_unreachable(&error) => {
+            let hint = "check that a broker is running, or set another address with --bootstrap";
+            console.print_error(&format!("failed to reach the cluster: {error}\nhint: {hint}"), arguments.output);
+            Exit::CannotConnect
+        }
         Err(error) => {
             console.print_error(&error, arguments.output);
-            match error {
-                BenchError::Client(error) if is_unreachable(&error) => Exit::CannotConnect,
-                _ => Exit::Failed,
-            }
+            Exit::Failed
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::driver::PhaseStats;
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 
 /// The benchmark settings, repeated in the report.
 #[derive(Clone, Serialize)]

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::report::Fault;
-use super::rng::Rng;
 use crate::base::ids::NodeId;
+use crate::base::rng::Rng;
 
 /// An action that the schedule applies to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,12 +36,12 @@ const STEP_DELAY_MS: std::ops::Range<u64> = 100..1_500;
 
 /// Returns the steps for a seed, in time order. The last steps restore every node that is still down.
 pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) -> Vec<ChaosStep> {
-    let mut rng = Rng(seed);
+    let mut rng = Rng::new(seed);
     let mut down: BTreeMap<NodeId, Fault> = BTreeMap::new();
     let mut steps = Vec::new();
     let mut at = WARM_UP;
     while at < duration {
-        let node = nodes[rng.below(nodes.len() as u64) as usize];
+        let node = nodes[rng.below(nodes.len())];
         let action = match down.remove(&node) {
             Some(fault) => Some(ChaosAction::Restore(fault)),
             None => should_inject(down.len(), &mut rng).then(|| {
@@ -51,7 +51,7 @@ pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) ->
             }),
         };
         steps.extend(action.map(|action| ChaosStep { at, node, action }));
-        at += Duration::from_millis(STEP_DELAY_MS.start + rng.below(STEP_DELAY_MS.end - STEP_DELAY_MS.start));
+        at += Duration::from_millis(STEP_DELAY_MS.start + rng.next_u64() % (STEP_DELAY_MS.end - STEP_DELAY_MS.start));
     }
     steps.extend(down.into_iter().map(|(node, fault)| ChaosStep {
         at: duration,
@@ -65,8 +65,8 @@ pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) ->
 fn should_inject(down: usize, rng: &mut Rng) -> bool {
     match down {
         0 => true,
-        1 => rng.below(4) == 0,
-        _ => rng.below(10) == 0,
+        1 => rng.one_in(4),
+        _ => rng.one_in(10),
     }
 }
 

@@ -12,10 +12,8 @@
 //! The lab needs no root privileges, Docker or cleanup: however it exits, its processes exit with it. Network faults
 //! are tested in the simulator instead, and the lab does not run other Kafka implementations.
 
-mod busy;
 mod chaos;
 mod check;
-mod error;
 mod faults;
 mod fresh_client;
 mod live;
@@ -23,7 +21,6 @@ mod load;
 mod phases;
 mod processes;
 mod report;
-mod rng;
 mod scale;
 mod scenario;
 mod view;
@@ -32,16 +29,15 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-pub(super) use self::busy::{BusyArguments, run as busy};
+pub(super) use self::faults::{BusyArguments, run_busy};
 
 use self::load::Load;
-use self::processes::LabNodes;
+use self::processes::{LabError, LabNodes};
 use self::report::Fault;
 use super::{Console, Exit, Output};
 use crate::base::World;
 use crate::client::Cluster;
 use crate::host;
-use error::LabError;
 
 /// The timeout for the nodes to start and form a cluster.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,7 +64,7 @@ pub(super) struct LabArguments {
     #[arg(long, default_value_t = 500, value_name = "PER_SECOND")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Duration of the scenario
+    /// Duration of the --headless scenario
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
     /// Number of times the scenario kills, stops or pauses a node

@@ -13,12 +13,12 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::LabError;
 use crate::base::World;
 use crate::base::disk::Disk;
 use crate::base::ids::NodeId;
-use crate::cli::admin::Operator;
+use crate::cli::admin::{CliError, Operator};
 use crate::cli::lab_manifest::{LAB_DIR_PREFIX, LabManifest, ManifestNode};
+use crate::client::ClientError;
 use crate::host::{self, Child, ChildExit};
 
 /// The initial number of nodes.
@@ -375,5 +375,25 @@ impl Drop for TempDir {
             // Ignore errors: at worst, the files remain in the system's temporary directory.
             let _ = self.disk.remove_dir(&self.path);
         }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LabError {
+    #[error("failed to {action}: {cause}")]
+    Io { action: &'static str, cause: io::Error },
+    #[error("node {node} exited unexpectedly ({status}); its last log lines were:\n{log}")]
+    NodeExited { node: NodeId, status: String, log: String },
+    #[error("node {node} was not ready after {} s: {reason}\nits last log lines were:\n{log}", .timeout.as_secs())]
+    NotReady { node: NodeId, timeout: Duration, reason: String, log: String },
+    #[error("a request to the cluster failed: {0}")]
+    Client(#[from] ClientError),
+    #[error("{0}")]
+    Admin(String),
+}
+
+impl From<CliError> for LabError {
+    fn from(failure: CliError) -> Self {
+        Self::Admin(failure.message)
     }
 }

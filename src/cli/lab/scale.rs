@@ -13,9 +13,9 @@ use super::load::Load;
 use super::phases::FailoverPhases;
 use super::processes::LabNodes;
 use super::report::{ClusterChange, Fault, LabEvent, ScenarioPlan};
-use super::rng::Rng;
 use crate::base::World;
 use crate::base::ids::NodeId;
+use crate::base::rng::Rng;
 use crate::client::Cluster;
 use crate::rpc::admin::{ClusterStatus, Voter};
 
@@ -52,13 +52,13 @@ impl<'a> ScaleScenario<'a> {
         plan: &ScenarioPlan,
     ) -> Self {
         let interval = Duration::from_secs(plan.seconds) / (CHANGES + 1);
-        Self { world, cluster, nodes, load, rng: Rng(plan.seed), next_start: Instant::now() + interval, interval }
+        Self { world, cluster, nodes, load, rng: Rng::new(plan.seed), next_start: Instant::now() + interval, interval }
     }
 
     /// Applies all membership changes in order, and stops at the first error.
     pub(super) async fn run(&mut self) -> Result<(), String> {
         let mut initial: Vec<NodeId> = self.nodes.ids().into_iter().collect();
-        let rotation = self.rng.below(initial.len() as u64) as usize;
+        let rotation = self.rng.below(initial.len());
         initial.rotate_left(rotation);
         let [leaving, wiped, moving] = initial[..] else { unreachable!("the lab starts with three nodes") };
         for _ in 0..2 {

@@ -4,20 +4,19 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::busy::saturate_cpus;
 use super::chaos::{ChaosAction, ChaosStep, build_schedule};
-use super::faults::{apply_fault, find_controller, inject_fault, restart};
+use super::faults::{apply_fault, find_controller, inject_fault, restart, saturate_cpus};
 use super::fresh_client;
 use super::fresh_client::FreshClient;
 use super::load::{Load, MIN_ISR, PARTITIONS, REPLICAS, read_back, topic_spec};
 use super::phases::FailoverPhases;
 use super::processes::LabNodes;
 use super::report::{Fault, LabEvent, LabReport, ScenarioPlan, Verdict};
-use super::rng::Rng;
 use super::scale::ScaleScenario;
 use super::{LabArguments, LabError, Scenario, TOPIC_TIMEOUT};
 use crate::base::World;
 use crate::base::ids::NodeId;
+use crate::base::rng::Rng;
 use crate::cli::{Console, Exit, Output};
 use crate::client::Cluster;
 use crate::wire::Text;
@@ -125,7 +124,7 @@ impl ScenarioRunner<'_> {
         let started = Instant::now();
         let end = started + Duration::from_secs(plan.seconds);
         let interval = Duration::from_secs(plan.seconds) / (plan.min_faults + 1);
-        let mut rng = Rng(plan.seed);
+        let mut rng = Rng::new(plan.seed);
         for round in 1..=plan.min_faults {
             sleep_until(started + interval * round).await;
             let Some(node) = self.pick_target(round, &mut rng).await else {
@@ -288,6 +287,5 @@ async fn wait_until(nodes: &mut LabNodes, condition: impl Fn() -> bool) -> Resul
 fn random_leader(load: &Load, rng: &mut Rng) -> Option<NodeId> {
     let leaders: Vec<NodeId> =
         load.view()?.partitions.into_values().map(|partition| partition.leader).collect::<Option<_>>()?;
-    let index = rng.below(leaders.len() as u64);
-    leaders.get(index as usize).copied()
+    leaders.get(rng.below(leaders.len())).copied()
 }

@@ -5,6 +5,7 @@ use crate::base::ids::{
     BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, NodeId, Offset, PartitionEpoch, PartitionIndex,
     TopicId,
 };
+use crate::base::rng::Rng;
 use crate::controller::*;
 use crate::metadata::nodes::BootKind;
 use crate::metadata::partitions::Partition;
@@ -15,32 +16,12 @@ use std::sync::Arc;
 const NODES: i32 = 6;
 const STEPS: usize = 1_500;
 
-/// A splitmix64 random number generator.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ z >> 31) % limit as u64) as usize
-    }
-
-    fn one_in(&mut self, chances: usize) -> bool {
-        self.below(chances) == 0
-    }
-
-    fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.below(choices.len())]
-    }
-}
-
 #[test]
 fn invariants_hold_for_random_commands() {
     let (mut elections, mut unclean, mut reassigned, mut isr_changes, mut rejected) = (0, 0, 0, 0, 0);
     for seed in 0..24 {
         println!("seed {seed}");
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut world = World::at_level(NODES, [FeatureLevel::DISK_SIZES, FeatureLevel::MAX][seed as usize % 2]);
         world.pace_ms = 3_000; // short enough that some leader candidates count as recently registered
         let mut restarts = 0;
@@ -210,7 +191,7 @@ fn alter(rng: &mut Rng, world: &World) -> Command {
 #[test]
 fn the_same_input_gives_the_same_decisions() {
     let run = |seed| {
-        let (mut rng, mut world, mut restarts) = (Rng(seed), World::with_nodes(NODES), 0);
+        let (mut rng, mut world, mut restarts) = (Rng::new(seed), World::with_nodes(NODES), 0);
         for _ in 0..300 {
             let command = command(&mut rng, &world, &mut restarts);
             let _outcome = world.run(&command);

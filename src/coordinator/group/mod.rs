@@ -5,7 +5,6 @@ mod classic;
 mod consumer;
 mod env;
 mod kind;
-mod listing;
 mod members;
 mod memory;
 mod migration;

@@ -115,22 +115,6 @@ pub fn compact(records: &[LogEntry]) -> Vec<LogEntry> {
     records.iter().enumerate().filter(is_kept).map(|(_, it)| it.clone()).collect()
 }
 
-/// A deterministic xorshift random number generator.
-pub struct Rng(u64);
-
-impl Rng {
-    pub fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
-}
-
 /// Runs a test for many seeds and prints the seed that fails. `{name}_SEED=17` replays one seed, and
 /// `{name}_SEEDS=5000` sets their number. Returns the sum of the results, so that callers can check for progress.
 pub fn for_seeds(name: &str, default_count: u64, run: impl Fn(u64) -> u64) -> u64 {

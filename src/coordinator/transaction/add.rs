@@ -3,12 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use super::dispatch::build_result;
 use super::env::Env;
-use super::metadata::TXN_VERSION_2;
-use super::producer::ProducerIdAndEpoch;
-use super::request::build_result;
+use super::metadata::{ProducerIdAndEpoch, TXN_VERSION_2, TxnState};
 use super::shard::TxnCoordinatorShard;
-use super::state::TxnState;
 use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId};
 use crate::coordinator::{AppendError, partition_for};
 use crate::metadata::Image;

@@ -2,8 +2,7 @@
 
 use super::env::Env;
 use super::init::allocate_id;
-use super::metadata::{EndAttempt, TxnMetadata};
-use super::producer::ProducerIdAndEpoch;
+use super::metadata::{EndAttempt, ProducerIdAndEpoch, TxnMetadata};
 use super::shard::TxnCoordinatorShard;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;

@@ -1,10 +1,8 @@
 //! Handles InitProducerId, which assigns a producer ID and epoch and fences the transactional ID's previous producer.
 
 use super::env::Env;
-use super::metadata::TxnMetadata;
-use super::producer::ProducerIdAndEpoch;
+use super::metadata::{ProducerIdAndEpoch, TxnMetadata, TxnState};
 use super::shard::TxnCoordinatorShard;
-use super::state::TxnState;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use regex::bytes::Regex;
 
-use super::metadata::TxnMetadata;
+use super::metadata::{TxnMetadata, TxnState};
 use super::shard::TxnCoordinatorShard;
-use super::state::TxnState;
 use crate::base::clock::WallMillis;
 use crate::coordinator::Reply;
 use crate::coordinator::pattern::compile;

@@ -26,16 +26,13 @@ mod env;
 mod init;
 mod listing;
 mod metadata;
-mod producer;
 mod records;
-mod request;
 mod shard;
-mod state;
 
 #[cfg(test)]
 mod tests;
 
+pub use dispatch::build_result;
 pub use env::{DelayedReply, Env, MarkerRequest, Response, TransactionSettings};
 pub use listing::TransactionFilter;
-pub use request::build_result;
 pub use shard::TxnCoordinatorShard;

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::metadata::TxnMetadata;
-use super::producer::ProducerIdAndEpoch;
-use super::state::TxnState;
+use super::metadata::{ProducerIdAndEpoch, TxnMetadata, TxnState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::wire::Text;

@@ -6,9 +6,8 @@ use bytes::Bytes;
 
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
-use super::metadata::TxnMetadata;
+use super::metadata::{TxnMetadata, TxnState};
 use super::records::{self, TransactionRecord};
-use super::state::TxnState;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use super::*;
 use crate::base::ids::{LeaderEpoch, TopicId, Uuid};
+use crate::base::rng::Rng;
 use crate::log::compaction::offset_map::SLOT_BYTES;
-use crate::log::tests::memory_disk::{MemoryDisk, TestRng};
+use crate::log::tests::memory_disk::MemoryDisk;
 use crate::log::tests::txn_tracker::TxnTracker;
 use crate::log::{LastShutdown, LogOptions, LogRead, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams};
 use crate::record::compression::Compression;
@@ -675,7 +676,7 @@ fn crash_at_any_point_loses_no_retained_record() {
                 test.compact().expect_err("compaction must fail at the crash");
                 test.disk.crash_at(None, false);
                 if power_loss {
-                    test.disk.lose_power(&mut TestRng::new(seed * 1_000 + call as u64));
+                    test.disk.lose_power(&mut Rng::new(seed * 1_000 + call as u64));
                     // The last record was never flushed, so losing it is allowed.
                     let known = RecoveryParams {
                         shutdown: LastShutdown::MachineCrash,

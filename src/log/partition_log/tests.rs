@@ -6,8 +6,9 @@ use std::slice;
 use super::*;
 use crate::base::disk::{File, OpenMode};
 use crate::base::ids::{ProducerEpoch, ProducerId, Uuid};
+use crate::base::rng::Rng;
 use crate::log::segment::Segment;
-use crate::log::tests::memory_disk::{MemoryDisk, TestRng};
+use crate::log::tests::memory_disk::MemoryDisk;
 use crate::log::{
     LastShutdown, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadOutcome, ReadRequest, RecoveredLog,
     RecoveryParams, TimestampSearch, TruncatedTail,
@@ -184,7 +185,7 @@ fn new_partition_becomes_durable_with_its_first_non_empty_flush() {
     assert!(topic_id(&disk).is_some() && contents(&disk, "leader-epoch-checkpoint").is_none());
 
     append(&mut log, batch(500));
-    disk.lose_power(&mut TestRng::new(1));
+    disk.lose_power(&mut Rng::new(1)); // this seed keeps both files, but cuts the topic id short
     assert_eq!(topic_id(&disk), None, "the topic id was not synced");
     let log = Log::create(Arc::new(disk.clone()), path, TopicId(Uuid([8; 16])), LogOptions::default(), NOW);
     let mut log = log.expect("leftover files are deleted");
@@ -194,7 +195,7 @@ fn new_partition_becomes_durable_with_its_first_non_empty_flush() {
     let flush = log.begin_flush().expect("disk I/O succeeds");
     flush.run().expect("disk I/O succeeds");
     log.finish_flush(&flush);
-    disk.lose_power(&mut TestRng::new(2));
+    disk.lose_power(&mut Rng::new(2));
     assert_eq!(topic_id(&disk), Some(TopicId(Uuid([8; 16]))));
 }
 
@@ -241,7 +242,7 @@ fn empty_log_can_start_inside_a_batch() {
         assert!(call < 11 || appended.is_ok(), "{appended:?}");
         disk.crash_at(None, false);
         if shutdown == LastShutdown::MachineCrash {
-            disk.lose_power(&mut TestRng::new(call as u64));
+            disk.lose_power(&mut Rng::new(call as u64));
         }
         let params = RecoveryParams { shutdown, recovery_point: Offset(0), log_start: Offset(155) };
         let (disk, mut visitor) = (Arc::new(disk), RecordingVisitor::default());

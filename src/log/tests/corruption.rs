@@ -7,9 +7,9 @@
 //! Run `DOHLE_FUZZ_SECONDS=600 cargo test --lib corrupt_log_files` to fuzz longer. `DOHLE_SEED` sets the first seed.
 
 use super::crashes::Workload;
-use super::memory_disk::TestRng;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::rng::Rng;
 use crate::base::tests::seeds;
 use crate::log::{LastShutdown, Log, LogError, LogRead, ReadOutcome, ReadRequest};
 use crate::record::{Batch, BatchBuilder};
@@ -24,7 +24,7 @@ fn corrupt_log_files_never_cause_a_panic_or_hang() {
         for _ in 0..STEPS {
             run.step().unwrap_or_else(|error| panic!("seed {seed}, before any corruption: {error}"));
         }
-        let mut rng = TestRng::new(!seed);
+        let mut rng = Rng::new(!seed);
         for _ in 0..=rng.below(3) {
             run.disk.corrupt_random_file(&mut rng);
         }

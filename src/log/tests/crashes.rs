@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::memory_disk::{MemoryDisk, TestRng};
+use super::memory_disk::MemoryDisk;
 use super::txn_tracker::TxnTracker;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
+use crate::base::rng::Rng;
 use crate::log::{
     CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, LastShutdown, Log, LogError, LogOptions, ReadRequest,
     RecoveredLog, RecoveryParams,
@@ -51,7 +52,7 @@ type KeyValue = (u8, Option<u32>);
 
 pub(crate) struct Workload {
     pub disk: MemoryDisk,
-    rng: TestRng,
+    rng: Rng,
     pub log: Log,
     owner: TxnTracker,
     /// The latest record appended at each offset, including appends that are not yet acknowledged.
@@ -77,7 +78,7 @@ impl Workload {
             Log::create(Arc::new(disk.clone()), Path::new(DIR), TOPIC, OPTIONS, WallMillis(0)).expect("create failed");
         let checkpoint =
             RecoveryParams { shutdown: LastShutdown::ProcessCrash, recovery_point: Offset(0), log_start: Offset(0) };
-        let (rng, owner, history) = (TestRng::new(seed), TxnTracker::default(), BTreeMap::new());
+        let (rng, owner, history) = (Rng::new(seed), TxnTracker::default(), BTreeMap::new());
         let (ends, transactions) = (BTreeMap::new(), BTreeMap::new());
         let (end, max_end, cleaned_to) = (Offset(0), Offset(0), Offset(0));
         let (epoch, value) = (0, 0);
@@ -372,7 +373,7 @@ fn run_with_crash(seed: u64, call: usize, crash: CrashKind) -> Result<bool, Stri
     let (shutdown, min_end) = match crash {
         CrashKind::Clean | CrashKind::Torn => (LastShutdown::ProcessCrash, run.end),
         CrashKind::Power => {
-            run.disk.lose_power(&mut TestRng::new(seed ^ (call as u64) << 20));
+            run.disk.lose_power(&mut Rng::new(seed ^ (call as u64) << 20));
             // A log that was just reset has no durable records, so any end offset is valid.
             let durable = Some(run.checkpoint.recovery_point).filter(|point| *point > run.checkpoint.log_start);
             (LastShutdown::MachineCrash, durable.unwrap_or_default().min(run.end))

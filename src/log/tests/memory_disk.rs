@@ -10,26 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 use crate::base::ids::Uuid;
-
-/// A xorshift random number generator, which yields the same sequence for a seed on every platform.
-pub(crate) struct TestRng(u64);
-
-impl TestRng {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 16) as usize % bound.max(1)
-    }
-
-    pub(crate) fn one_in(&mut self, n: usize) -> bool {
-        self.below(n) == 0
-    }
-}
+use crate::base::rng::Rng;
 
 #[derive(Clone, Default)]
 pub(crate) struct MemoryDisk(Arc<Mutex<DiskState>>);
@@ -154,7 +135,7 @@ impl MemoryDisk {
     }
 
     /// Corrupts a random file by changing bytes, changing its length, or copying in a range of another file.
-    pub(crate) fn corrupt_random_file(&self, rng: &mut TestRng) {
+    pub(crate) fn corrupt_random_file(&self, rng: &mut Rng) {
         let mut state = self.state();
         let files: Vec<usize> = state.names.values().copied().collect();
         let other = state.files[files[rng.below(files.len())]].bytes.clone();
@@ -170,7 +151,7 @@ impl MemoryDisk {
     }
 
     /// Simulates a power loss, which discards a random part of the unsynced changes.
-    pub(crate) fn lose_power(&self, rng: &mut TestRng) {
+    pub(crate) fn lose_power(&self, rng: &mut Rng) {
         let mut state = self.state();
         let mut names = state.durable_names.clone();
         let pending = std::mem::take(&mut state.pending);
@@ -184,7 +165,7 @@ impl MemoryDisk {
     }
 }
 
-fn surviving_bytes(content: &FileContent, rng: &mut TestRng) -> Vec<u8> {
+fn surviving_bytes(content: &FileContent, rng: &mut Rng) -> Vec<u8> {
     let FileContent { bytes, durable } = content;
     if bytes == durable || rng.one_in(4) {
         return durable.clone();

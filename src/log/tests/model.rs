@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::memory_disk::{MemoryDisk, TestRng};
+use super::memory_disk::MemoryDisk;
 use super::txn_tracker::TxnTracker;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
+use crate::base::rng::Rng;
 use crate::log::{
     EpochEnd, LastShutdown, Log, LogError, LogOptions, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadLocation,
     ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams, TimestampSearch, TruncatedTail,
@@ -50,7 +51,7 @@ impl ProducerVisitor for RecordingVisitor {
 
 struct Model {
     disk: MemoryDisk,
-    rng: TestRng,
+    rng: Rng,
     log: Log,
     /// The batches that are expected on disk, by base offset.
     batches: BTreeMap<i64, Batch>,
@@ -79,7 +80,7 @@ impl Model {
         log.dir.sync_creation().expect("disk I/O succeeds"); // so that the directory survives a crash
         Self {
             disk,
-            rng: TestRng::new(seed),
+            rng: Rng::new(seed),
             log,
             batches: BTreeMap::new(),
             history: BTreeMap::new(),

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::memory_disk::{MemoryDisk, TestRng};
+use super::memory_disk::MemoryDisk;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, TopicId, Uuid};
+use crate::base::rng::Rng;
 use crate::log::{
     CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, Log, LogOptions, LogRead, ReadOutcome, ReadRequest,
 };
@@ -84,7 +85,7 @@ fn replicate(leader: &mut Log, follower: &mut Log, max_reads: usize) {
 fn follower_of_a_compacted_log_has_the_leaders_epochs() {
     let mut compacted = 0;
     for seed in 0..300 {
-        let (mut rng, mut epoch) = (TestRng::new(seed), 0);
+        let (mut rng, mut epoch) = (Rng::new(seed), 0);
         let [mut leader, mut follower] = [0; 2].map(|_| empty_log());
         leader.begin_epoch(LeaderEpoch(0)).expect("epoch rejected");
         for _ in 0..80 {

@@ -12,7 +12,7 @@ use crate::base::mutants::Mutant;
 use crate::log::{
     AbortedSearch, EpochEnd, Log, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest, TimestampSearch,
 };
-use crate::partition::post_unlock::PostUnlock;
+use crate::partition::effects::PostUnlock;
 use crate::partition::state::{Partition, PartitionInner};
 use crate::partition::{PartitionError, Traffic, TrafficKind, Watch};
 use crate::record::AbortedTransaction;

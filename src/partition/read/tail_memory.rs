@@ -60,15 +60,15 @@ impl Drop for TailShare {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::rng::Rng;
 
     /// Simulates `logs` busy logs that each want to cache `wanted` bytes, and returns how much each log ends up with.
     fn simulate(logs: usize, wanted: usize) -> Vec<usize> {
         let total = TailMemory::default();
         let mut shares: Vec<_> = (0..logs).map(|_| TailShare::new(&total)).collect();
-        let mut random = 1_usize;
+        let mut rng = Rng::new(1);
         for _ in 0..logs * 20 {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let share = &mut shares[(random >> 33) % logs];
+            let share = &mut shares[rng.below(logs)];
             share.set_usage(wanted.min(share.allowed()));
             assert!(total.0.load(Ordering::Relaxed) <= MAX_TAIL_BYTES);
         }

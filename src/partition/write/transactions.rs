@@ -1,4 +1,5 @@
-//! Verifies transactional appends and writes transaction markers. Transaction coordinators decide the outcome.
+//! Tracks idempotent producers (`replica/producers.rs`), verifies transactional appends and writes transaction markers.
+//! Transaction coordinators decide the outcome.
 //!
 //! ```text
 //!   produce:  begin_verification ──► query the coordinator ──► mark_verified ──► produce opens the transaction
@@ -11,13 +12,17 @@
 use std::slice;
 use std::sync::Arc;
 
+use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use crate::partition::post_unlock::PostUnlock;
-use crate::partition::state::{Partition, PartitionInner};
+use crate::base::limits::MAX_PRODUCERS_PER_PARTITION;
+use crate::base::mutants::Mutant;
+use crate::log::{ProducerEntry, ProducerVisitor};
+use crate::partition::effects::PostUnlock;
+use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{Moment, PartitionError};
-use crate::record::TransactionMarker;
+use crate::record::{AbortedTransaction, Batch, BatchHeader, EndTxnMarker, NO_SEQUENCE, TransactionMarker};
 use crate::replica::leader::Acks;
-use crate::replica::producers::{BatchInfo, ProducerStamp, Sequence};
+use crate::replica::producers::{BatchInfo, ProducerRow, ProducerStamp, Producers, Rollback, Sequence};
 use crate::replica::verifications::VerificationGuard;
 
 impl Partition {
@@ -76,6 +81,16 @@ impl Partition {
     pub fn mark_verified(&self, guard: VerificationGuard) {
         self.lock().verifications.confirm(guard);
     }
+
+    /// Returns the last batch of each known producer, ordered by producer id.
+    pub fn active_producers(&self) -> Vec<ProducerRow> {
+        let state = self.lock();
+        let mut rows = state.producers.export();
+        rows.reverse(); // newest batch first, so that dedup keeps it
+        rows.dedup_by_key(|row| row.producer_id);
+        rows.reverse();
+        rows
+    }
 }
 
 impl PartitionInner {
@@ -126,5 +141,154 @@ impl PartitionInner {
             Some(Sequence(expected)) => Err(PartitionError::OutOfOrderSequence { expected }),
             None => Ok(()),
         }
+    }
+
+    /// Updates producer state and the aborted transaction index after an append. `committed` is the leader's high
+    /// watermark.
+    pub(crate) fn record_producers(&mut self, batches: &[Batch], committed: Offset, moment: Moment) {
+        if matches!(self.role, Role::Following(_)) && Mutant::ProducersForgotten.is_enabled() {
+            return;
+        }
+        let high_watermark = self.role.high_watermark();
+        for batch in batches {
+            // An uncommitted batch was appended just now, so ignore the producer's timestamp.
+            let is_new = batch.header().last_offset() >= committed;
+            let at = if is_new { moment.now } else { moment.to_monotonic(batch.header().max_timestamp) };
+            let info = batch_info(batch);
+            let aborted = self.producers.record(&info, high_watermark, at);
+            if let Some(Err(error)) = aborted.map(|transaction| self.log.add_aborted(transaction)) {
+                tracing::error!(event = "log.failed", %error, "failed to record an aborted transaction");
+            }
+            if let Some(stamp) = info.stamp.filter(|_| info.is_transactional) {
+                self.verifications.remove(stamp.id);
+            }
+        }
+    }
+
+    /// Writes a producer snapshot at the log end. A failure only makes the next recovery longer.
+    pub(crate) fn write_snapshot(&mut self) {
+        self.write_snapshot_at(self.log.log_end());
+    }
+
+    /// Writes a producer snapshot at `offset`, the first offset that `record_producers` has not seen.
+    pub(crate) fn write_snapshot_at(&mut self, offset: Offset) {
+        let entries: Vec<ProducerEntry> = self.producers.export().into_iter().map(row_to_entry).collect();
+        if let Err(error) = self.log.write_snapshot_at(offset, &entries)
+            && !error.is_retriable()
+        {
+            tracing::warn!(event = "log.snapshot_failed", %error, "failed to write a producer snapshot");
+        }
+    }
+
+    /// Rolls producer state back after the log was truncated to `end`.
+    pub(crate) fn roll_back_producers(&mut self, end: Offset, moment: Moment) {
+        if self.producers.truncate_to(end) == Rollback::RebuildNeeded {
+            let mut loader = ProducerLoader::new(moment);
+            match self.log.visit_producers(&mut loader) {
+                Ok(()) => {
+                    self.producers = loader.producers;
+                    self.producers.on_high_watermark(self.role.high_watermark());
+                }
+                Err(error) => self.log.fail(&error), // sequences cannot be validated against incomplete state
+            }
+        }
+    }
+}
+
+/// Extracts the batch fields that producer validation needs.
+pub(crate) fn batch_info(batch: &Batch) -> BatchInfo {
+    header_info(batch.header(), EndTxnMarker::from_batch(batch))
+}
+
+fn header_info(header: &BatchHeader, marker: Option<EndTxnMarker>) -> BatchInfo {
+    BatchInfo {
+        base_offset: header.base_offset,
+        last_offset_delta: header.last_offset_delta,
+        stamp: header.has_producer().then_some(ProducerStamp {
+            id: header.producer_id,
+            epoch: header.producer_epoch,
+            first_sequence: (header.base_sequence != NO_SEQUENCE).then_some(Sequence(header.base_sequence)),
+        }),
+        max_timestamp: header.max_timestamp.0,
+        is_control: header.attributes.is_control(),
+        marker,
+        is_transactional: header.attributes.is_transactional(),
+    }
+}
+
+/// A log visitor that rebuilds producer state during recovery, before the first produce is accepted (R14).
+pub struct ProducerLoader {
+    pub producers: Producers,
+    moment: Moment,
+}
+
+impl ProducerLoader {
+    pub fn new(moment: Moment) -> Self {
+        Self { producers: Producers::new(MAX_PRODUCERS_PER_PARTITION), moment }
+    }
+}
+
+impl ProducerVisitor for ProducerLoader {
+    fn visit_snapshot(&mut self, at: Offset, entries: Vec<ProducerEntry>) {
+        self.producers.begin_import(at);
+        for entry in entries {
+            self.producers.import(&entry_to_row(&entry), self.moment.to_monotonic(entry.timestamp));
+        }
+    }
+
+    fn visit_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction> {
+        // The high watermark is not known yet, and no producer is expired until it is.
+        self.producers.record(&header_info(header, marker), Offset(0), self.moment.to_monotonic(header.max_timestamp))
+    }
+}
+
+fn entry_to_row(entry: &ProducerEntry) -> ProducerRow {
+    ProducerRow {
+        producer_id: entry.id,
+        producer_epoch: entry.epoch,
+        last_sequence: entry.last_sequence,
+        last_offset: entry.last_offset,
+        offset_delta: entry.offset_delta,
+        timestamp: entry.timestamp.0,
+        coordinator_epoch: entry.coordinator_epoch,
+        current_txn_first_offset: entry.txn_start.unwrap_or(Offset(-1)),
+    }
+}
+
+fn row_to_entry(row: ProducerRow) -> ProducerEntry {
+    ProducerEntry {
+        id: row.producer_id,
+        epoch: row.producer_epoch,
+        last_sequence: row.last_sequence,
+        last_offset: row.last_offset,
+        offset_delta: row.offset_delta,
+        timestamp: WallMillis(row.timestamp),
+        coordinator_epoch: row.coordinator_epoch,
+        txn_start: (row.current_txn_first_offset.0 >= 0).then_some(row.current_txn_first_offset),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{ProducerEpoch, ProducerId};
+    use crate::base::time::Millis;
+    use crate::record::BatchBuilder;
+
+    /// The high watermark is unknown after a crash. Even so, recovering a log with many short-lived producers must be
+    /// fast and must not keep all of them in memory.
+    #[test]
+    fn recovery_respects_the_producer_limit() {
+        let mut loader = ProducerLoader::new(Moment { now: Millis(1_000_000), wall: WallMillis(0) });
+        let sample = BatchBuilder::new().record(WallMillis(0), None, None, &[]).build();
+        for number in 0..15_000 {
+            let mut header = *sample.header();
+            header.base_offset = Offset(number);
+            (header.producer_id, header.producer_epoch, header.base_sequence) =
+                (ProducerId(number), ProducerEpoch(0), 0);
+            loader.visit_batch(&header, None);
+        }
+        let (count, max) = (loader.producers.len(), MAX_PRODUCERS_PER_PARTITION);
+        assert!((max..=max + max / 10).contains(&count), "recovery kept {count} producers");
     }
 }

@@ -25,7 +25,7 @@ use super::dynamic_config;
 use crate::base::World;
 use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
 use crate::base::limits::{
-    ACTIVATION_RETRY, MAX_COMMAND_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_ENTRY_BYTES, MAX_VOTER_SILENCE_MS,
+    ACTIVATION_RETRY, MAX_COMMAND_BYTES, MAX_COMMANDS_PER_ENTRY, MAX_ENTRY_BYTES, MAX_VOTER_SILENCE,
     VOTER_CHECK_INTERVAL,
 };
 use crate::config::ResolvedConfig;
@@ -33,7 +33,7 @@ use crate::controller::{Command, CreateCluster, Defaults, Env, Rejection, Reject
 use crate::metadata::record::{MetadataHeader, RecordOrigin};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, StateHash, codec};
 use crate::quorum::image::ImageReceiver;
-use crate::quorum::liveness::last_contact::LastContacts;
+use crate::quorum::liveness::stats::LastContacts;
 use crate::quorum::membership::reconciler::VoterReconciler;
 use crate::quorum::raft::handle::{LeaderTerm, ProposeError, Quorum};
 use crate::quorum::raft::log::RaftLog;
@@ -187,7 +187,7 @@ impl DecisionLoop {
         )]);
         if self.image.borrow().cluster().id.is_none() {
             // An initial voter that has not reported its feature level in time is assumed to run the oldest release.
-            drop(timeout(Duration::from_millis(MAX_VOTER_SILENCE_MS), self.quorum.wait_for_all_levels()).await);
+            drop(timeout(MAX_VOTER_SILENCE, self.quorum.wait_for_all_levels()).await);
             initial.push_front(PendingCommand::internal(
                 Command::CreateCluster(self.controller_config.create_cluster.clone()),
                 "Found",

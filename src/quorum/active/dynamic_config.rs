@@ -38,13 +38,11 @@ pub(crate) fn validate_together(
     let keys = set.iter().filter_map(|(name, text)| Some((table::group_key(name)?, text)));
     for (key, text) in keys {
         let Ok(Value::Integer(number)) = key.parse(text) else { continue };
-        let [min, max] = key.bounded_by;
-        if let Some(min) = min.filter(|min| number < node.number(min)) {
-            let bound = node.number(min);
+        let [min, max] = node.bounds(key);
+        if let Some((min, bound)) = min.filter(|(_, bound)| number < *bound) {
             return Err(format!("{} must be greater than or equal to {min}, which is {bound}", key.name));
         }
-        if let Some(max) = max.filter(|max| number > node.number(max)) {
-            let bound = node.number(max);
+        if let Some((max, bound)) = max.filter(|(_, bound)| number > *bound) {
             return Err(format!("{} must be less than or equal to {max}, which is {bound}", key.name));
         }
     }

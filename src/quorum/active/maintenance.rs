@@ -1,12 +1,21 @@
 //! The active controller's periodic maintenance tasks, which submit the same commands as an operator would.
 
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::decision_loop::internal_origin;
 use super::internal_topics::InternalTopicExpander;
-use super::leader_balancer;
-use super::leader_balancer::LeaderBalancer;
-use super::partition_balancer;
 use crate::base::World;
 use crate::base::executor::Task;
-use crate::config::ResolvedConfig;
+use crate::base::ids::NodeId;
+use crate::base::limits::{REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL, REBALANCE_PAUSE};
+use crate::config::{KeyName, Origin, ResolvedConfig, key};
+use crate::controller::{AlterReassignments, Command, ElectLeaders, ElectionKind, Reassignment, find_imbalanced, plan};
+use crate::metadata::Image;
+use crate::metadata::configs::ConfigScope;
+use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
 
 /// Spawns the maintenance tasks, which idle while another controller is active. Dropping them stops them.
@@ -15,11 +24,131 @@ pub fn spawn_maintenance(world: &World, controller: &Controller, settings: &Reso
     let internal_topics = InternalTopicExpander { controller: controller.clone(), settings: settings.clone() };
     let mut tasks = vec![
         spawn("controller.internal_topics", Box::pin(internal_topics.run())),
-        spawn("controller.auto_rebalance", Box::pin(partition_balancer::run(controller.clone(), settings.clone()))),
+        spawn("controller.auto_rebalance", Box::pin(run_partition_balancer(controller.clone(), settings.clone()))),
     ];
-    if let Some(interval) = leader_balancer::interval(settings) {
+    if let Some(interval) = leader_balance_interval(settings) {
         let rebalancer = LeaderBalancer { world: world.clone(), controller: controller.clone() };
         tasks.push(spawn("controller.rebalancer", Box::pin(rebalancer.run(interval))));
     }
     tasks
+}
+
+const LEADER_BALANCE_INTERVAL: KeyName<i64> = key!("leader.imbalance.check.interval.seconds");
+
+/// Periodically moves partition leadership back to the preferred replicas, while this controller is active.
+///
+/// Otherwise, one node would lead every partition after a few restarts. Kafka checks every 300 s. The default here is
+/// shorter, because a check is cheap and `controller::find_imbalanced` selects only partitions that may move.
+struct LeaderBalancer {
+    pub world: World,
+    pub controller: Controller,
+}
+
+/// Returns the interval between leader balance checks, or `None` if automatic balancing is disabled.
+fn leader_balance_interval(settings: &ResolvedConfig) -> Option<Duration> {
+    let is_set = *settings.origin(LEADER_BALANCE_INTERVAL) != Origin::Default;
+    let seconds =
+        u64::try_from(settings.number(LEADER_BALANCE_INTERVAL)).expect("the interval is validated to be at least 1");
+    let interval = if is_set { Duration::from_secs(seconds) } else { REBALANCE_INTERVAL };
+    settings.boolean(key!("auto.leader.rebalance.enable")).then_some(interval)
+}
+
+impl LeaderBalancer {
+    pub async fn run(self, interval: Duration) {
+        loop {
+            sleep(interval).await;
+            while self.controller.leader_term().is_leader && self.rebalance().await {
+                sleep(REBALANCE_PAUSE).await;
+            }
+        }
+    }
+
+    /// Elects preferred leaders for a limited number of partitions. Returns `false` if there are none or on error.
+    async fn rebalance(&self) -> bool {
+        let partitions = find_imbalanced(&self.controller.image(), self.world.clock.now());
+        if partitions.is_empty() {
+            return false;
+        }
+        info!(event = "leaders.rebalanced", partitions = partitions.len(), "started electing preferred leaders");
+        let request = ElectLeaders { kind: ElectionKind::Preferred, partitions: Some(partitions) };
+        let (command, origin) = (Command::ElectLeaders(request), internal_origin("RebalanceLeaders"));
+        // If the command fails, the next check selects the same partitions.
+        if let Err(error) = self.controller.submit(command, origin).await {
+            warn!(event = "leaders.rebalance_failed", %error, "failed to elect preferred leaders");
+            return false;
+        }
+        true
+    }
+}
+
+const ENABLE: KeyName<bool> = key!("dohle.auto.rebalance.enable");
+
+/// Rebalances partitions whenever the set of brokers changes. Never returns.
+///
+/// This does the same as `dohle rebalance apply`, and then idles until the set of brokers or the active controller
+/// changes. It pauses while a broker is down, because that broker's return would upset the balance.
+async fn run_partition_balancer(controller: Controller, settings: ResolvedConfig) {
+    let mut balanced_brokers = Vec::new();
+    loop {
+        sleep(REBALANCE_PAUSE).await;
+        let image = controller.image();
+        if controller.leader_term().is_leader
+            && is_enabled(&image, &settings)
+            && let Some(brokers) = eligible_brokers(&image).filter(|brokers| *brokers != balanced_brokers)
+            && start_moves(&controller, &image).await
+        {
+            balanced_brokers = brokers;
+        }
+    }
+}
+
+fn is_enabled(image: &Image, settings: &ResolvedConfig) -> bool {
+    let set = image.configs().value(&ConfigScope::Cluster, ENABLE.name());
+    set.map_or_else(|| settings.boolean(ENABLE), |value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+/// Returns the brokers that should hold partitions, or `None` if any of them is inactive.
+fn eligible_brokers(image: &Image) -> Option<Vec<NodeId>> {
+    let brokers = image.nodes().iter().filter(|node| node.is_broker() && !node.draining);
+    brokers.map(|node| node.is_active().then_some(node.id)).collect()
+}
+
+/// Starts reassignments, up to the concurrency limit. Returns `true` if the cluster is already balanced.
+async fn start_moves(controller: &Controller, image: &Image) -> bool {
+    let moving = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.is_reassigning()).count();
+    let is_stuck = |it: &Reassignment| {
+        let partition = image.topics().named(&it.topic).and_then(|topic| topic.partition(it.partition));
+        partition.is_some_and(|partition| partition.is_reassigning())
+    };
+    // Partitions that are already being reassigned are counted in `moving`, so replanning them is free.
+    let (mut partitions, new): (Vec<_>, Vec<_>) = plan(image, &Default::default()).into_iter().partition(is_stuck);
+    let left = new.len();
+    partitions.extend(new.into_iter().take(REASSIGNMENT_BATCH_SIZE.saturating_sub(moving)));
+    if !partitions.is_empty() {
+        info!(event = "partitions.rebalanced", moving, left, "started moving partitions to balance the brokers");
+        let command = Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true });
+        // If the command fails, the next check plans the same moves.
+        if let Err(error) = controller.submit(command, internal_origin("AutoRebalance")).await {
+            warn!(event = "partitions.rebalance_failed", %error, "failed to start rebalancing partitions");
+        }
+    }
+    left + moving == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{RawSetting, load};
+
+    #[test]
+    fn interval_is_short_unless_configured_or_disabled() {
+        let with = |set: &[&str]| {
+            let given: Vec<_> =
+                set.iter().map(|setting| RawSetting::from_set_arg(setting).expect("key=value")).collect();
+            leader_balance_interval(&load(None, [], &given).0)
+        };
+        assert_eq!(with(&[]), Some(REBALANCE_INTERVAL));
+        assert_eq!(with(&["leader.imbalance.check.interval.seconds=300"]), Some(Duration::from_secs(300)));
+        assert_eq!(with(&["auto.leader.rebalance.enable=false"]), None);
+    }
 }

@@ -3,6 +3,4 @@
 pub(crate) mod decision_loop;
 pub(crate) mod dynamic_config;
 pub(crate) mod internal_topics;
-pub(crate) mod leader_balancer;
 pub(crate) mod maintenance;
-pub(crate) mod partition_balancer;

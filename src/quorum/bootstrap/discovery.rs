@@ -22,7 +22,6 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -35,7 +34,7 @@ use super::recovery::find_recovery;
 use super::seeds::Seeds;
 use crate::base::World;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
-use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY, SEED_TIMEOUT_MS, SOLE_SEED_WAIT};
+use crate::base::limits::{MAX_INITIAL_VOTERS, SEED_RETRY, SEED_TIMEOUT, SOLE_SEED_WAIT};
 use crate::base::mutants::Mutant;
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::raft::types::Member;
@@ -253,7 +252,7 @@ impl Bootstrap {
             BootstrapState::Empty | BootstrapState::Member(_) => true,
         };
         let mut state = self.state.subscribe();
-        let max_wait = Duration::from_millis(SEED_TIMEOUT_MS);
+        let max_wait = SEED_TIMEOUT;
         match timeout(max_wait, state.wait_for(listening)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err("the bootstrap plan was persisted, but Raft is still starting".to_owned()),
@@ -349,7 +348,7 @@ impl Bootstrap {
             remote.directory_id.as_ref() == self.me.directory.0.0 && remote.run_id != self.me.incarnation
         };
         let peer = Seeds::new(world, &[address.to_owned()]);
-        let replies = timeout(Duration::from_millis(SEED_TIMEOUT_MS), peer.probe()).await;
+        let replies = timeout(SEED_TIMEOUT, peer.probe()).await;
         replies.is_ok_and(|replies| replies.into_iter().flatten().any(is_duplicate))
     }
 
@@ -360,7 +359,7 @@ impl Bootstrap {
         let mut replies: FuturesUnordered<_> =
             seeds.iter().map(|seed| async { (&seed.address, seed.probe().await) }).collect();
         let mut result = SeedCheck::NoResponse;
-        let deadline = Instant::now() + Duration::from_millis(SEED_TIMEOUT_MS);
+        let deadline = Instant::now() + SEED_TIMEOUT;
         while let Ok(Some((seed, reply))) = timeout_at(deadline, replies.next()).await {
             let Ok(State::Initialized(remote)) = reply else { continue };
             let is_me = remote.directory_id.as_ref() == self.me.directory.0.0;

@@ -1,17 +1,19 @@
 //! The requests with which a joining node obtains a node id and membership in the controller quorum.
 
+use proto::controller_client::ControllerClient;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use super::controller_roster::{Roster, encode_uuid};
+use super::discovery::Bootstrap;
 use super::seeds::{Seed, Seeds, call};
 use crate::base::World;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId};
-use crate::base::limits::{SEED_RETRY, WAIT_LOG_INTERVAL};
+use crate::base::limits::{REDISCOVERY_INTERVAL, SEED_RETRY, WAIT_LOG_INTERVAL};
 use crate::net::Peer;
+use crate::quorum::raft::handle::Quorum;
 use crate::quorum::raft::types::Member;
 use crate::rpc::controller as proto;
-use proto::controller_client::ControllerClient;
 
 /// Requests a node id from the cluster, retrying until it succeeds. A directory always gets the same id.
 pub async fn allocate_node_id(world: &World, roster: &Roster, directory: DirectoryId) -> NodeId {
@@ -98,5 +100,29 @@ impl WaitLogger {
             self.logged_at = Some(Instant::now());
             info!(event = "bootstrap.waiting", missing, "still waiting for the cluster");
         }
+    }
+}
+
+/// Keeps track of the other controllers, for as long as this node is one.
+///
+/// If one controller moves, the others learn its address from its requests (see `network.rs`). If all of them move,
+/// none can send the first request, so a controller without a leader probes its seeds. It may also have been removed
+/// from the quorum or never added, so it sends a join request as well.
+///
+/// Only a seed's own address is trusted, because its addresses for other nodes may be as stale as ours.
+pub async fn follow_controllers(world: World, bootstrap: Bootstrap, quorum: Quorum) {
+    loop {
+        if quorum.is_participating() {
+            bootstrap.update_controllers(quorum.voters());
+        } else if let Some(cluster) = bootstrap.cluster() {
+            let among_seeds = bootstrap.controllers_among_seeds(&world).await;
+            quorum.update_addresses(&among_seeds);
+            // A node that has just rejoined has no Raft log yet, and may be its own only seed.
+            let reported = bootstrap.roster().map(|roster| roster.controllers).unwrap_or_default();
+            let known = among_seeds.into_iter().chain(quorum.voters()).chain(reported);
+            let addresses = known.map(|controller| controller.address).collect();
+            request_join(&world, cluster, addresses, quorum.myself(), true).await;
+        }
+        sleep(REDISCOVERY_INTERVAL).await;
     }
 }

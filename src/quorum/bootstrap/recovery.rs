@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -19,7 +18,7 @@ use super::seeds::Seeds;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
-use crate::base::limits::SEED_TIMEOUT_MS;
+use crate::base::limits::SEED_TIMEOUT;
 use crate::base::store::{Store, StoreBatch, Table};
 use crate::metadata::{self, Image};
 use crate::quorum::image::{decode_image, encode_image, invalid_data};
@@ -134,7 +133,7 @@ impl Backup {
 /// This waits for all replies, because former voters would otherwise only confirm each other.
 pub async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTreeSet<String>) -> Option<Roster> {
     let peers = Seeds::new(world, &Vec::from_iter(addresses));
-    let probes = peers.iter().map(|peer| timeout(Duration::from_millis(SEED_TIMEOUT_MS), peer.probe()));
+    let probes = peers.iter().map(|peer| timeout(SEED_TIMEOUT, peer.probe()));
     let rosters = join_all(probes).await.into_iter().filter_map(|reply| match reply {
         Ok(Ok(State::Initialized(peer))) => Roster::from_message(&peer.cluster_id, &peer.controllers),
         _ => None,

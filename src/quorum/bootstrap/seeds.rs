@@ -1,7 +1,6 @@
 //! The client for the discovery requests that a node sends to the peer ports of its seeds.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -9,7 +8,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::base::World;
-use crate::base::limits::SEED_TIMEOUT_MS;
+use crate::base::limits::SEED_TIMEOUT;
 use crate::base::network::Network;
 use crate::net::{Lane, Peer, PeerError};
 use crate::rpc::controller as proto;
@@ -83,7 +82,7 @@ pub(crate) async fn call<T, F>(peer: &Peer, send: impl FnOnce(Channel) -> F) -> 
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 {
-    peer.call(Duration::from_millis(2 * SEED_TIMEOUT_MS), send).await
+    peer.call(2 * SEED_TIMEOUT, send).await
 }
 
 /// Returns whether `address` speaks the Kafka protocol, by checking that it echoes an ApiVersions correlation id.
@@ -104,5 +103,5 @@ async fn serves_kafka(network: &dyn Network, address: &str) -> bool {
         let _length = connection.read_i32().await?;
         connection.read_i32().await
     };
-    matches!(timeout(Duration::from_millis(SEED_TIMEOUT_MS), exchange).await, Ok(Ok(CORRELATION_ID)))
+    matches!(timeout(SEED_TIMEOUT, exchange).await, Ok(Ok(CORRELATION_ID)))
 }

@@ -1,7 +1,5 @@
 //! Detects failed nodes.
 
-pub(crate) mod failover_stats;
-pub(crate) mod last_contact;
-pub(crate) mod port_probe;
+pub(crate) mod probes;
 pub(crate) mod sessions;
-pub(crate) mod suspects;
+pub(crate) mod stats;

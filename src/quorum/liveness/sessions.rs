@@ -18,16 +18,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::Status;
 use tracing::{debug, info, warn};
 
-use super::failover_stats::FailoverStats;
-use super::last_contact::LastContacts;
-use super::port_probe::{PROBE_ATTEMPTS, PortStatus, probe_port};
-use super::suspects::{SuspectProber, SuspectsReceiver};
+use super::probes::{PROBE_ATTEMPTS, PortStatus, SuspectProber, SuspectsReceiver, probe_port};
+use super::stats::{FailoverStats, LastContacts};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
 use crate::base::limits::PORT_PROBE_RETRY;
 use crate::base::network::Network;
 use crate::base::time::Millis;
-use crate::controller::liveness::{FailureDetectorConfig, FenceVerdict, Liveness};
+use crate::controller::liveness::{FailureDetectorConfig, FenceReason, FenceVerdict, Liveness};
 use crate::controller::{Command, Fence};
 use crate::metadata::nodes::Node;
 use crate::net::LivenessResult;
@@ -249,7 +247,11 @@ impl SessionMonitor {
             state.fencing.remove(&node);
             return None; // the queue is full; the next tick reports the node again
         }
-        info!(event = "node.fencing", %node, %epoch, %reason, "started fencing a node");
+        if reason == FenceReason::Goodbye {
+            info!(event = "node.fencing", %node, %epoch, %reason, "started fencing a node that shut down");
+        } else {
+            warn!(event = "node.fencing", %node, %epoch, %reason, "started fencing a node that failed");
+        }
         let (failovers, detected_at) = (self.failovers.clone(), Instant::now());
         Some(Box::pin(async move {
             match decided.await {
@@ -274,7 +276,7 @@ impl MonitorState {
 
     /// Records the result of a port probe. Returns whether it shows that the node is dead.
     fn on_port_probe(&mut self, node: NodeId, stream: StreamId, status: PortStatus) -> bool {
-        debug!(event = "session.probed", %node, ?status, "probed the port of a disconnected node");
+        debug!(event = "session.probed", %node, %status, "probed the port of a disconnected node");
         if !self.is_current_stream(node, stream) {
             return false; // the node has already reconnected
         }
@@ -288,7 +290,7 @@ impl MonitorState {
 
     /// Records the result of probing a node that missed heartbeats.
     fn on_suspect_probe(&mut self, node: NodeId, result: LivenessResult) {
-        debug!(event = "session.indirect_probe_completed", %node, ?result, "probed a node that missed heartbeats");
+        debug!(event = "session.indirect_probe_completed", %node, %result, "probed a node that missed heartbeats");
         match result {
             LivenessResult::Alive => self.liveness.on_probe_response(node, self.now()),
             LivenessResult::Unresponsive => self.liveness.on_probe_failed(node, self.now()),

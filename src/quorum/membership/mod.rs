@@ -2,5 +2,4 @@
 
 pub(crate) mod raft_members;
 pub(crate) mod reconciler;
-pub(crate) mod rediscovery;
 pub(crate) mod voter_policy;

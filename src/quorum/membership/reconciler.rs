@@ -15,14 +15,14 @@ use tracing::{debug, info, warn};
 
 use super::voter_policy::{MemberStatus, VoterMode, VoterPolicy};
 use crate::base::ids::NodeId;
-use crate::base::limits::{MAX_VOTER_SILENCE_MS, VOTER_REPLACEMENT_WAIT_MS};
-use crate::config::ResolvedConfig;
+use crate::base::limits::{MAX_VOTER_SILENCE, VOTER_REPLACEMENT_WAIT};
+use crate::config::{KeyName, ResolvedConfig, key};
 use crate::metadata::configs::{ConfigScope, QUORUM_MEMBER, QUORUM_VOTERS};
 use crate::quorum::image::ImageReceiver;
 use crate::quorum::raft::handle::{ProposeError, Quorum};
 use crate::quorum::raft::types::{Member, RaftId};
 
-const LOST_AFTER: &str = "dohle.quorum.lost.after.ms";
+const LOST_AFTER: KeyName<i64> = key!("dohle.quorum.lost.after.ms");
 
 /// Applies the voter policy to the Raft membership. Clones share the pending join requests.
 #[derive(Clone)]
@@ -83,7 +83,7 @@ impl VoterReconciler {
         let image = self.image.borrow().clone();
         let configs = image.configs();
         let set = configs.value(&ConfigScope::Cluster, QUORUM_VOTERS).and_then(|count| count.trim().parse().ok());
-        let configured = || usize::try_from(self.settings.number(QUORUM_VOTERS)).unwrap_or(1);
+        let configured = || usize::try_from(self.settings.number(key!(QUORUM_VOTERS))).unwrap_or(1);
         let lost_after_ms = u64::try_from(self.settings.number(LOST_AFTER)).unwrap_or(u64::MAX);
         let is_removed = |node| image.nodes().get(node).is_none() && image.nodes().last_registration(node).is_some();
         let mode = |node: NodeId| match configs.value(&ConfigScope::Node(node), QUORUM_MEMBER) {
@@ -97,8 +97,8 @@ impl VoterReconciler {
         f(VoterPolicy {
             voter_count: set.unwrap_or_else(configured),
             lost_after: Duration::from_millis(lost_after_ms),
-            awaits_replacement: unwanted_for < Duration::from_millis(VOTER_REPLACEMENT_WAIT_MS),
-            unresponsive_after: Duration::from_millis(MAX_VOTER_SILENCE_MS) + self.quorum.slack(),
+            awaits_replacement: unwanted_for < VOTER_REPLACEMENT_WAIT,
+            unresponsive_after: MAX_VOTER_SILENCE + self.quorum.slack(),
             mode: &mode,
             rack: &|node| image.nodes().get(node)?.registration.rack.as_deref(),
         })
@@ -122,7 +122,7 @@ impl VoterReconciler {
         self.state().update_unwanted(has_unwanted);
         let before: BTreeSet<RaftId> = members.iter().filter(|member| member.is_voter).map(|voter| voter.id).collect();
         if self.quorum.is_changing() {
-            debug!(event = "quorum.change_resumed", voters = ?before, "resumed an interrupted voter change");
+            debug!(event = "quorum.change_resumed", voters = join(&before), "resumed an interrupted voter change");
             return self.quorum.change_voters(before).await;
         }
         if let Some(member) = self.next_join_request(members) {
@@ -139,7 +139,11 @@ impl VoterReconciler {
             return self.step_towards(&before, voters).await;
         }
         if !expired.is_empty() {
-            info!(event = "quorum.learners_removed", ?expired, "started removing unresponsive learners");
+            info!(
+                event = "quorum.learners_removed",
+                expired = join(&expired),
+                "started removing unresponsive learners"
+            );
             return self.quorum.remove_learners(expired).await;
         }
         Ok(())
@@ -156,7 +160,12 @@ impl VoterReconciler {
         if voters == *before {
             return Ok(());
         }
-        info!(event = "quorum.voters_changing", ?before, after = ?voters, "started changing the voters");
+        info!(
+            event = "quorum.voters_changing",
+            before = join(before),
+            after = join(&voters),
+            "started changing the voters"
+        );
         self.quorum.change_voters(voters).await
     }
 
@@ -166,4 +175,9 @@ impl VoterReconciler {
         state.join_requests.retain(|id, _| members.iter().all(|member| member.id != *id));
         state.join_requests.pop_first().map(|(_, member)| member)
     }
+}
+
+/// Formats Raft ids as a comma-separated list.
+fn join<'a>(ids: impl IntoIterator<Item = &'a RaftId>) -> String {
+    ids.into_iter().map(RaftId::to_string).collect::<Vec<_>>().join(",")
 }

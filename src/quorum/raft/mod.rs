@@ -1,8 +1,6 @@
 //! Connects openraft to the metadata store, the network and the state machine.
 
 pub(crate) mod codec;
-pub(crate) mod crash_election;
-pub(crate) mod freshness;
 pub(crate) mod handle;
 pub(crate) mod hard_state;
 pub(crate) mod log;

@@ -35,7 +35,7 @@ use super::types::{Member, RaftId, Types};
 use crate::base::ids::ClusterIdentity;
 use crate::base::limits::{
     MAX_PEER_MESSAGE_BYTES, MIN_INSTALL_BYTES_PER_SECOND, MIN_RAFT_BULK_BYTES, MIN_RAFT_BYTES_PER_SECOND,
-    SNAPSHOT_STALL_TIMEOUT_MS,
+    SNAPSHOT_STALL_TIMEOUT,
 };
 use crate::base::network::Network;
 use crate::metadata::record::FeatureLevel;
@@ -155,9 +155,9 @@ impl MemberClient {
     }
 }
 
-/// Returns a timeout of `ms` plus the time needed to transfer `bytes` at the given rate.
-fn transfer_timeout(ms: u64, bytes: usize, min_bytes_per_second: u64) -> Duration {
-    Duration::from_millis(ms + bytes as u64 * 1_000 / min_bytes_per_second)
+/// Returns the time needed to transfer `bytes` at the given rate.
+fn transfer_timeout(bytes: usize, min_bytes_per_second: u64) -> Duration {
+    Duration::from_millis(bytes as u64 * 1_000 / min_bytes_per_second)
 }
 
 /// Makes one RPC. Every failure is reported as `Unreachable`, so that Raft backs off before it retries.
@@ -194,7 +194,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         let bytes = request.encoded_len();
         let peer = if bytes < MIN_RAFT_BULK_BYTES { self.peer() } else { self.bulk() };
         let max_wait = self.connections.timeouts.lock().request(Instant::now())
-            + transfer_timeout(0, bytes, MIN_RAFT_BYTES_PER_SECOND);
+            + transfer_timeout(bytes, MIN_RAFT_BYTES_PER_SECOND);
         let sent_at = Instant::now();
         let reply = call(&peer, max_wait, |mut client| async move { client.append(request).await }).await?;
         if is_heartbeat {
@@ -268,10 +268,10 @@ impl RaftNetworkV2<Types> for MemberClient {
 fn watch_for_stall(bytes: usize) -> (watch::Sender<()>, impl Future<Output = io::Error>) {
     let (progress, mut progress_rx) = watch::channel(());
     let stalled = async move {
-        let max_pause = Duration::from_millis(SNAPSHOT_STALL_TIMEOUT_MS);
+        let max_pause = SNAPSHOT_STALL_TIMEOUT;
         while let Ok(changed) = timeout(max_pause, progress_rx.changed()).await {
             if changed.is_err() {
-                sleep(transfer_timeout(SNAPSHOT_STALL_TIMEOUT_MS, bytes, MIN_INSTALL_BYTES_PER_SECOND)).await;
+                sleep(SNAPSHOT_STALL_TIMEOUT + transfer_timeout(bytes, MIN_INSTALL_BYTES_PER_SECOND)).await;
                 return io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a snapshot to be installed");
             }
         }
@@ -287,7 +287,7 @@ pub(crate) async fn receive_snapshot(
     mut parts: impl Stream<Item = Result<proto::InstallPart, Status>> + Unpin,
 ) -> Result<(VoteOf<Types>, SnapshotOf<Types, Bytes>), Status> {
     let mut next = async || {
-        let part = timeout(Duration::from_millis(SNAPSHOT_STALL_TIMEOUT_MS), parts.next()).await;
+        let part = timeout(SNAPSHOT_STALL_TIMEOUT, parts.next()).await;
         let part = part.map_err(|_| Status::deadline_exceeded("timed out receiving a snapshot"))?;
         Ok::<_, Status>(part.transpose()?.and_then(|part| part.part))
     };

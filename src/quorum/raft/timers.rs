@@ -1,24 +1,32 @@
-//! Sends heartbeats, starts elections, and makes an isolated leader step down.
+//! Sends heartbeats, starts elections after a timeout or a crash of the leader, and makes an isolated leader step down.
 //!
 //! openraft derives all of its timers and RPC deadlines from two values that cannot change at runtime. Short values
 //! discard every vote on a slow disk, and long ones delay failover. We therefore configure long values, so that a late
 //! reply still counts, and trigger heartbeats and elections from here with the adaptive values of `timeouts`.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::{join_all, pending};
 use futures_util::stream::FuturesUnordered;
 use openraft::Vote;
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::VoteRequest;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
 use super::handle::{Quorum, RaftTuning};
 use super::types::{RaftId, Types};
+use crate::base::World;
 use crate::base::entropy::Entropy;
+use crate::base::executor::Task;
+use crate::base::ids::NodeId;
+use crate::base::limits::{VOTER_CONNECT_TIMEOUT, VOTER_RECONNECT};
+use crate::base::network::Network;
+use crate::quorum::liveness::probes::{PortStatus, probe_port};
 use crate::quorum::membership::raft_members::PeerVoter;
 
 /// A leader steps down when no quorum has acknowledged it for this many minimum election timeouts, plus the slack.
@@ -123,5 +131,68 @@ impl Timers {
     fn is_majority(&self, granted: &BTreeSet<RaftId>) -> bool {
         let has_majority = |voters: &BTreeSet<RaftId>| voters.intersection(granted).count() > voters.len() / 2;
         !granted.is_empty() && self.quorum.voter_sets().is_some_and(|voters| voters.sets.iter().all(has_majority))
+    }
+}
+
+impl Quorum {
+    /// Spawns the task that keeps connections to the other voters and starts an election when the leader dies.
+    ///
+    /// `is_expected` returns whether a node is already known to be stopping or down. It only affects what is logged.
+    pub fn spawn_crash_watcher(
+        &self,
+        world: &World,
+        is_expected: impl Fn(NodeId) -> bool + Send + Sync + 'static,
+    ) -> Task {
+        let watcher = watch_voters(Arc::clone(&world.network), self.clone(), is_expected);
+        world.executor.spawn_essential("quorum.crash_election", Box::pin(watcher))
+    }
+}
+
+/// Watches the other voters, for as long as this node is a controller.
+///
+/// Each voter keeps a connection open to every other voter, which elections also reuse. The operating system closes the
+/// connection when the remote process dies. If the leader's port then refuses two connection attempts, an election
+/// starts immediately. If the leader is only unreachable, the normal Raft timeout applies.
+///
+/// This only affects when an election starts. Raft still decides who wins and what is committed, so a false alarm costs
+/// no more than an election. Because of these early elections, nothing may rely on a leader lease.
+async fn watch_voters(network: Arc<dyn Network>, quorum: Quorum, is_expected: impl Fn(NodeId) -> bool) {
+    loop {
+        let voters = quorum.other_voters();
+        let watching = async {
+            join_all(voters.iter().map(|voter| watch_voter(&network, &quorum, voter, &is_expected))).await;
+            pending::<()>().await
+        };
+        tokio::select! {
+            biased;
+            is_running = quorum.other_voters_changed(&voters) => if !is_running {
+                return;
+            },
+            () = watching => {}
+        }
+    }
+}
+
+async fn watch_voter(
+    network: &Arc<dyn Network>,
+    quorum: &Quorum,
+    voter: &PeerVoter,
+    is_expected: &impl Fn(NodeId) -> bool,
+) -> Infallible {
+    let mut disconnected = false;
+    loop {
+        // A connection that was never made is no evidence that a process died.
+        disconnected |= voter.peer.wait_for_close(VOTER_CONNECT_TIMEOUT).await.is_ok();
+        // A dying process may still accept connections briefly. In that case, the next iteration probes again.
+        if disconnected && probe_port(Arc::clone(network), voter.address.clone()).await == PortStatus::Refused {
+            if is_expected(voter.id.node()) {
+                info!(event = "quorum.peer_stopped", voter = %voter.id, "a stopping or fenced controller has exited");
+            } else {
+                warn!(event = "quorum.peer_died", voter = %voter.id, "detected that another controller's process died");
+            }
+            quorum.campaign_against(voter.id).await;
+            disconnected = false;
+        }
+        sleep(VOTER_RECONNECT).await;
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
+use crate::base::rng::Rng;
 use crate::base::tests::seeds;
 use crate::record::compression::compress;
 use crate::record::{Attributes, BatchBuilder, EndTxnMarker, HEADER_LEN, RecordErrorKind, TxnOutcome};
@@ -241,28 +242,20 @@ fn follower_accepts_multiple_batches_and_markers() {
     assert_eq!(from_leader(Bytes::from(damaged)).expect_err("damaged").kind(), RecordErrorKind::Corrupt);
 }
 
-/// Returns the next number from a xorshift generator, which is deterministic on all platforms.
-fn random(state: &mut u64) -> usize {
-    *state ^= *state << 13;
-    *state ^= *state >> 7;
-    *state ^= *state << 17;
-    *state as usize
-}
-
 /// To fuzz for longer, run `DOHLE_FUZZ_SECONDS=600 cargo test --lib mutated_batches_never_panic`.
 #[test]
 fn mutated_batches_never_panic() {
     let valid = bytes(&valid().build());
     for seed in seeds(20_000) {
-        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut rng = Rng::new(seed);
         let mut mutant = valid.clone();
-        for _ in 0..=random(&mut state) % 4 {
-            let at = random(&mut state) % mutant.len();
-            match random(&mut state) % 4 {
-                0 => mutant[at] = random(&mut state) as u8,
+        for _ in 0..=rng.below(4) {
+            let at = rng.below(mutant.len());
+            match rng.below(4) {
+                0 => mutant[at] = rng.next_u64() as u8,
                 1 => mutant.truncate(at.max(1)),
-                2 => mutant.insert(at, random(&mut state) as u8),
-                _ => mutant[at] ^= 1 << (random(&mut state) % 8),
+                2 => mutant.insert(at, rng.next_u64() as u8),
+                _ => mutant[at] ^= 1 << rng.below(8),
             }
         }
         if mutant.len() > 21 && seed % 4 != 0 {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::base::clock::WallMillis;
+use crate::base::rng::Rng;
 use crate::record::{Batch, BatchBuilder};
 
 const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
@@ -18,11 +19,8 @@ macro_rules! recorded {
 /// Returns a mix of repetitive text and random bytes that spans several blocks of every codec.
 fn records() -> Vec<u8> {
     let mut bytes = b"the jackdaw is the bird on the sign ".repeat(5_000);
-    let mut state = 7u32;
-    bytes.extend((0..50_000).map(|_| {
-        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        (state >> 24) as u8
-    }));
+    let mut rng = Rng::new(7);
+    bytes.extend((0..50_000).map(|_| rng.next_u64() as u8));
     bytes
 }
 

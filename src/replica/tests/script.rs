@@ -12,13 +12,12 @@ use crate::base::ids::*;
 use crate::base::time::Millis;
 use crate::record::{AbortedTransaction, EndTxnMarker, TransactionMarker, TxnOutcome};
 use crate::replica::effect::*;
-use crate::replica::epochs::{EpochEnd, EpochLookup};
 use crate::replica::follower::{DataAction, DataHeader, Follower, Leadership, Watermarks};
 use crate::replica::isr::{BrokerStatus, IsrPolicy, IsrProposal, ProposalOutcome, ReplicaInfo};
 use crate::replica::leader::{Acks, Leader, LeaderAssignment};
 use crate::replica::producers::{BatchCheck, BatchInfo, ProducerRow, ProducerStamp, Producers, Rollback, Sequence};
 use crate::replica::waiters::ProduceWaiters;
-use crate::replica::{Durability, LogOffsets, StreamId};
+use crate::replica::{Durability, EpochEnd, EpochLookup, LogOffsets, StreamId};
 
 /// The column at which `->` is aligned, unless the command is longer.
 const ARROW_COLUMN: usize = 62;

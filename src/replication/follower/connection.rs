@@ -11,7 +11,7 @@ use tracing::{debug, warn};
 
 use super::lane::{ConnectTarget, FollowerLane};
 use super::outbox::Outbox;
-use super::pending_opens::{PartitionKey, partition_key};
+use super::{PartitionKey, partition_key};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{MAX_PENDING_STREAM_OPENS, REPLICATION_LINGER};
 use crate::net::{self, Peer};

@@ -82,7 +82,7 @@ impl FollowerLane {
                         event = "replication.connected",
                         %leader,
                         address = %target.address,
-                        lane = ?kind,
+                        lane = %kind,
                         "connected to a leader"
                     );
                     self.shared.context.suspects.on_connected(leader);

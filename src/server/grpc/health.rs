@@ -1,7 +1,5 @@
 //! The standard `grpc.health.v1` service, which reports the same readiness as `/readyz`.
 
-use std::time::Duration;
-
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
@@ -9,7 +7,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health as Service, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::base::limits::HEALTH_POLL_MS;
+use crate::base::limits::HEALTH_POLL;
 use crate::telemetry::Health;
 
 struct HealthService {
@@ -49,7 +47,7 @@ impl Service for HealthService {
                 if last_sent != Some(status) {
                     return Some((Ok(to_response(status)), (health, Some(status))));
                 }
-                sleep(Duration::from_millis(HEALTH_POLL_MS)).await;
+                sleep(HEALTH_POLL).await;
             }
         });
         Ok(Response::new(responses.boxed()))

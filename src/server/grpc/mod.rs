@@ -1,4 +1,4 @@
-//! The gRPC services, one per module. Each is a thin layer over another component.
+//! The gRPC services. Each is a thin layer over another component.
 
 use tonic::transport::Server;
 use tonic::transport::server::Router;
@@ -9,13 +9,11 @@ pub mod admin;
 pub mod controller;
 pub mod health;
 pub mod peer;
-pub mod raft;
-pub mod replication;
 
 /// Returns the gRPC services of the control lane, which nodes call on each other. The services are available
 /// immediately, and return an error until the quorum or the controller has started.
 pub fn control_services(bootstrap: Bootstrap, quorum: SetOnce<Quorum>, controller: SetOnce<Controller>) -> Router {
     let observer = bootstrap.clone();
-    let raft = raft::service(quorum, move |cluster, address| observer.record_call(cluster, address));
+    let raft = peer::raft_service(quorum, move |cluster, address| observer.record_call(cluster, address));
     Server::builder().add_service(raft).add_service(controller::service(bootstrap, controller))
 }

@@ -1,11 +1,22 @@
-//! The gRPC service that carries Kafka requests between brokers. Passes each request to the local broker.
+//! The gRPC services for Raft messages, partition replication and Kafka requests between brokers.
 
-use tonic::{Request, Response, Status};
+use std::pin::Pin;
+use std::sync::Arc;
 
-use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
-use crate::quorum::SetOnce;
+use futures_util::Stream;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::base::limits::{MAX_PEER_MESSAGE_BYTES, MAX_REPLICATION_MESSAGE_BYTES};
+use crate::quorum::{Quorum, SetOnce};
+use crate::replication::ReplicationLeader;
 use crate::rpc::peer::peer_server::{Peer, PeerServer};
 use crate::rpc::peer::{KafkaRequest, KafkaResponse};
+use crate::rpc::raft::raft_server::{Raft, RaftServer};
+use crate::rpc::raft::{
+    AppendReply, AppendRequest, InstallPart, InstallReply, TransferReply, TransferRequest, VoteReply, VoteRequest,
+};
+use crate::rpc::replication::replication_server::{Replication, ReplicationServer};
+use crate::rpc::replication::{FollowerFrame, LeaderFrame};
 use crate::server::kafka::PeerRequestHandler;
 
 struct PeerService {
@@ -13,7 +24,7 @@ struct PeerService {
 }
 
 /// Creates the inter-broker service for the peer port.
-pub fn service(broker: SetOnce<PeerRequestHandler>) -> PeerServer<impl Peer> {
+pub fn kafka_service(broker: SetOnce<PeerRequestHandler>) -> PeerServer<impl Peer> {
     PeerServer::new(PeerService { broker })
         .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
@@ -24,5 +35,69 @@ impl Peer for PeerService {
     async fn ask(&self, request: Request<KafkaRequest>) -> Result<Response<KafkaResponse>, Status> {
         let frame = self.broker.get()?.handle(request.into_inner()).await?;
         Ok(Response::new(KafkaResponse { frame }))
+    }
+}
+
+struct RaftService<Observer> {
+    quorum: SetOnce<Quorum>,
+    on_call: Observer,
+}
+
+/// Creates the Raft service. `on_call` gets the cluster identity and the address of each leader or candidate that
+/// calls, even before the quorum has started.
+pub fn raft_service(
+    quorum: impl Into<SetOnce<Quorum>>,
+    on_call: impl Fn(&[u8], &str) + Send + Sync + 'static,
+) -> RaftServer<impl Raft> {
+    RaftServer::new(RaftService { quorum: quorum.into(), on_call })
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
+}
+
+#[tonic::async_trait]
+impl<Observer: Fn(&[u8], &str) + Send + Sync + 'static> Raft for RaftService<Observer> {
+    async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendReply>, Status> {
+        (self.on_call)(&request.get_ref().cluster_id, &request.get_ref().sender_address);
+        self.quorum.get()?.on_append(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
+        self.quorum.get()?.on_vote(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteReply>, Status> {
+        (self.on_call)(&request.get_ref().cluster_id, &request.get_ref().sender_address);
+        self.quorum.get()?.on_pre_vote(request.into_inner()).map(Response::new)
+    }
+
+    async fn install(&self, request: Request<Streaming<InstallPart>>) -> Result<Response<InstallReply>, Status> {
+        self.quorum.get()?.on_install(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn transfer(&self, request: Request<TransferRequest>) -> Result<Response<TransferReply>, Status> {
+        self.quorum.get()?.on_transfer(request.into_inner()).await.map(Response::new)
+    }
+}
+
+struct ReplicationService {
+    leader: SetOnce<Arc<ReplicationLeader>>,
+}
+
+/// Creates the replication service for the peer port.
+pub fn replication_service(leader: SetOnce<Arc<ReplicationLeader>>) -> ReplicationServer<impl Replication> {
+    ReplicationServer::new(ReplicationService { leader })
+        .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_REPLICATION_MESSAGE_BYTES)
+}
+
+#[tonic::async_trait]
+impl Replication for ReplicationService {
+    type ReplicateStream = Pin<Box<dyn Stream<Item = Result<LeaderFrame, Status>> + Send>>;
+
+    async fn replicate(
+        &self,
+        request: Request<Streaming<FollowerFrame>>,
+    ) -> Result<Response<Self::ReplicateStream>, Status> {
+        Ok(Response::new(Box::pin(self.leader.get()?.serve(request.into_inner()).await?)))
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! Each component keeps its own counters, and this module reads them only during a scrape. The counters are in:
 //! - each partition, for produce and fetch traffic (`partition/traffic.rs`);
-//! - `PortMetrics`, for client requests and connections (`server/kafka/metrics/port.rs`);
-//! - `ChangeCounts`, for metadata changes (`server/grpc/admin/change_counts.rs`);
+//! - `PortMetrics`, for client requests and connections (`server/kafka/metrics.rs`);
+//! - `ChangeCounts`, for metadata changes (`server/grpc/admin/events.rs`);
 //! - the quorum, for failovers;
 //! - the coordinators, which `CoordinatorSnapshot::collect` queries before the other metrics are gathered.
 //!
-//! To add a metric, extend one of the modules below, or add a module and call it from `gather`. Use the name that the
+//! To add a metric, extend one of the `write` functions, or add one and call it from `gather`. Use the name that the
 //! JMX exporter derives from Kafka's: `kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec` becomes
 //! `kafka_server_brokertopicmetrics_bytesin_total`. Metrics that Kafka lacks start with `dohle_`. Tests are in
 //! `tests/it/kafka_api/metrics.rs`.
@@ -18,26 +18,35 @@
 //! As in Kafka, each broker reports the partitions that it leads, so that sums across brokers are correct.
 
 mod cluster;
-mod coordinators;
-mod process;
-mod requests;
-mod topics;
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tokio::sync::Semaphore;
+use futures_util::future::join_all;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::base::World;
-use crate::base::disk::Disk;
-use crate::base::executor::Worker;
+use crate::base::disk::{Disk, OpenMode};
+use crate::base::executor::{LocalFuture, Worker};
+use crate::base::limits::{MAX_METRIC_LABEL_BYTES, MAX_METRIC_OFFSETS};
+use crate::broker::{Broker, HostedCoordinator};
+use crate::coordinator::Reply;
+use crate::coordinator::group::GroupCoordinatorShard;
+use crate::coordinator::transaction::TxnCoordinatorShard;
+use crate::metadata::Image;
+use crate::partition::{Partition, TrafficCounts, TrafficKind};
 use crate::server::grpc::admin::AdminServices;
+use crate::server::kafka::PortMetrics;
 use crate::telemetry::Exposition;
-use coordinators::CoordinatorSnapshot;
+use crate::wire::internal_topics::consumer_offsets::offset_commit::OffsetCommitKey;
+use crate::wire::messages::list_groups::ListedGroup;
 
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -75,17 +84,200 @@ async fn scrape(State(sources): State<MetricSources>) -> Response {
 /// Renders all metrics of this node. Only process metrics exist until the node has joined its cluster.
 fn gather(sources: &MetricSources, snapshot: CoordinatorSnapshot) -> String {
     let mut out = Exposition::default();
-    process::write(&*sources.disk, &mut out);
+    write_process(&*sources.disk, &mut out);
     if let Some((services, changes)) = sources.admin.metric_sources() {
         let image = Arc::clone(&services.images.borrow());
         cluster::write(services, &image, &changes, &mut out);
         if let Some(broker) = &services.broker {
-            topics::write(broker, &image, &mut out);
-            coordinators::write(snapshot, &mut out);
+            write_topics(broker, &image, &mut out);
+            write_coordinators(snapshot, &mut out);
         }
         if let Some(port) = &services.kafka {
-            requests::write(port, &mut out);
+            write_requests(port, &mut out);
         }
     }
     out.into_text()
+}
+
+const PAGE_BYTES: u64 = 4096;
+/// The rate of the kernel clock ticks in which `/proc` reports CPU time.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// Writes the process metrics. Omits any that cannot be read, for example on a system without `/proc`.
+pub fn write_process(disk: &dyn Disk, out: &mut Exposition) {
+    let mut version = out.gauge("dohle_build_info", "The Dohle version, as a label.");
+    version.sample(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
+    if let Ok(descriptors) = disk.list(Path::new("/proc/self/fd")) {
+        out.gauge("process_open_fds", "Open file descriptors.").value(descriptors.len());
+    }
+    if let Some(pages) = read_numbers(disk, "/proc/self/statm").and_then(|pages| pages.get(1).copied()) {
+        out.gauge("process_resident_memory_bytes", "Resident memory in bytes.").value(pages * PAGE_BYTES);
+    }
+    // Fields 14 and 15 of `/proc/self/stat` are the user and system CPU time. Only numbers after the name are indexed.
+    if let Some([user, system]) = read_numbers(disk, "/proc/self/stat").as_ref().and_then(|all| all.get(10..12)) {
+        let seconds = (user + system) as f64 / TICKS_PER_SECOND;
+        out.counter("process_cpu_seconds_total", "User and system CPU time in seconds.").value(seconds);
+    }
+}
+
+/// Parses the numbers in a short `/proc` file. Reads into a fixed buffer, because such files report no length.
+fn read_numbers(disk: &dyn Disk, path: &str) -> Option<Vec<u64>> {
+    let mut text = [0; 1024];
+    let read = disk.open(Path::new(path), OpenMode::Read).ok()?.read_at(&mut text, 0).ok()?;
+    let text = std::str::from_utf8(&text[..read]).ok()?;
+    let after_name = text.rsplit(')').next()?;
+    Some(after_name.split_whitespace().filter_map(|word| word.parse::<i64>().ok()).map(|it| it as u64).collect())
+}
+
+/// The quantiles that Kafka reports, each with its value in thousandths.
+const QUANTILES: [(&str, u64); 6] =
+    [("0.50", 500), ("0.75", 750), ("0.95", 950), ("0.98", 980), ("0.99", 990), ("0.999", 999)];
+
+pub fn write_requests(port: &PortMetrics, out: &mut Exposition) {
+    let by_api = port.times.by_api();
+    let mut count = out.counter("kafka_network_requestmetrics_requests_total", "Completed requests.");
+    by_api.iter().for_each(|(api, times)| count.sample(&[("request", api)], times.count));
+    let mut quantiles = out.gauge(
+        "kafka_network_requestmetrics_totaltimems",
+        "Request latency over the last one to two minutes, in milliseconds.",
+    );
+    for (api, times) in &by_api {
+        for (quantile, thousandths) in QUANTILES {
+            let Some(latency) = times.quantile(thousandths) else { continue };
+            quantiles.sample(&[("request", api), ("quantile", &quantile)], milliseconds(latency));
+        }
+    }
+    let mut total = out.counter("dohle_request_seconds_total", "Total time spent on requests, in seconds.");
+    by_api.iter().for_each(|(api, times)| total.sample(&[("request", api)], times.total.as_secs_f64()));
+    let mut errors = out.counter("kafka_network_requestmetrics_errors_total", "Errors returned in responses.");
+    for ((api, error), count) in port.errors.counts() {
+        errors.sample(&[("request", &api), ("error", &error)], count);
+    }
+    let mut open = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open client connections.");
+    for (listener, connections) in port.connection_quotas.open_connections() {
+        open.sample(&[("listener", &listener)], connections);
+    }
+}
+
+fn milliseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
+}
+
+pub fn write_topics(broker: &Broker, image: &Image, out: &mut Exposition) {
+    let partitions = broker.partitions();
+    write_traffic(&partitions, broker.traffic_of_deleted(), out);
+    write_logs(&partitions, image, out);
+}
+
+/// Writes the traffic of each topic and, as in Kafka, an unlabelled total for all topics.
+fn write_traffic(partitions: &[Arc<Partition>], deleted: TrafficCounts, out: &mut Exposition) {
+    let mut by_topic: BTreeMap<&str, TrafficCounts> = BTreeMap::new();
+    let mut all = deleted;
+    for partition in partitions {
+        let counts = partition.traffic.counts();
+        *by_topic.entry(&partition.name).or_default() += counts;
+        all += counts;
+    }
+    for kind in TrafficKind::ALL {
+        let (name, help) = name_and_help(kind);
+        let mut metric = out.counter(name, help);
+        metric.value(all.get(kind));
+        by_topic.iter().for_each(|(topic, counts)| metric.sample(&[("topic", topic)], counts.get(kind)));
+    }
+}
+
+fn name_and_help(kind: TrafficKind) -> (&'static str, &'static str) {
+    match kind {
+        TrafficKind::MessagesIn => ("kafka_server_brokertopicmetrics_messagesin_total", "Records produced by clients."),
+        TrafficKind::BytesIn => ("kafka_server_brokertopicmetrics_bytesin_total", "Bytes produced by clients."),
+        TrafficKind::BytesOut => ("kafka_server_brokertopicmetrics_bytesout_total", "Bytes fetched by clients."),
+        TrafficKind::ProduceRequests => {
+            ("kafka_server_brokertopicmetrics_totalproducerequests_total", "Batches received from producers.")
+        }
+        TrafficKind::FailedProduceRequests => (
+            "kafka_server_brokertopicmetrics_failedproducerequests_total",
+            "Produced batches that failed, excluding not-leader errors and duplicates.",
+        ),
+        TrafficKind::FetchRequests => {
+            ("kafka_server_brokertopicmetrics_totalfetchrequests_total", "Partition reads for client fetches.")
+        }
+        TrafficKind::FailedFetchRequests => {
+            ("kafka_server_brokertopicmetrics_failedfetchrequests_total", "Failed partition reads for fetches.")
+        }
+    }
+}
+
+fn write_logs(partitions: &[Arc<Partition>], image: &Image, out: &mut Exposition) {
+    let is_known = |partition: &&Arc<Partition>| image.topics().get(partition.topic).is_some();
+    let known: Vec<_> = partitions.iter().filter(is_known).map(|it| (it, it.log_ends(), it.size())).collect();
+    let mut size = out.gauge("kafka_log_log_size", "Size of the partition's log in bytes.");
+    known.iter().for_each(|(it, _, bytes)| size.sample(&[("topic", &it.name), ("partition", &it.index)], bytes));
+    let mut start = out.gauge("kafka_log_log_logstartoffset", "First offset in the partition's log.");
+    known
+        .iter()
+        .for_each(|(it, ends, _)| start.sample(&[("topic", &it.name), ("partition", &it.index)], ends.log_start));
+    let mut end = out.gauge("kafka_log_log_logendoffset", "Offset of the partition's next record.");
+    known.iter().for_each(|(it, ends, _)| end.sample(&[("topic", &it.name), ("partition", &it.index)], ends.end));
+    let mut lag = out.gauge("kafka_cluster_partition_laststableoffsetlag", "Last stable offset lag in offsets.");
+    for (it, ..) in &known {
+        lag.sample(&[("topic", &it.name), ("partition", &it.index)], it.last_stable_offset_lag());
+    }
+}
+
+/// A snapshot of the groups, committed offsets and transaction states in a broker's coordinators.
+///
+/// Consumer lag is not reported, because the log end offsets may be on other brokers. `docs/monitor.md` shows how to
+/// compute it in Prometheus.
+#[derive(Default)]
+pub struct CoordinatorSnapshot {
+    groups: Vec<ListedGroup>,
+    offsets: Vec<(OffsetCommitKey, i64)>,
+    states: Vec<&'static str>,
+}
+
+impl CoordinatorSnapshot {
+    pub async fn collect(broker: &Broker) -> Self {
+        Self {
+            groups: read_all(broker, |groups: &GroupCoordinatorShard| groups.list(&Default::default())).await,
+            offsets: read_all(broker, GroupCoordinatorShard::committed_offsets).await,
+            states: read_all(broker, TxnCoordinatorShard::states).await,
+        }
+    }
+}
+
+pub fn write_coordinators(CoordinatorSnapshot { groups, offsets, states }: CoordinatorSnapshot, out: &mut Exposition) {
+    let mut metric =
+        out.gauge("kafka_server_group_coordinator_metrics_group_count", "Groups that this broker coordinates.");
+    for ((protocol, state), count) in count_by_key(groups.into_iter().map(|it| (it.group_type, it.group_state))) {
+        metric.sample(&[("protocol", &protocol), ("state", &state)], count);
+    }
+    let mut metric = out.gauge("kafka_consumergroup_current_offset", "A group's committed offset.");
+    let offsets = offsets.into_iter().filter(|(key, _)| key.group.as_bytes().len() <= MAX_METRIC_LABEL_BYTES);
+    for (key, offset) in offsets.take(MAX_METRIC_OFFSETS) {
+        metric.sample(&[("consumergroup", &key.group), ("topic", &key.topic), ("partition", &key.partition)], offset);
+    }
+    let mut metric = out.gauge("dohle_transactions", "Transactional ids that this broker coordinates, by state.");
+    count_by_key(states).into_iter().for_each(|(state, count)| metric.sample(&[("state", &state)], count));
+}
+
+/// Calls `read` on every active coordinator of type `C` and concatenates the results. Runs on a reactor, like client
+/// requests, because a shard may be busy for a while and the admin port shares its thread with Raft.
+async fn read_all<C: HostedCoordinator, T: Send + 'static>(broker: &Broker, read: fn(&C) -> Vec<T>) -> Vec<T> {
+    let Some(reactor) = broker.reactor() else { return Vec::new() };
+    let (shards, (sender, receiver)) = (broker.coordinators::<C>(), oneshot::channel());
+    let query = move || -> LocalFuture {
+        Box::pin(async move {
+            let results =
+                join_all(shards.iter().map(|shard| shard.submit(move |machine, _| Reply::now(read(machine))))).await;
+            drop(sender.send(results.into_iter().flatten().flatten().collect())); // the scrape may have been cancelled
+        })
+    };
+    reactor.run(Box::new(query)).await;
+    receiver.await.unwrap_or_default()
+}
+
+fn count_by_key<K: Ord>(keys: impl IntoIterator<Item = K>) -> BTreeMap<K, usize> {
+    let mut counts = BTreeMap::new();
+    keys.into_iter().for_each(|key| *counts.entry(key).or_default() += 1);
+    counts
 }

@@ -5,18 +5,19 @@
 //! they must wait for decompression or transaction verification. A client's appends thus happen in request order.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::api;
 use super::api::produce::ProduceGroup;
-use super::metrics::request_times::ReactorTimes;
-use super::produce::stalled_producer::StallDetector;
+use super::metrics::ReactorTimes;
 use super::request::context::{Client, RequestContext};
 use super::transport::connection::RequestHandler;
 use super::transport::disconnect::DisconnectReason;
@@ -155,7 +156,7 @@ impl RequestHandler for Dispatcher {
     /// Collects a produce request for batching. For any other request, first executes the collected produce requests.
     ///
     /// Every request passes through here, so this is where SASL authentication (Kafka's `SaslServerAuthenticator`)
-    /// would go. It is not supported yet; `src/lib.rs` lists what else it would need.
+    /// would go. It is not supported yet; `docs/architecture.md` lists what else it would need.
     fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
         let decoded = match RequestHeader::decode(frame) {
             Ok((header, body)) if header.api == ApiKey::Produce => match ProduceRequest::decode(header.version, body) {
@@ -235,4 +236,45 @@ fn custom<R: Request>(
 ) -> Result<ApiResponse, DisconnectReason> {
     let request = R::decode(context.version(), body)?;
     handle(context, request)
+}
+
+/// The time after which a producer counts as stalled. Committing offsets to a live coordinator is far quicker.
+const STALL_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// The progress of a producer's offset commit, as observed on its connection to the transaction coordinator.
+///
+/// After AddOffsetsToTxn, the producer sends its offsets to the cached coordinator. If that broker is down, the
+/// producer looks up the new one only when a connection attempt fails or any of its connections opens or closes. Once
+/// it stops reconnecting, it hangs (seen in 2.12 and 2.16). So the broker closes the producer's connection, which every
+/// client must tolerate. It does so only if no request is in flight and a broker was lost recently.
+pub enum StallDetector {
+    Idle,
+    /// The producer has sent AddOffsetsToTxn.
+    AddingOffsets,
+    /// The producer has received the AddOffsetsToTxn response, but has not ended the transaction yet.
+    CommittingOffsets(Pin<Box<Sleep>>),
+}
+
+impl StallDetector {
+    pub fn on_request(&mut self, header: &RequestHeader) {
+        match header.api {
+            // Clients other than librdkafka use later versions.
+            ApiKey::AddOffsetsToTxn if header.version == 0 => *self = Self::AddingOffsets,
+            ApiKey::EndTxn | ApiKey::InitProducerId => *self = Self::Idle,
+            _ => {}
+        }
+    }
+
+    /// Returns true once when the producer becomes stalled. Call this only while no request is in flight.
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> bool {
+        if matches!(self, Self::AddingOffsets) {
+            *self = Self::CommittingOffsets(Box::pin(sleep(STALL_TIMEOUT)));
+        }
+        let Self::CommittingOffsets(timer) = self else { return false };
+        let is_expired = timer.as_mut().poll(cx).is_ready();
+        if is_expired {
+            *self = Self::Idle;
+        }
+        is_expired
+    }
 }

@@ -13,13 +13,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
-use super::auth::access::Authorizer;
+use super::auth::Authorizer;
 use super::configs::lookup::ConfigLookup;
 use super::dispatch::Dispatcher;
 use super::listener_context::ListenerContext;
-use super::metrics::port::PortMetrics;
-use super::metrics::request_errors::RequestErrors;
-use super::metrics::request_times::{ReactorTimes, RequestTimes};
+use super::metrics::{PortMetrics, ReactorTimes, RequestErrors, RequestTimes};
 use super::peer_requests::PeerRequestHandler;
 use super::request::context::Client;
 use super::transport::connection::{ConnectionConfig, serve};
@@ -31,7 +29,7 @@ use crate::base::executor::{LocalFuture, Reactor, Task};
 use crate::base::limits::{ACCEPT_RETRY, MAX_REQUEST_MEMORY_BYTES, MAX_STARTUP_HOLD, SHUTDOWN_DRAIN_TIMEOUT};
 use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::broker::Broker;
-use crate::config::ResolvedConfig;
+use crate::config::{ResolvedConfig, key};
 use crate::metadata::Image;
 
 /// The broker's open Kafka listeners. Dropping this closes them and their connections.
@@ -119,8 +117,8 @@ fn read_limits(broker: &Broker, image: &Image, listeners: &[String]) -> Connecti
 }
 
 fn connection_config(settings: &ResolvedConfig) -> ConnectionConfig {
-    let max_request_bytes = usize::try_from(settings.number("socket.request.max.bytes")).unwrap_or(0);
-    let idle_ms = u64::try_from(settings.number("connections.max.idle.ms")).ok().filter(|ms| *ms > 0);
+    let max_request_bytes = usize::try_from(settings.number(key!("socket.request.max.bytes"))).unwrap_or(0);
+    let idle_ms = u64::try_from(settings.number(key!("connections.max.idle.ms"))).ok().filter(|ms| *ms > 0);
     ConnectionConfig {
         max_request_bytes: max_request_bytes.min(MAX_REQUEST_MEMORY_BYTES / 2),
         max_idle: idle_ms.map(Duration::from_millis),

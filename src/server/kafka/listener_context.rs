@@ -1,18 +1,21 @@
 //! The state shared by the handlers of one listener: the broker, and workers for tasks that would block a reactor.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::auth::access::Authorizer;
+use super::auth::Authorizer;
 use super::fetch::SessionCache;
-use super::metrics::port::PortMetrics;
-use super::produce::decompression::DecompressionPool;
+use super::metrics::PortMetrics;
 use super::transport::memory::MemoryBudget;
 use crate::base::World;
-use crate::base::executor::Worker;
+use crate::base::executor::{Executor, Worker};
 use crate::base::ids::NodeId;
-use crate::base::limits::{MAX_FETCH_SESSION_PARTITIONS, MAX_REQUEST_MEMORY_BYTES};
+use crate::base::limits::{DECOMPRESSION_THREADS, MAX_FETCH_SESSION_PARTITIONS, MAX_REQUEST_MEMORY_BYTES};
 use crate::broker::Broker;
-use crate::config::ResolvedConfig;
+use crate::config::{ResolvedConfig, key};
+use crate::record::check::DeferredBatch;
+use crate::record::{Batch, RecordError};
 
 /// The broker and settings for the handlers of one listener. Clones share all mutable state.
 #[derive(Clone)]
@@ -42,7 +45,7 @@ impl ListenerContext {
     pub fn new(broker: Broker, metrics: PortMetrics, authorizer: Arc<dyn Authorizer>) -> Self {
         let (executor, settings) = (&broker.world().executor, broker.settings());
         let size = |key| usize::try_from(settings.number(key)).unwrap_or(0);
-        let slots = size("max.incremental.fetch.session.cache.slots");
+        let slots = size(key!("max.incremental.fetch.session.cache.slots"));
         Self {
             listener: String::new(),
             is_address_guessed: false,
@@ -53,8 +56,8 @@ impl ListenerContext {
             memory: MemoryBudget::new(MAX_REQUEST_MEMORY_BYTES),
             metrics,
             authorizer,
-            max_fetch_bytes: size("fetch.max.bytes"),
-            auto_create_topics: settings.boolean("auto.create.topics.enable"),
+            max_fetch_bytes: size(key!("fetch.max.bytes")),
+            auto_create_topics: settings.boolean(key!("auto.create.topics.enable")),
             broker,
         }
     }
@@ -79,5 +82,31 @@ impl ListenerContext {
     /// Returns a copy of this context for the given listener.
     pub fn for_listener(&self, listener: String, is_address_guessed: bool) -> Self {
         Self { listener, is_address_guessed, ..self.clone() }
+    }
+}
+
+/// Worker threads that decompress, validate and recompress large batches. On a reactor, a few megabytes that expand to
+/// many would stall all of its clients.
+///
+/// The pool does not preserve order. A connection waits for all its batches before it appends any (`dispatch.rs`).
+pub struct DecompressionPool {
+    workers: Vec<Arc<dyn Worker>>,
+    /// The counter that assigns batches to workers round-robin.
+    next: AtomicUsize,
+}
+
+impl DecompressionPool {
+    pub fn new(executor: &dyn Executor) -> Self {
+        Self {
+            workers: (0..DECOMPRESSION_THREADS).map(|_| executor.worker("batch-open")).collect(),
+            next: AtomicUsize::new(0),
+        }
+    }
+
+    pub async fn decompress(&self, batch: DeferredBatch) -> Result<Batch, RecordError> {
+        let next = self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len();
+        // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
+        let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));
+        self.workers[next].call(job).await.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }

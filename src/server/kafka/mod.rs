@@ -31,6 +31,11 @@ mod fetch;
 mod api;
 mod dispatch;
 
-pub use auth::access::{AllowAll, Authorizer, Operation, Resource};
-pub use metrics::port::PortMetrics;
+pub use auth::{AllowAll, Authorizer, Operation, Resource};
+pub use metrics::PortMetrics;
 pub use peer_requests::PeerRequestHandler;
+
+#[cfg(test)]
+mod tests {
+    pub mod fixtures;
+}

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
+use dohle::base::rng::Rng;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -91,11 +92,11 @@ fn run_failover(shut_down: fn(&mut Cluster, usize), producer: impl FnOnce(&Clust
     wait_for_full_isr(&observer);
 
     let min_acks = if std::env::var("DOHLE_KILLS").is_ok() { MEASURED_ACKS_PER_KILL } else { ACKS_PER_KILL };
-    let mut rng = Rng::from_env();
+    let mut rng = rng_from_env();
     let (mut longest, mut controllers) = (Vec::new(), 0);
     let load = producer(&cluster);
     let reader = Reader::start(consumer(&client, TOPIC));
-    for candidate in rng.victims() {
+    for candidate in pick_victims(&mut rng) {
         load.acks.wait_for(load.acks.count() + min_acks + rng.below(ACKS_PER_KILL));
         // Killing a node that leads no partition proves nothing, so pick the next node that leads one.
         let id =
@@ -158,37 +159,25 @@ fn assert_no_violations(acked: &[Record], found: &[Record], reader: &str) {
     assert!(count == 0, "{reader} found {count} lost, duplicated, reordered or moved records; the first are:\n{first}");
 }
 
-/// A seeded random number generator that picks which node to kill and when.
-struct Rng(u64);
+/// Returns the generator that picks which node to kill and when, and prints its seed.
+fn rng_from_env() -> Rng {
+    let now = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos() as u64;
+    let seed = std::env::var("DOHLE_SEED").map_or_else(|_| now(), |seed| seed.parse().unwrap());
+    println!("DOHLE_SEED={seed}");
+    Rng::new(seed)
+}
 
-impl Rng {
-    fn from_env() -> Self {
-        let now = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos() as u64;
-        let seed = std::env::var("DOHLE_SEED").map_or_else(|_| now(), |seed| seed.parse().unwrap());
-        println!("DOHLE_SEED={seed}");
-        Self(seed | 1)
+/// Returns the nodes to kill. Each round covers every node, in a randomly rotated order.
+fn pick_victims(rng: &mut Rng) -> Vec<usize> {
+    let count = kill_count();
+    let mut round: Vec<usize> = (1..=NODES).collect();
+    let mut victims = Vec::new();
+    while victims.len() < count {
+        victims.extend(&round);
+        round.rotate_left(rng.below(NODES));
     }
-
-    /// Returns a number below `end`, using Marsaglia's xorshift.
-    fn below(&mut self, end: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 % end as u64) as usize
-    }
-
-    /// Returns the nodes to kill. Each round covers every node, in a randomly rotated order.
-    fn victims(&mut self) -> Vec<usize> {
-        let count = kill_count();
-        let mut round: Vec<usize> = (1..=NODES).collect();
-        let mut victims = Vec::new();
-        while victims.len() < count {
-            victims.extend(&round);
-            round.rotate_left(self.below(NODES));
-        }
-        victims.truncate(count);
-        victims
-    }
+    victims.truncate(count);
+    victims
 }
 
 /// Asserts that `kafka-dump-log` finds the same valid batches in every replica of each partition.

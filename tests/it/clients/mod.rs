@@ -6,7 +6,7 @@
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
-//! - `tour.rs`: the commands shown in the README.
+//! - `tour.rs`: the commands shown in the README and the getting-started page.
 //! - `load.rs`, `checker.rs`: the load generator, and the check of acked records against consumed records.
 
 mod checker;

@@ -1,4 +1,9 @@
-//! Runs the quick-start commands from README.md as one shell script, as a user who pastes them would.
+//! Runs the commands of the README tour and the getting-started page, as a user who pastes them into bash would.
+//!
+//! A command is a line of a `console` block that starts with `$ `. It continues on the next line if it ends with a
+//! backslash. Installation steps are in `sh` blocks, which are not run.
+
+use std::path::Path;
 
 use tempfile::TempDir;
 
@@ -7,30 +12,76 @@ use crate::cluster::loopback_host;
 use crate::harness::{self, print_log_line};
 use crate::process::{DOHLE, with_timeout};
 
+/// Stops the script at the first failure. On exit, kills the remaining nodes and copies their logs to stderr.
+const PRELUDE: &str = r#"set -eo pipefail
+trap 'status=$?; set +e; trap - ERR; kill -9 $(jobs -p) 2>/dev/null; wait; cat *.log >&2 2>/dev/null; exit $status' EXIT
+trap 'echo "failed command: $BASH_COMMAND" >&2' ERR
+rm() { cat */*.log >&2; command rm "$@"; } # keep the logs when a page deletes its directory
+"#;
+
 #[test]
-fn readme_tour_runs_as_one_script() {
+fn readme_tour_reads_all_records_after_the_kill() {
+    run_page("README.md", 11, &[1000]);
+}
+
+#[test]
+fn getting_started_reads_all_records_and_resumes_its_group_after_the_kill() {
+    run_page("docs/getting-started.md", 12, &[1000, 1000, 1200, 200]);
+}
+
+/// Runs the commands of `page`, and checks that both the page and the real output show the record `counts`.
+///
+/// `localhost:9xxx` becomes port `<port_prefix>xxx` on this process's own loopback address. These ports are free if
+/// each page has a different prefix below 20, because other tests allocate ports from 20,000.
+fn run_page(page: &str, port_prefix: u8, counts: &[usize]) {
     if is_missing(&["kcat", "bash"]) {
         return;
     }
     harness::acquire_process_permit();
-    let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
-    let (_, section) = readme.split_once("By hand, on one machine:").expect("README.md should contain the tour");
-    let (tour, _) = section
-        .split_once("```sh\n")
-        .and_then(|(_, rest)| rest.split_once("```"))
-        .expect("the tour should be a code block");
-    // Use a dedicated host address, so that the tour's fixed ports are free.
-    let script = format!(
-        "set -eo pipefail; trap 'kill -9 $(jobs -p) || true' EXIT\n{}",
-        tour.replace("localhost", &loopback_host())
-    );
+    let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap();
+    let (commands, documented_output) = parse_console_blocks(&text);
+    assert_eq!(record_counts(&documented_output), counts, "{page} should show the expected record counts");
+
+    let address_prefix = format!("{}:{port_prefix}", loopback_host());
+    let script = format!("{PRELUDE}{}", commands.replace("localhost:9", &address_prefix));
     let dir = TempDir::new().unwrap();
-    let bin_dir = std::path::Path::new(DOHLE).parent().unwrap().display();
-    let path = format!("{bin_dir}:{}", std::env::var("PATH").unwrap());
-    let output = with_timeout("bash").args(["-c", &script]).env("PATH", path).current_dir(&dir).output().unwrap();
-    let (stdout, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    errors.lines().for_each(|line| print_log_line("the tour", line));
-    assert!(output.status.success(), "the tour exited with {}:\n{stdout}", output.status);
-    assert!(!errors.contains(" panicked at "), "a node crashed: see the log");
-    assert!(stdout.lines().any(|line| line.trim() == "1000"), "not all records were read:\n{stdout}");
+    let bin_dir = Path::new(DOHLE).parent().unwrap().display();
+    let output = with_timeout("bash")
+        .args(["-c", &script])
+        .env("PATH", format!("{bin_dir}:{}", std::env::var("PATH").unwrap()))
+        // These replace the default ports, for commands that do not pass an address.
+        .env("DOHLE_PEER_LISTEN", format!("{address_prefix}093"))
+        .env("DOHLE_ADMIN_LISTEN", format!("{address_prefix}094"))
+        .env_remove("DOHLE_ADMIN")
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    stderr.lines().for_each(|line| print_log_line(page, line));
+    let failed_command = stderr.lines().find(|line| line.starts_with("failed command: ")).unwrap_or_default();
+    assert!(output.status.success(), "{page} ended with {}\n{failed_command}\n{stdout}", output.status);
+    assert!(!stderr.contains(" panicked at "), "a node crashed: see the log");
+    assert_eq!(record_counts(&stdout), counts, "the consumers should read every record:\n{stdout}");
+}
+
+/// Returns the commands and the output in the `console` blocks of a Markdown page.
+fn parse_console_blocks(text: &str) -> (String, String) {
+    let (mut commands, mut output) = (String::new(), String::new());
+    for rest in text.split("```console\n").skip(1) {
+        let (block, _) = rest.split_once("```").expect("the code block should be closed");
+        for line in block.split_inclusive('\n') {
+            match line.strip_prefix("$ ") {
+                Some(command) => commands.push_str(command),
+                None if commands.ends_with("\\\n") => commands.push_str(line),
+                None => output.push_str(line),
+            }
+        }
+    }
+    (commands, output)
+}
+
+/// Returns the results of `wc -l`, which are the lines that contain only a number.
+fn record_counts(output: &str) -> Vec<usize> {
+    output.lines().filter_map(|line| line.trim().parse().ok()).collect()
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
+use dohle::base::rng::Rng;
 use dohle::record::BatchBuilder;
 use dohle::wire::ErrorCode;
 use dohle::wire::messages::api_versions::ApiVersionsRequest;
@@ -18,7 +19,6 @@ use super::admin::{SET, TOPIC, alter, change};
 use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
 use crate::process::poll_until;
-use crate::wire_filler::Random;
 use crate::wire_frames::{mutate, recorded_requests};
 
 const MIB: usize = 1024 * 1024;
@@ -116,7 +116,7 @@ fn mutated_frames_do_not_crash_the_server_or_leak_memory() {
     // Skip CreateTopics and CreatePartitions, because new partitions legitimately use memory.
     let creates_no_partitions = |frame: &Bytes| ![19, 37].contains(&i16::from_be_bytes([frame[0], frame[1]]));
     let originals: Vec<_> = recorded_requests().into_iter().filter(creates_no_partitions).collect();
-    let mut random = Random::new(seed);
+    let mut random = Rng::new(seed);
     let mut flood = |count: usize| {
         let mut open: Vec<TcpStream> = Vec::new();
         for _ in 0..count {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{DirectoryId, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
+use dohle::base::rng::Rng;
 use dohle::broker::LogDirs;
 use dohle::log::{DirMeta, LastShutdown, LogOptions};
 use dohle::partition::{AppendResult, BrokerContext, Partition, PartitionError, TargetRole, TopicSettings};
@@ -17,9 +18,8 @@ use dohle::replica::leader::Acks;
 
 use super::cluster::settings;
 use super::log_dirs;
-use crate::wire_filler::Random;
 use crate::world::Machine;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 /// A leader partition on its own simulated machine.
@@ -32,7 +32,7 @@ struct TestLeader {
 impl TestLeader {
     fn new(settings: TopicSettings) -> Self {
         let trace = Trace::default();
-        let machine = Machine::new("machine", &Rng::new(1), &trace);
+        let machine = Machine::new("machine", &SharedRng::new(1), &trace);
         let world = machine.boot_process();
         let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
         let meta = DirMeta {
@@ -92,7 +92,7 @@ fn append_separately(leader: &TestLeader, batches: &[Batch], acks: Acks) -> Vec<
 
 /// A generator of batches from three idempotent producers and a plain one, with occasional sequence or epoch errors.
 struct Producers {
-    random: Random,
+    random: Rng,
     /// The epoch and next sequence of each idempotent producer.
     states: [(i16, i32); 3],
 }
@@ -133,7 +133,7 @@ fn grouped_appends_have_the_same_outcomes_as_separate_ones() {
         let policy = IsrPolicy { durability, ..settings().policy };
         let settings = TopicSettings { policy, ..settings() };
         let (grouped, separate) = (TestLeader::new(TopicSettings { log, ..settings }), TestLeader::new(settings));
-        let mut producers = Producers { random: Random::new(seed), states: [(0, 0); 3] };
+        let mut producers = Producers { random: Rng::new(seed), states: [(0, 0); 3] };
         for _ in 0..20 {
             let batches: Vec<Batch> = (0..1 + producers.random.below(8)).map(|_| producers.batch()).collect();
             // The segment size affects how much disk space the other files need.
@@ -181,7 +181,7 @@ fn a_group_that_overflows_relative_offsets_is_split_across_segments() {
 #[test]
 fn a_group_of_appends_is_one_disk_write() {
     let leader = TestLeader::new(settings());
-    let mut producers = Producers { random: Random::new(1), states: [(0, 0); 3] };
+    let mut producers = Producers { random: Rng::new(1), states: [(0, 0); 3] };
     let plain = |producers: &mut Producers| -> Vec<Batch> {
         let all = std::iter::repeat_with(|| producers.batch());
         all.filter(|batch| !batch.header().has_producer()).take(8).collect()

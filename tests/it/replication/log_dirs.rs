@@ -16,12 +16,11 @@ use dohle::metadata::partitions::{Partition as Assigned, PartitionState, Replica
 use dohle::metadata::{Image, MetadataRecord};
 use dohle::partition::{BrokerContext, Partition, PartitionEffect, PartitionError, TargetRole};
 use dohle::record::BatchBuilder;
-use dohle::replica::StreamId;
 use dohle::replica::effect::OpenResponse;
-use dohle::replica::epochs::EpochEnd;
 use dohle::replica::follower::{DataHeader, Leadership, Watermarks};
 use dohle::replica::isr::{BrokerStatus, ReplicaInfo};
 use dohle::replica::leader::{Acks, LeaderAssignment};
+use dohle::replica::{EpochEnd, StreamId};
 use futures_util::FutureExt;
 use tempfile::TempDir;
 
@@ -29,7 +28,7 @@ use super::cluster::{batch, settings};
 use crate::mounts;
 use crate::world::Machine;
 use crate::world::disk::DiskOp;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 const NAME: &str = "orders";
@@ -519,7 +518,7 @@ fn startup_fails_without_a_usable_dir() {
 /// Uses a simulated disk, so that the test can set the free space.
 #[test]
 fn a_replica_is_created_once_the_full_disk_has_space() {
-    let machine = Machine::new("machine", &Rng::new(1), &Trace::default());
+    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
     let world = machine.boot_process();
     let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
     let meta = DirMeta {
@@ -549,7 +548,7 @@ fn a_replica_is_created_once_the_full_disk_has_space() {
 /// On a full disk, freed space must go to checkpoints first, because records cannot be deleted without them.
 #[test]
 fn a_full_partition_rejects_appends_until_it_is_notified_of_free_space() {
-    let machine = Machine::new("machine", &Rng::new(1), &Trace::default());
+    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
     let world = machine.boot_process();
     let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
     let meta = DirMeta {
@@ -575,7 +574,7 @@ fn a_full_partition_rejects_appends_until_it_is_notified_of_free_space() {
 /// Reaching the process's limit on open files does not indicate a disk failure.
 #[test]
 fn too_many_open_files_is_not_a_disk_failure() {
-    let machine = Machine::new("machine", &Rng::new(1), &Trace::default());
+    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
     let world = machine.boot_process();
     let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));
     let meta = DirMeta {
@@ -633,7 +632,7 @@ fn checkpoints_are_written_on_a_full_disk() {
 /// In a container, overlayfs cannot rename a directory that is part of the image.
 #[test]
 fn a_partition_is_deleted_even_if_its_directory_cannot_be_renamed() {
-    let machine = Machine::new("machine", &Rng::new(1), &Trace::default());
+    let machine = Machine::new("machine", &SharedRng::new(1), &Trace::default());
     machine.disk.set_overlay(true);
     let world = machine.boot_process();
     let context = Arc::new(BrokerContext::new(NodeId(1), world.clone()));

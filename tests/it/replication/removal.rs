@@ -28,7 +28,7 @@ use super::cluster::settings;
 use super::log_dirs::sole_replica;
 use crate::world::Machine;
 use crate::world::disk::DiskOp;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 const NAME: &str = "orders";
@@ -50,7 +50,7 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let mut node = Self::start(Machine::new("machine", &Rng::new(1), &Trace::default()), Image::default());
+        let mut node = Self::start(Machine::new("machine", &SharedRng::new(1), &Trace::default()), Image::default());
         node.apply(&[MetadataRecord::FeatureLevelSet { level: FeatureLevel::MAX }]);
         node
     }

@@ -13,11 +13,11 @@ use dohle::base::store::StoreFactory;
 use tempfile::TempDir;
 
 use crate::world::Machine;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 fn machine(seed: u64) -> Machine {
-    Machine::new("machine", &Rng::new(seed), &Trace::default())
+    Machine::new("machine", &SharedRng::new(seed), &Trace::default())
 }
 
 /// Runs a test in a temporary directory on the real disk, then on a plain and a layered simulated disk.

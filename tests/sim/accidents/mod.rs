@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use crate::hosts::{Host, NAMES};
 use crate::runner::{Coverage, Report};
 use crate::world::logs;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 use test_cluster::{Outcome, TestCluster, VOTERS, node_at, partitions};
 
@@ -56,7 +56,7 @@ pub const COVERAGE: Coverage = Coverage { min_per_run: &[("acknowledged", 10)], 
 
 pub fn run(seed: u64, trace: Trace) -> Report {
     let errors = logs::capture(&trace);
-    let mut cluster = TestCluster::new(Rng::new(seed), &trace);
+    let mut cluster = TestCluster::new(SharedRng::new(seed), &trace);
     let (name, scenario) = SCENARIOS[((seed - 1) % COUNT) as usize];
     let outcome = scenario(&mut cluster).and_then(|()| cluster.verify());
     let mut violations = Vec::from_iter(outcome.err().map(|reason| format!("{name}: {reason}")));

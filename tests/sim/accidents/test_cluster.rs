@@ -25,7 +25,7 @@ use futures_util::future::try_join_all;
 
 use crate::hosts::{Hosts, NAMES, are_serving};
 use crate::world::Machine;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 pub const VOTERS: usize = 3;
@@ -46,7 +46,7 @@ pub struct FileCopy {
 
 pub struct TestCluster<'a> {
     pub hosts: Hosts<'a>,
-    pub rng: Rng,
+    pub rng: SharedRng,
     /// The number of nodes. The first three are voters, and the rest are broker-only nodes.
     pub size: usize,
     pub seeds: &'static str,
@@ -60,7 +60,7 @@ pub struct TestCluster<'a> {
 }
 
 impl TestCluster<'_> {
-    pub fn new(rng: Rng, trace: &Trace) -> Self {
+    pub fn new(rng: SharedRng, trace: &Trace) -> Self {
         let mut hosts = Hosts::new(&rng, trace);
         hosts.timeout = TIMEOUT + Duration::from_secs(1);
         let (seeds, snapshot_entries) = ("n1:9093,n2:9093,n3:9093", *rng.pick(&[1, 5, 10_000]));

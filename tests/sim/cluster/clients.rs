@@ -17,7 +17,7 @@ use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
 use super::{Cluster, PARTITIONS, Phase, Plan, TOPIC, UNCLEAN, Workload, recreated_topic};
 use crate::world::Machine;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 
 /// The names of two readers. The first consumes during the faults, the second rereads everything at the end.
 pub const LIVE_READER: &str = "live-reader";
@@ -40,7 +40,7 @@ fn start_offsets() -> impl Iterator<Item = (TopicPartition, Offset)> {
 }
 
 /// Creates the topics, then produces to them until the recovery phase ends.
-pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmoil::Result {
+pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
     let client = client(&machine, "writer");
     if let Err(error) = create_topics(&cluster, &client).await {
         cluster.report_violation(format!("failed to create the topics: {error}"));
@@ -76,7 +76,7 @@ async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientE
 }
 
 /// Produces to the topic that allows unclean elections. It may lose records, so the results are ignored.
-async fn write_unclean_topic(cluster: &Cluster, client: &Client, rng: Rng) {
+async fn write_unclean_topic(cluster: &Cluster, client: &Client, rng: SharedRng) {
     let producer = Producer::new(client, OPTIONS);
     let mut deliveries = FuturesUnordered::new();
     cluster.history().in_flight += 1; // counts all of these sends as one
@@ -95,7 +95,7 @@ async fn write_unclean_topic(cluster: &Cluster, client: &Client, rng: Rng) {
     cluster.history().in_flight -= 1;
 }
 
-async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: Rng) {
+async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: SharedRng) {
     let trace = cluster.trace.with_source("writer");
     let producer = Producer::new(client, OPTIONS);
     let mut deliveries = FuturesUnordered::new();

@@ -6,11 +6,11 @@ use super::PARTITIONS;
 use super::faults::{Action, Schedule};
 use super::monitor::{Monitor, host_of};
 use super::node::NAMES;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 
 /// Delays a leader's request to add a follower to the ISR (KIP-903). During the delay the follower's machine crashes,
 /// and the follower restarts as a new incarnation with a shorter log.
-pub fn late_proposal(rng: &Rng, monitor: &Monitor) -> Schedule {
+pub fn late_proposal(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     let Some(active) = active_controller(monitor) else { return Schedule::new() };
     let leaders = monitor.partitions().filter_map(|(_, partition)| partition.state.leader.map(host_of));
     let Some(leader) = leaders.into_iter().find(|leader| *leader != active) else { return Schedule::new() };
@@ -34,7 +34,7 @@ pub fn late_proposal(rng: &Rng, monitor: &Monitor) -> Schedule {
 ///
 /// During the delay, a replica with a shorter log becomes leader, and the follower truncates its log. The first leader
 /// is then re-elected, without the follower learning of it, and receives the stale acknowledgements.
-pub fn late_acks(rng: &Rng, monitor: &Monitor) -> Schedule {
+pub fn late_acks(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     let Some(active) = active_controller(monitor) else { return Schedule::new() };
     let fits = |replicas: &[NodeId]| {
         let (leader, next) = (host_of(replicas[0]), host_of(replicas[1]));
@@ -73,7 +73,7 @@ pub fn late_acks(rng: &Rng, monitor: &Monitor) -> Schedule {
 
 /// Delays acknowledgements as `late_acks` does, but without a truncation. The follower misses both leader changes, so
 /// nothing is committed during the delay. The script ends before the follower is fenced.
-fn late_acks_without_truncation(rng: &Rng, [leader, next, follower]: [usize; 3]) -> Schedule {
+fn late_acks_without_truncation(rng: &SharedRng, [leader, next, follower]: [usize; 3]) -> Schedule {
     let (acks, to_next) = ((NAMES[follower], NAMES[leader]), (NAMES[follower], NAMES[next]));
     let step = rng.between(60, 120);
     vec![
@@ -93,7 +93,7 @@ fn late_acks_without_truncation(rng: &Rng, [leader, next, follower]: [usize; 3])
 ///
 /// One follower's disk fails and the other follower is killed, so the leader commits alone. Then the leader stops, and
 /// a replica without those records is elected. It gains a follower before the old leader returns with the records.
-pub fn unclean_election(rng: &Rng, monitor: &Monitor) -> Schedule {
+pub fn unclean_election(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     let Some(leader) = monitor.unclean().and_then(|partition| partition.state.leader).map(host_of) else {
         return Schedule::new();
     };
@@ -114,7 +114,7 @@ pub fn unclean_election(rng: &Rng, monitor: &Monitor) -> Schedule {
 
 /// Cuts only the link between one node and the active controller, then changes the metadata. A broker that gets its
 /// metadata over that link must switch to another controller.
-pub fn lost_leader(rng: &Rng, monitor: &Monitor) -> Schedule {
+pub fn lost_leader(rng: &SharedRng, monitor: &Monitor) -> Schedule {
     let Some(active) = active_controller(monitor) else { return Schedule::new() };
     let lost = (active + 1 + rng.below(NAMES.len() as u64 - 1) as usize) % NAMES.len();
     let (link, drained) = ((NAMES[active], NAMES[lost]), third_host(active, lost));
@@ -129,7 +129,7 @@ pub fn lost_leader(rng: &Rng, monitor: &Monitor) -> Schedule {
 
 /// Replaces one of a partition's two replicas while the remaining or the new replica is down. The reassignment is
 /// cancelled either before that replica restarts, or too late to have an effect.
-pub fn swapped_replica(rng: &Rng, added: usize, removed: usize) -> Schedule {
+pub fn swapped_replica(rng: &SharedRng, added: usize, removed: usize) -> Schedule {
     let partition = rng.below(PARTITIONS as u64) as usize;
     let down = *rng.pick(&[added, third_host(added, removed)]);
     let dies = rng.between(200, 600);
@@ -145,7 +145,7 @@ pub fn swapped_replica(rng: &Rng, added: usize, removed: usize) -> Schedule {
 }
 
 /// Slows down the disk of one node, or those of all nodes.
-pub fn slow_disks(rng: &Rng, host: usize, duration_ms: u64) -> Schedule {
+pub fn slow_disks(rng: &SharedRng, host: usize, duration_ms: u64) -> Schedule {
     let (nodes, ms) = (if rng.chance(50) { host..host + 1 } else { 0..NAMES.len() }, rng.between(50, 500));
     nodes
         .flat_map(|host| [(0, Action::SetSyncLatency(host, ms)), (duration_ms, Action::SetSyncLatency(host, 0))])
@@ -153,7 +153,7 @@ pub fn slow_disks(rng: &Rng, host: usize, duration_ms: u64) -> Schedule {
 }
 
 /// Raises the round trip between all nodes to up to 300 ms.
-pub fn slow_network(rng: &Rng, duration_ms: u64) -> Schedule {
+pub fn slow_network(rng: &SharedRng, duration_ms: u64) -> Schedule {
     let ms = rng.between(50, 150);
     let links = (0..NAMES.len()).map(|host| (NAMES[host], NAMES[(host + 1) % NAMES.len()]));
     links.flat_map(|link| [(0, Action::Slow(link, ms)), (duration_ms, Action::ResetLatency(link))]).collect()

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dohle::base::ids::{BrokerEpoch, NodeId, PartitionIndex};
-use dohle::base::limits::VOTER_REPLACEMENT_WAIT_MS;
+use dohle::base::limits::VOTER_REPLACEMENT_WAIT;
 use dohle::metadata::configs::{ConfigScope, QUORUM_MEMBER};
 use dohle::metadata::partitions::Partition;
 use turmoil::Sim;
@@ -25,7 +25,7 @@ use super::monitor::{Monitor, host_of};
 use super::node::{AdminOp, NAMES};
 use super::{CLIENTS, Cluster, MIN_INSYNC, PARTITIONS};
 use crate::world::disk::DiskOp;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 
 /// A directed network link, as the host names `(from, to)`.
@@ -168,7 +168,7 @@ enum LinkFault {
 }
 
 pub struct FaultInjector {
-    rng: Rng,
+    rng: SharedRng,
     trace: Trace,
     weights: Vec<(u64, FaultKind)>,
     pending: Vec<(Duration, Action)>,
@@ -184,7 +184,7 @@ pub struct FaultInjector {
 }
 
 impl FaultInjector {
-    pub fn new(rng: Rng, trace: Trace, start: Duration) -> Self {
+    pub fn new(rng: SharedRng, trace: Trace, start: Duration) -> Self {
         let next = start + Duration::from_millis(rng.between(1_000, 4_000));
         let scale = |(weight, kind)| (weight * *rng.pick(&[0, 1, 1, 2]), kind);
         let mut weights: Vec<_> = WEIGHTS.into_iter().map(scale).collect();
@@ -324,7 +324,10 @@ impl FaultInjector {
             }
             FaultKind::Drain => vec![(0, Action::Drain(host)), (duration_ms, Action::Undrain(host))],
             FaultKind::RemoveVoter => {
-                vec![(0, Action::RemoveVoter(host)), (VOTER_REPLACEMENT_WAIT_MS + duration_ms, Action::AddVoter(host))]
+                vec![
+                    (0, Action::RemoveVoter(host)),
+                    (VOTER_REPLACEMENT_WAIT.as_millis() as u64 + duration_ms, Action::AddVoter(host)),
+                ]
             }
             FaultKind::Move => {
                 let partition = self.rng.below(PARTITIONS as u64) as usize;

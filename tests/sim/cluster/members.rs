@@ -26,7 +26,7 @@ use super::groups::{Positions, SESSION_TIMEOUT};
 use super::transactions::{GROUP_KEY_TYPE, GroupIdentity, InputRange, TxnWriter, find_coordinator};
 use super::{Cluster, GroupProtocol, Phase, TOPIC, Workload};
 use crate::world::Machine;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 
 pub(super) const GROUP: Text = Text::from_static("group");
 
@@ -43,7 +43,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits for the topics to be created, then runs the consumer group until it has consumed every record.
-pub async fn consume(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmoil::Result {
+pub async fn consume(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
     let client = client(&machine, "group");
     while cluster.phase() < Phase::Faults {
         sleep(Duration::from_millis(50)).await;
@@ -53,13 +53,13 @@ pub async fn consume(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmo
 }
 
 /// Runs all member slots concurrently until the group has consumed every record.
-pub async fn run_group(cluster: &Cluster, client: &Client, rng: &Rng) {
+pub async fn run_group(cluster: &Cluster, client: &Client, rng: &SharedRng) {
     let slots = (0..SLOTS).map(|slot| run_slot(cluster, client, slot, rng.fork()));
     slots.collect::<FuturesUnordered<_>>().collect::<Vec<()>>().await;
 }
 
 /// Runs one member after another in a slot. A slot may close at random, except for the first.
-async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: Rng) {
+async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: SharedRng) {
     while cluster.phase() <= Phase::Draining {
         cluster.group().on_unassigned(slot);
         sleep(Duration::from_millis(rng.between(0, 2_000))).await;
@@ -88,7 +88,7 @@ async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: Rng) {
 pub(super) struct Member<'a> {
     pub cluster: &'a Cluster,
     client: &'a Client,
-    pub rng: &'a Rng,
+    pub rng: &'a SharedRng,
     pub slot: usize,
     exit_at: Instant,
     is_classic: bool,

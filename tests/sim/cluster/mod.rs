@@ -37,7 +37,7 @@ use turmoil::Sim;
 use crate::runner::{Coverage, Report, Stats, find_shortfall};
 use crate::world::Machine;
 use crate::world::logs::{self, CapturedErrors};
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 use faults::FaultInjector;
 use groups::{GroupChecker, Positions};
@@ -113,7 +113,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    fn new(rng: &Rng, trace: &Trace, workload: Workload) -> Self {
+    fn new(rng: &SharedRng, trace: &Trace, workload: Workload) -> Self {
         let hosts = NAMES.map(|name| NodeHost::new(name, Machine::new(name, &rng.fork(), trace).with_disk_stalls()));
         let plan = Plan::random(rng);
         Self {
@@ -249,7 +249,7 @@ pub const TXN_COVERAGE: Coverage = Coverage {
 };
 
 pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
-    let rng = Rng::new(seed);
+    let rng = SharedRng::new(seed);
     let alarms = logs::capture(&trace);
     let cluster = Arc::new(Cluster::new(&rng, &trace, workload));
     let mut sim = turmoil::Builder::new()
@@ -300,7 +300,7 @@ struct Driver {
     propagation: PropagationChecker,
     commit_order: CommitOrder,
     faults: Option<FaultInjector>,
-    rng: Rng,
+    rng: SharedRng,
     next_log_check: Duration,
     is_marker_crash_done: bool,
     /// The last reported shortfall of work in the recovery phase, and when it last changed.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::MIN_INSYNC;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 
 /// The work that the simulated clients do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,7 +40,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn random(rng: &Rng) -> Self {
+    pub fn random(rng: &SharedRng) -> Self {
         Self {
             is_fsync: rng.chance(50),
             max_padding: *rng.pick(&[20, 500, 4_000]),

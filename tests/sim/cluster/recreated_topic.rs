@@ -24,7 +24,7 @@ use super::monitor::{Monitor, host_of};
 use super::node::{NAMES, NodeHost};
 use super::replicas::LOG_ROOT;
 use super::{Cluster, Phase, Plan};
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 
 const NAME: &str = "again";
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -52,7 +52,7 @@ struct ExpectedContents {
 }
 
 /// Creates the topic, writes several rounds of records and deletes it, in a loop until the fault phase ends.
-pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: Rng) {
+pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: SharedRng) {
     for generation in 0.. {
         if cluster.phase() > Phase::Faults {
             break;
@@ -96,7 +96,7 @@ async fn delete(client: &Client) {
 async fn write(
     cluster: &Cluster,
     producer: &Producer,
-    rng: &Rng,
+    rng: &SharedRng,
     generation: u32,
     values: &mut BTreeMap<Bytes, Option<Bytes>>,
 ) -> bool {

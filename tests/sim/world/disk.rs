@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use dohle::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 use dohle::base::ids::Uuid;
 
-use super::rng::Rng;
+use super::rng::SharedRng;
 use super::trace::Trace;
 
 const PAGE_BYTES: usize = 4096;
@@ -43,7 +43,7 @@ pub enum DiskOp {
 }
 
 struct State {
-    rng: Rng,
+    rng: SharedRng,
     trace: Trace,
     boot: u64,
     process: u64,
@@ -84,7 +84,7 @@ struct FileContent {
 }
 
 impl SimDisk {
-    pub fn new(rng: Rng, trace: Trace) -> Self {
+    pub fn new(rng: SharedRng, trace: Trace) -> Self {
         let root = Names::from([(PathBuf::from("/"), Node::Dir)]);
         let boot = rng.next_u64();
         let state = State {
@@ -269,7 +269,7 @@ impl State {
 }
 
 impl FileContent {
-    fn lose_unsynced(&mut self, rng: &Rng) {
+    fn lose_unsynced(&mut self, rng: &SharedRng) {
         let keep_percent = *rng.pick(&[0, 50, 50, 100]);
         let mut survived = self.synced.clone();
         for page in std::mem::take(&mut self.dirty_pages) {

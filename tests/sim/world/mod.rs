@@ -20,7 +20,7 @@ use dohle::base::executor::FailureSignal;
 
 use disk::SimDisk;
 use pause::Gate;
-use rng::Rng;
+use rng::SharedRng;
 use trace::Trace;
 
 /// A simulated host, with its own disk, clock and random number generator.
@@ -32,15 +32,15 @@ pub struct Machine {
     pub directory_gate: Gate,
     clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,
-    stall_rng: Option<Arc<Rng>>,
+    stall_rng: Option<Arc<SharedRng>>,
     bytes_per_ms: Option<u64>,
-    rng: Rng,
+    rng: SharedRng,
     name: String,
     trace: Trace,
 }
 
 impl Machine {
-    pub fn new(name: &str, rng: &Rng, trace: &Trace) -> Self {
+    pub fn new(name: &str, rng: &SharedRng, trace: &Trace) -> Self {
         let disk = SimDisk::new(rng.fork(), trace.with_source(name));
         let (gate, clock_offset_ms) = (Gate::default(), Arc::default());
         Self {

@@ -13,7 +13,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::pause::Gate;
-use super::rng::Rng;
+use super::rng::SharedRng;
 
 /// An executor that runs tasks on the simulated host.
 ///
@@ -22,7 +22,7 @@ use super::rng::Rng;
 pub struct SimExecutor {
     pub gate: Gate,
     pub directory_gate: Gate,
-    pub stall_rng: Option<Arc<Rng>>,
+    pub stall_rng: Option<Arc<SharedRng>>,
     pub sync_latency_ms: Arc<AtomicU64>,
     pub failure: FailureSignal,
 }
@@ -90,7 +90,7 @@ impl Worker for InlineWorker {
 struct SlowWorker(mpsc::Sender<Job>);
 
 impl SlowWorker {
-    fn start(rng: Rng, gate: &Gate, max_stall_ms: u64, syncs: u64, sync_latency_ms: Arc<AtomicU64>) -> Self {
+    fn start(rng: SharedRng, gate: &Gate, max_stall_ms: u64, syncs: u64, sync_latency_ms: Arc<AtomicU64>) -> Self {
         let (jobs, mut receiver) = mpsc::channel::<Job>(MAX_QUEUED_JOBS);
         let run = async move {
             while let Some(job) = receiver.recv().await {
@@ -136,10 +136,10 @@ impl WallClock for SimClock {
     }
 }
 
-pub struct SimEntropy(Mutex<Rng>);
+pub struct SimEntropy(Mutex<SharedRng>);
 
 impl SimEntropy {
-    pub fn new(rng: Rng) -> Self {
+    pub fn new(rng: SharedRng) -> Self {
         Self(Mutex::new(rng))
     }
 }

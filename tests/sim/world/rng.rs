@@ -1,23 +1,23 @@
 //! The seeded random number generator behind all randomness in a simulation.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
-/// A SplitMix64 generator. Forks are independent streams, so extra draws in one part of the simulation do not change
-/// the numbers that another part gets.
+use dohle::base::rng::Rng;
+
+/// A generator that tasks can share. Forks are independent streams, so extra draws in one part of the simulation do not
+/// change the numbers that another part gets.
+///
+/// Changing the arithmetic of these methods would change the run of every known seed.
 #[derive(Debug)]
-pub struct Rng(AtomicU64);
+pub struct SharedRng(Mutex<Rng>);
 
-impl Rng {
+impl SharedRng {
     pub fn new(seed: u64) -> Self {
-        Self(AtomicU64::new(seed))
+        Self(Mutex::new(Rng::new(seed)))
     }
 
     pub fn next_u64(&self) -> u64 {
-        const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
-        let state = self.0.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);
-        let mixed = (state ^ state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ mixed >> 31
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
 
     pub fn fork(&self) -> Self {

@@ -17,8 +17,8 @@ use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, Reco
 use crate::base::mutants::Mutant;
 use crate::log::{Log, LogError};
 use crate::metadata::Image;
+use crate::metadata::nodes::Strays;
 use crate::metadata::partitions::{Partition, PartitionState};
-use crate::metadata::reports::Strays;
 use crate::partition::PartitionError;
 
 impl LogDirs {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::lookup::host;
 use crate::base::ids::Offset;
-use crate::cli::table::Table;
+use crate::cli::console::Table;
 use crate::client::{ClientError, Cluster, GroupView, MemberView, OffsetSpec, TopicPartition};
 use crate::wire::Text;
 

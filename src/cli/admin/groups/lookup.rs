@@ -1,8 +1,7 @@
 //! Looks up consumer groups and checks whether they can be modified safely.
 
 use crate::cli::Exit;
-use crate::cli::admin::kafka::{RETRY_TIMEOUT, not_found};
-use crate::cli::admin::target::CliError;
+use crate::cli::admin::target::{CliError, RETRY_TIMEOUT, not_found};
 use crate::client::{Cluster, Coordinator, GroupView, MemberView};
 use crate::wire::Text;
 

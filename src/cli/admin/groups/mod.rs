@@ -3,7 +3,6 @@
 //! The admin API is only used to discover the brokers. Like any Kafka client, these commands then query the group
 //! coordinators and partition leaders directly, so no node has to report another node's state.
 
-mod delete;
 mod lag;
 mod lookup;
 mod reset;
@@ -12,14 +11,14 @@ mod reset;
 mod tests;
 
 use clap::Subcommand;
+use serde::Serialize;
 
-use super::kafka::{RETRY_TIMEOUT, connect};
 use super::render;
-use super::target::{AdminClient, CliError};
+use super::target::{AdminClient, CliError, RETRY_TIMEOUT, connect_kafka};
 use crate::base::World;
 use crate::cli::Output;
-use crate::client::Coordinator;
-use lookup::require_group;
+use crate::client::{Cluster, Coordinator, GroupView};
+use lookup::{ensure_inactive, require_group};
 
 #[derive(Subcommand)]
 pub(in crate::cli) enum GroupCommand {
@@ -44,7 +43,10 @@ Columns:
 Examples:
   dohle group describe billing
   dohle group describe billing -o json | jq '.partitions[] | select(.member == null)'")]
-    Describe { group: String },
+    Describe {
+        /// Id of the consumer group
+        group: String,
+    },
     /// Reset the offsets of an inactive group
     Reset(reset::ResetArgs),
     /// Delete inactive groups and their committed offsets
@@ -55,6 +57,7 @@ Examples:
   dohle group delete billing
   dohle group delete billing audit")]
     Delete {
+        /// Ids of the consumer groups to delete
         #[arg(required = true, value_name = "GROUP")]
         groups: Vec<String>,
     },
@@ -66,7 +69,7 @@ pub(super) async fn run(
     world: &World,
     output: Output,
 ) -> Result<String, CliError> {
-    let cluster = connect(admin, world, "dohle-group").await?;
+    let cluster = connect_kafka(admin, world, "dohle-group").await?;
     match command {
         GroupCommand::List => {
             let groups = cluster.with_all_coordinators(RETRY_TIMEOUT, Coordinator::groups).await?;
@@ -81,8 +84,55 @@ pub(super) async fn run(
             Ok(render(&result, output, reset::format_reset))
         }
         GroupCommand::Delete { groups } => {
-            let deleted = delete::run(&cluster, &groups).await?;
-            Ok(render(&deleted, output, |groups| delete::format_deleted(groups)))
+            let deleted = delete_groups(&cluster, &groups).await?;
+            Ok(render(&deleted, output, |groups| format_deleted(groups)))
         }
     }
+}
+
+/// A deleted group, as printed by `dohle group delete`.
+#[derive(Serialize)]
+struct DeletedGroup {
+    group: String,
+    /// The offsets that the group had committed.
+    offsets: Vec<CommittedOffset>,
+}
+
+#[derive(Serialize)]
+struct CommittedOffset {
+    topic: String,
+    partition: i32,
+    offset: i64,
+}
+
+/// Deletes the groups, after checking that all of them exist and have no members.
+async fn delete_groups(cluster: &Cluster, ids: &[String]) -> Result<Vec<DeletedGroup>, CliError> {
+    let mut groups = Vec::new();
+    for id in ids {
+        let group = require_group(cluster, id).await?;
+        ensure_inactive(&group)?;
+        groups.push(group);
+    }
+    for GroupView { id, .. } in &groups {
+        cluster.with_coordinator(id, RETRY_TIMEOUT, async |coordinator| coordinator.delete(id).await).await?;
+    }
+    Ok(groups.iter().map(DeletedGroup::new).collect())
+}
+
+impl DeletedGroup {
+    fn new(group: &GroupView) -> Self {
+        let offsets = group.committed.iter().map(|(partition, offset)| CommittedOffset {
+            topic: partition.topic.to_string(),
+            partition: partition.index.0,
+            offset: offset.0,
+        });
+        Self { group: group.id.to_string(), offsets: offsets.collect() }
+    }
+}
+
+fn format_deleted(groups: &[DeletedGroup]) -> String {
+    let line = |DeletedGroup { group, offsets }: &DeletedGroup| {
+        format!("deleted group {group} and its {} committed offset(s)\n", offsets.len())
+    };
+    groups.iter().map(line).collect()
 }

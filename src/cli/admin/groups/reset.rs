@@ -11,9 +11,8 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::cli::Exit;
 use crate::cli::admin::calendar;
-use crate::cli::admin::kafka::RETRY_TIMEOUT;
-use crate::cli::admin::target::CliError;
-use crate::cli::table::Table;
+use crate::cli::admin::target::{CliError, RETRY_TIMEOUT};
+use crate::cli::console::Table;
 use crate::client::{Cluster, Coordinator, OffsetSpec, TopicPartition};
 use crate::wire::Text;
 
@@ -29,6 +28,7 @@ Examples:
   dohle group reset billing --all-topics --to-datetime 2024-03-01T12:30:00  # Preview a reset to a UTC time
   dohle group reset billing --all-topics --by-duration 1d12h                # Preview a reset to 36 hours ago")]
 pub(in crate::cli) struct ResetArgs {
+    /// Id of the consumer group
     pub(super) group: String,
     #[command(flatten)]
     pub(super) scope: ResetScope,

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::delete::{self, DeletedGroup};
 use super::lag::{self, EndOffsets, GroupDetails};
 use super::lookup::ensure_inactive;
 use super::reset::{self, LogRange, OffsetChange, ResetResult, TopicSelector};
-use super::{CliError, GroupCommand};
+use super::{CliError, DeletedGroup, GroupCommand, format_deleted};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::cli::Exit;
 use crate::cli::admin::AdminCommand;
-use crate::cli::admin::kafka::not_found;
+use crate::cli::admin::target::not_found;
 use crate::cli::admin::tests::{parse, parse_error};
 use crate::client::{GroupView, MemberView, TopicPartition};
 use crate::wire::Text;
@@ -195,13 +194,7 @@ fn reset_and_delete_report_their_changes() {
     assert_eq!(reset::format_reset(&reset), format!("{table}\nreset the offsets of group billing\n"));
 
     let group = GroupView { members: Vec::new(), ..billing() };
-    assert_eq!(
-        delete::format_deleted(&[DeletedGroup::new(&group)]),
-        "deleted group billing and its 2 committed offset(s)\n"
-    );
+    assert_eq!(format_deleted(&[DeletedGroup::new(&group)]), "deleted group billing and its 2 committed offset(s)\n");
     let empty = GroupView { committed: BTreeMap::new(), ..group };
-    assert_eq!(
-        delete::format_deleted(&[DeletedGroup::new(&empty)]),
-        "deleted group billing and its 0 committed offset(s)\n"
-    );
+    assert_eq!(format_deleted(&[DeletedGroup::new(&empty)]), "deleted group billing and its 0 committed offset(s)\n");
 }

@@ -5,7 +5,6 @@
 //!
 //! Racks are ignored, as they are by the assignors of Kafka 4.3.
 
-mod pool;
 mod range;
 mod spec;
 mod uniform;
@@ -13,9 +12,10 @@ mod uniform;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use pool::TopicPool;
+use crate::base::ids::{PartitionIndex, TopicId};
+
 pub use spec::{GroupSpec, MemberSpec, TopicPartition};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,4 +46,56 @@ impl Assignor {
             Self::Range => range::assign(spec, &pools),
         }
     }
+}
+
+/// A set of topics that all have the same subscribers.
+struct TopicPool {
+    /// The id and partition count of each topic.
+    pub topics: Vec<(TopicId, usize)>,
+    /// The indexes of the subscribed members, in ascending order.
+    pub members: Vec<usize>,
+}
+
+impl TopicPool {
+    pub fn build_all(spec: &GroupSpec<'_>) -> Vec<Self> {
+        let mut members = vec![Vec::new(); spec.subscriptions.len()];
+        for (member, subscriber) in spec.members.iter().enumerate() {
+            members[subscriber.subscription].push(member);
+        }
+        let pools = topics_by_subscriptions(spec).into_iter().map(|(subscriptions, topics)| {
+            let mut members: Vec<usize> =
+                subscriptions.iter().flat_map(|index| members[*index].iter().copied()).collect();
+            members.sort_unstable();
+            Self { topics, members }
+        });
+        pools.filter(|pool| !pool.members.is_empty()).collect()
+    }
+
+    pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
+        self.topics.iter().flat_map(|(topic, count)| partition_range(*topic, 0..*count))
+    }
+
+    pub fn partition_count(&self) -> usize {
+        self.topics.iter().map(|(_, count)| count).sum()
+    }
+}
+
+fn partition_range(topic: TopicId, indexes: std::ops::Range<usize>) -> impl Iterator<Item = TopicPartition> {
+    indexes.map(move |index| TopicPartition { topic, partition: PartitionIndex(index as i32) })
+}
+
+/// Groups topics and their partition counts by the indexes of the subscriptions that include them.
+fn topics_by_subscriptions(spec: &GroupSpec<'_>) -> BTreeMap<Vec<usize>, Vec<(TopicId, usize)>> {
+    let mut subscriptions: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
+    for (index, topics) in spec.subscriptions.iter().enumerate() {
+        for topic in topics {
+            subscriptions.entry(*topic).or_default().push(index);
+        }
+    }
+    let mut topics: BTreeMap<Vec<usize>, Vec<(TopicId, usize)>> = BTreeMap::new();
+    for (topic, indexes) in subscriptions {
+        let count = spec.partition_counts.get(&topic).copied().unwrap_or(0);
+        topics.entry(indexes).or_default().push((topic, count));
+    }
+    topics
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::pool::{TopicPool, partition_range};
 use super::spec::{GroupSpec, TopicPartition};
+use super::{TopicPool, partition_range};
 
-pub fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<TopicPartition>> {
+pub(super) fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<TopicPartition>> {
     let mut assigned = vec![BTreeSet::new(); spec.members.len()];
     for pool in pools {
         let members = sort_members(spec, &pool.members);

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::pool::TopicPool;
+use super::TopicPool;
 use super::spec::{GroupSpec, TopicPartition};
 
 /// The maximum number of balancing passes over all pools. One pass is enough if the pools share no members; otherwise
 /// each pass roughly halves the remaining imbalance.
 const MAX_ROUNDS: usize = 16;
 
-pub fn assign(spec: &GroupSpec<'_>, mut pools: Vec<TopicPool>) -> Vec<BTreeSet<TopicPartition>> {
+pub(super) fn assign(spec: &GroupSpec<'_>, mut pools: Vec<TopicPool>) -> Vec<BTreeSet<TopicPartition>> {
     // Assign the pools with the most partitions per member first, because they are the most constrained.
     pools.sort_by_key(|pool| std::cmp::Reverse(pool.partition_count() / pool.members.len()));
     let mut owners = previous_owners(spec);

@@ -16,29 +16,30 @@
 //!   restores the previous generation, whose members then rejoin.
 //! - All members support at least one common protocol.
 
-mod describe;
 mod join;
-mod leave;
 mod member;
-mod migration;
 mod persistence;
 mod rebalance;
 mod sync;
-mod timeouts;
-mod topics;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
+use crate::coordinator::group::env::DelayedReply;
 use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
+use crate::coordinator::group::offsets::TopicsInUse;
+use crate::wire::consumer_protocol::{ConsumerSubscription, PROTOCOL_TYPE};
+use crate::wire::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
 use crate::wire::messages::join_group::JoinGroupRequestProtocol;
 use crate::wire::{ErrorCode, Text};
 
 pub use join::JoinContext;
-pub use leave::leave_result;
 pub use member::ClassicMember;
+pub use rebalance::leave_result;
 
 /// A group that uses the classic protocol. A group with no members and no protocol type only stores offsets.
 pub struct ClassicGroup {
@@ -153,6 +154,96 @@ impl ClassicGroup {
     /// Returns the largest rebalance timeout of any member.
     fn rebalance_timeout_ms(&self) -> u64 {
         self.members.values().map(|member| member.rebalance_timeout_ms.max(0) as u64).max().unwrap_or(0)
+    }
+
+    /// Returns Kafka's name for the group's state.
+    pub fn state_name(&self) -> &'static str {
+        match self.state {
+            ClassicState::Empty { .. } => "Empty",
+            ClassicState::PreparingRebalance { .. } => "PreparingRebalance",
+            ClassicState::CompletingRebalance => "CompletingRebalance",
+            ClassicState::Stable => "Stable",
+        }
+    }
+
+    pub fn protocol_type(&self) -> Option<&Text> {
+        self.protocol_type.as_ref()
+    }
+
+    /// Describes the group and its members. The protocol and member metadata are included only in `Stable`.
+    pub fn describe(&self) -> DescribedGroup {
+        let protocol = self.protocol.as_ref().filter(|_| self.state == ClassicState::Stable);
+        let describe_member = |id: &Text, member: &ClassicMember| DescribedGroupMember {
+            member_id: id.clone(),
+            group_instance_id: member.instance_id.clone(),
+            client_id: member.client_id.clone(),
+            client_host: member.client_host.clone(),
+            member_metadata: protocol.map_or_else(Bytes::new, |protocol| member.metadata(protocol)),
+            member_assignment: member.assignment.clone(),
+            ..Default::default()
+        };
+        DescribedGroup {
+            group_id: self.id.clone(),
+            group_state: Text::from_static(self.state_name()),
+            protocol_type: self.protocol_type.clone().unwrap_or_default(),
+            protocol_data: protocol.cloned().unwrap_or_default(),
+            members: self.members.iter().map(|(id, member)| describe_member(id, member)).collect(),
+            ..Default::default()
+        }
+    }
+
+    pub fn generation(&self) -> i32 {
+        self.generation
+    }
+
+    /// Returns the members, each with its latest assignment.
+    pub fn members(&self) -> impl ExactSizeIterator<Item = (&Text, &ClassicMember)> {
+        self.members.iter().map(|(id, member)| (id, member.as_ref()))
+    }
+
+    /// Returns when the group became empty, or `None` if it has members or the time is unknown.
+    pub fn empty_since(&self) -> Option<WallMillis> {
+        if let ClassicState::Empty { since } = self.state { since } else { None }
+    }
+
+    /// Returns whether the group already has this member id or instance id, so that a join would not grow it.
+    pub fn contains_member(&self, id: &Text, instance: Option<&Text>) -> bool {
+        self.members.contains_key(id) || instance.is_some_and(|instance| self.static_member(instance).is_some())
+    }
+
+    /// Builds `REBALANCE_IN_PROGRESS` responses to all parked requests, so that their members rejoin after the group
+    /// has been replaced.
+    pub fn rejoin_responses(&self) -> Vec<DelayedReply> {
+        let waiting = self.members.values().filter_map(|member| member.parked);
+        waiting.map(|parked| parked.into_error(ErrorCode::RebalanceInProgress)).collect()
+    }
+
+    pub fn topics_in_use(&self) -> TopicsInUse {
+        if self.members.is_empty() || !self.has_consumer_protocol() {
+            return TopicsInUse::Only(BTreeSet::new());
+        }
+        let protocol = self.protocol.clone().unwrap_or_default();
+        let subscribed = self.members.values().map(|member| ConsumerSubscription::decode(member.metadata(&protocol)));
+        match subscribed.collect::<Result<Vec<_>, _>>() {
+            Ok(members) => TopicsInUse::Only(members.into_iter().flat_map(|member| member.topics).collect()),
+            Err(_) => TopicsInUse::All,
+        }
+    }
+
+    pub fn has_consumer_protocol(&self) -> bool {
+        self.protocol_type.as_ref().is_some_and(|name| name == PROTOCOL_TYPE)
+    }
+
+    /// Returns when the retention period starts for an offset committed at `committed`, or `None` if it cannot expire.
+    /// The period starts when the group became empty (KIP-211), or at the commit for a standalone consumer or a stable
+    /// group of consumers.
+    pub fn retention_start(&self, committed: WallMillis) -> Option<WallMillis> {
+        match self.state {
+            _ if self.protocol_type.is_none() => Some(committed),
+            ClassicState::Empty { since } => Some(since.unwrap_or(committed)),
+            ClassicState::Stable if self.has_consumer_protocol() => Some(committed),
+            _ => None,
+        }
     }
 }
 

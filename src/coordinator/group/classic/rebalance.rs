@@ -1,11 +1,14 @@
-//! Rebalances a classic group: runs the join phase, starts the next generation and removes members.
+//! Rebalances a classic group: runs the join phase, starts the next generation, and removes members that leave
+//! (LeaveGroup) or time out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::member::{ClassicMember, ParkedRequest};
 use super::{ClassicGroup, ClassicState, InitialDelay, select_protocol};
+use crate::base::time::Millis;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::env::{DelayedReply, Env, Response};
+use crate::wire::messages::leave_group::{MemberIdentity, MemberResponse};
 use crate::wire::{ErrorCode, Text};
 
 impl ClassicGroup {
@@ -140,5 +143,90 @@ impl ClassicGroup {
             self.sync_deadline = None;
         }
         Ok(())
+    }
+
+    /// Returns the next time at which `tick` has work to do. Heartbeats can only postpone it.
+    pub fn next_deadline(&self) -> Option<Millis> {
+        let phase = match self.state {
+            ClassicState::PreparingRebalance { deadline: ends, .. } => Some(ends),
+            _ => self.sync_deadline,
+        };
+        let members = self.members.values().filter_map(|member| member.expires_at());
+        members.chain(self.pending.values().copied()).chain(phase).min()
+    }
+
+    /// Ends a rebalance phase that has timed out, and removes members whose sessions have expired.
+    pub fn tick(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
+        let now = env.now;
+        if matches!(self.state, ClassicState::PreparingRebalance { deadline: ends, .. } if ends <= now) {
+            self.end_join_phase(env)?; // Do this first, because a parked member may be at its own deadline.
+        }
+        let unused = self.pending.iter().filter(|(_, deadline)| **deadline <= now).map(|(id, _)| id.clone());
+        let mut expired = self.ids_where(|member| member.expires_at().is_some_and(|expires| expires <= now));
+        expired.extend(unused);
+        self.remove_members(env, &expired)?;
+
+        if self.sync_deadline.is_some_and(|ends| ends <= now) {
+            self.remove_members(env, &self.ids_where(|member| !member.has_synced))?;
+            self.sync_deadline = None;
+        }
+        Ok(())
+    }
+
+    /// Activates the group after this broker becomes its coordinator. Sessions restart, so that no member expires
+    /// because of the failover. A group above the size limit rebalances, which rejects the last members to rejoin.
+    pub fn activate(&mut self, env: &mut Env<'_>) {
+        for member in self.members.values_mut() {
+            member.restart_session(env.now);
+        }
+        let has_no_leader = self.leader.is_none() && !self.members.is_empty(); // just downgraded from a consumer group
+        if has_no_leader || self.members.len() > env.settings.max_size {
+            self.rebalance(env);
+        }
+    }
+
+    /// Removes the given members and returns a result for each of them.
+    pub fn leave(
+        &mut self,
+        env: &mut Env<'_>,
+        identities: &[MemberIdentity],
+    ) -> Result<Vec<MemberResponse>, AppendError> {
+        let static_members = self.members.iter().filter_map(|(id, member)| Some((member.instance_id.as_ref()?, id)));
+        let static_members: BTreeMap<&Text, &Text> = static_members.collect();
+        let mut leaving = BTreeSet::new();
+        let mut results = Vec::with_capacity(identities.len());
+        for identity in identities {
+            let mark_leaving = |id| if leaving.insert(id) { Ok(()) } else { Err(ErrorCode::UnknownMemberId) };
+            results.push(leave_result(identity, self.find_leaving(identity, &static_members).and_then(mark_leaving)));
+        }
+        self.remove_members(env, &leaving)?;
+        Ok(results)
+    }
+
+    /// Returns the member id of a leaving member. Admin clients identify static members only by instance id, which
+    /// `static_members` maps to the member id.
+    fn find_leaving(
+        &self,
+        identity: &MemberIdentity,
+        static_members: &BTreeMap<&Text, &Text>,
+    ) -> Result<Text, ErrorCode> {
+        let id = &identity.member_id;
+        match identity.group_instance_id.as_ref().map(|instance| static_members.get(instance).copied()) {
+            _ if self.pending.contains_key(id) => Ok(id.clone()),
+            None if self.members.contains_key(id) => Ok(id.clone()),
+            Some(Some(owner)) if id.is_empty() || owner == id => Ok(owner.clone()),
+            Some(Some(_)) => Err(ErrorCode::FencedInstanceId),
+            _ => Err(ErrorCode::UnknownMemberId),
+        }
+    }
+}
+
+/// Builds one member's entry in a LeaveGroup response.
+pub fn leave_result(identity: &MemberIdentity, result: Result<(), ErrorCode>) -> MemberResponse {
+    MemberResponse {
+        member_id: identity.member_id.clone(),
+        group_instance_id: identity.group_instance_id.clone(),
+        error_code: result.err().unwrap_or(ErrorCode::None),
+        ..Default::default()
     }
 }

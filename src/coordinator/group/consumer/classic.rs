@@ -15,8 +15,8 @@ use bytes::Bytes;
 
 use super::ConsumerGroup;
 use super::codec::{group_by_topic, to_partitions};
-use super::error::GroupError;
 use super::member::{ClassicMetadata, ConsumerMember, MemberInfo, MemberState, Subscription};
+use super::validation::GroupError;
 use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
 use crate::coordinator::group::assignor::TopicPartition;

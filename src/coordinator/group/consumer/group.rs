@@ -1,17 +1,19 @@
-//! The [`ConsumerGroup`] type, which replays its state from the log and writes its changes to the log.
+//! The [`ConsumerGroup`] type: its log records, its settings, and its checks of offset commits and fetches.
 
 use super::change::Change;
-use super::member::MemberState;
+use super::member::{ConsumerMember, MemberState};
 use super::sessions::MemberSessions;
 use super::state::GroupState;
 use crate::base::clock::WallMillis;
-use crate::base::ids::Offset;
+use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::time::Millis;
+use crate::config::{GroupKeyName, key};
 use crate::coordinator::AppendError;
+use crate::coordinator::group::assignor::TopicPartition;
 use crate::coordinator::group::{Env, records};
 use crate::metadata::configs::ConfigScope;
-use crate::wire::Text;
 use crate::wire::internal_topics::consumer_offsets::OffsetsRecord;
+use crate::wire::{ErrorCode, Text};
 
 /// A group whose coordinator assigns the partitions (KIP-848).
 pub struct ConsumerGroup {
@@ -146,4 +148,92 @@ impl ConsumerGroup {
         }
         Ok(())
     }
+
+    /// Returns a member's session timeout. Classic members specify their own.
+    pub(super) fn session_timeout_ms(&self, env: &Env<'_>, member: &ConsumerMember) -> u64 {
+        if let Some(classic) = &member.info.classic {
+            return classic.session_timeout_ms.max(0) as u64;
+        }
+        self.config(env, key!("consumer.session.timeout.ms")).unwrap_or(env.settings.consumer.session_timeout_ms)
+    }
+
+    pub(super) fn assignment_interval_ms(&self, env: &Env<'_>) -> u64 {
+        self.config(env, key!("consumer.assignment.interval.ms"))
+            .unwrap_or(env.settings.consumer.assignment_interval_ms)
+    }
+
+    pub(super) fn heartbeat_interval_ms(&self, env: &Env<'_>) -> u64 {
+        let configured =
+            self.config(env, key!("consumer.heartbeat.interval.ms")).or(env.settings.consumer.heartbeat_interval_ms);
+        configured.unwrap_or_else(|| {
+            let interval_ms = self.state.members.len() as u64 * 1_000 / HEARTBEATS_PER_SECOND;
+            interval_ms.clamp(MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS)
+        })
+    }
+
+    fn config(&self, env: &Env<'_>, key: GroupKeyName<i64>) -> Option<u64> {
+        env.image.configs().value(&self.scope, key.name())?.trim().parse().ok()
+    }
+
+    /// Validates the sender of an OffsetCommit or TxnOffsetCommit request. The latter may omit the member id.
+    pub fn check_commit(
+        &self,
+        version: i16,
+        in_transaction: bool,
+        member_id: &Text,
+        epoch: i32,
+    ) -> Result<CommitPermission<'_>, ErrorCode> {
+        if epoch < 0 && (self.is_empty() || in_transaction && member_id.is_empty()) {
+            return Ok(CommitPermission::All);
+        }
+        let member = self.state.members.get(member_id).ok_or(ErrorCode::UnknownMemberId)?;
+        if !in_transaction && member.info.classic.is_none() && version < MEMBER_EPOCH_VERSION {
+            return Err(ErrorCode::UnsupportedVersion);
+        }
+        match epoch.cmp(&member.current.epoch) {
+            std::cmp::Ordering::Equal => Ok(CommitPermission::All),
+            std::cmp::Ordering::Less => Ok(CommitPermission::OwnedSince(member, epoch)),
+            std::cmp::Ordering::Greater => Err(stale_epoch(member)),
+        }
+    }
+
+    /// Validates the sender of an OffsetFetch request. Admin clients send no member id or epoch.
+    pub fn check_fetch(&self, member_id: Option<&Text>, epoch: i32) -> Result<(), ErrorCode> {
+        let Some(id) = member_id.filter(|_| epoch >= 0) else { return Ok(()) };
+        let member = self.state.members.get(id).ok_or(ErrorCode::UnknownMemberId)?;
+        if member.current.epoch == epoch { Ok(()) } else { Err(stale_epoch(member)) }
+    }
+}
+
+/// The target heartbeat rate of a whole group, used when no heartbeat interval is configured.
+const HEARTBEATS_PER_SECOND: u64 = 250;
+/// The shortest automatic heartbeat interval. Short intervals speed up rebalances, which wait for heartbeats.
+const MIN_HEARTBEAT_INTERVAL_MS: u64 = 200;
+/// The longest automatic heartbeat interval, equal to Kafka's default.
+const MAX_HEARTBEAT_INTERVAL_MS: u64 = 5_000;
+
+/// The first OffsetCommit version that supports member epochs and `STALE_MEMBER_EPOCH`.
+const MEMBER_EPOCH_VERSION: i16 = 9;
+
+/// The partitions for which a client may commit offsets.
+#[derive(Clone, Copy)]
+pub enum CommitPermission<'a> {
+    All,
+    /// Only the partitions that the member has owned since this older epoch. This allows a commit that was in flight
+    /// while the member epoch advanced.
+    OwnedSince(&'a ConsumerMember, i32),
+}
+
+impl CommitPermission<'_> {
+    pub fn check(self, topic: TopicId, partition: PartitionIndex) -> Result<(), ErrorCode> {
+        let Self::OwnedSince(member, epoch) = self else { return Ok(()) };
+        let (partition, current) = (TopicPartition { topic, partition }, &member.current);
+        let assigned_at = current.assigned.get(&partition).or_else(|| current.revoking.get(&partition));
+        if assigned_at.is_some_and(|assigned_at| *assigned_at <= epoch) { Ok(()) } else { Err(stale_epoch(member)) }
+    }
+}
+
+/// Returns the error code for a mismatched epoch, which the classic protocol calls a generation.
+fn stale_epoch(member: &ConsumerMember) -> ErrorCode {
+    if member.info.classic.is_some() { ErrorCode::IllegalGeneration } else { ErrorCode::StaleMemberEpoch }
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use super::ConsumerGroup;
 use super::change::{AssignmentEpoch, Change};
-use super::error::GroupError;
 use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, MemberState, Subscription};
 use super::reconcile::AssignmentBuilder;
+use super::validation::GroupError;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicPartition;

@@ -17,12 +17,9 @@ mod state;
 
 mod group;
 mod sessions;
-mod settings;
 
 mod classic;
-mod commits;
 mod describe;
-mod error;
 mod heartbeat;
 mod membership;
 mod migration;
@@ -35,7 +32,5 @@ mod validation;
 mod tests;
 
 pub use change::Change;
-pub use commits::CommitPermission;
-pub use error::GroupError;
-pub use group::ConsumerGroup;
-pub use validation::{JOIN_EPOCH, check_heartbeat};
+pub use group::{CommitPermission, ConsumerGroup};
+pub use validation::{GroupError, JOIN_EPOCH, check_heartbeat};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::ConsumerGroup;
 use super::change::{Change, GroupEpoch, ResolvedRegex};
-use super::error::GroupError;
 use super::member::Subscription;
+use super::validation::GroupError;
 use crate::base::ids::TopicId;
 use crate::base::limits::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
 use crate::coordinator::AppendError;

@@ -1,7 +1,7 @@
-//! Validates ConsumerGroupHeartbeat requests. These checks do not depend on the state of the group.
+//! Defines [`GroupError`], and the checks of a ConsumerGroupHeartbeat request that do not depend on the group.
 
-use super::error::GroupError;
 use super::member::STATIC_LEAVE_EPOCH;
+use crate::coordinator::AppendError;
 use crate::coordinator::group::ConsumerSettings;
 use crate::coordinator::pattern::compile;
 use crate::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
@@ -77,4 +77,35 @@ fn check_pattern(pattern: Option<&Text>) -> Result<(), GroupError> {
 
 fn invalid(message: impl Into<String>) -> GroupError {
     GroupError::new(ErrorCode::InvalidRequest, message)
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GroupError {
+    pub code: ErrorCode,
+    pub message: String,
+}
+
+impl GroupError {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+
+    /// Creates the error for a group that has reached its maximum size.
+    pub fn max_size_reached(max_size: usize) -> Self {
+        let message = format!("The consumer group has reached its maximum capacity of {max_size} members.");
+        Self::new(ErrorCode::GroupMaxSizeReached, message)
+    }
+}
+
+impl From<GroupError> for ErrorCode {
+    fn from(error: GroupError) -> Self {
+        error.code
+    }
+}
+
+impl From<AppendError> for GroupError {
+    fn from(error: AppendError) -> Self {
+        let code = error.code();
+        Self::new(code, code.message())
+    }
 }

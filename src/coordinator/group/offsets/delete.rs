@@ -1,10 +1,12 @@
-//! Deletes committed offsets on OffsetDelete, on DeleteGroups, and when their topic is deleted.
+//! Deletes committed offsets on OffsetDelete, on DeleteGroups, when their topic is deleted, and when they expire.
 
 use std::collections::BTreeSet;
 
 use super::{TopicsInUse, has_stale_topic_id};
+use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::coordinator::group::env::Env;
+use crate::coordinator::group::kind::Group;
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::log::write_in_chunks;
@@ -119,6 +121,31 @@ impl GroupCoordinatorShard {
         };
         write_in_chunks(partitions, |chunk| self.write(env, chunk.iter().map(tombstone).collect()).map(drop))
     }
+
+    /// Deletes expired offsets and groups. Failed appends are retried at the next check.
+    pub(in crate::coordinator::group) fn expire_offsets(&mut self, env: &mut Env<'_>) {
+        for id in self.group_ids() {
+            if self.expire_group_offsets(env, &id).is_err_and(|error| error != AppendError::TooLarge) {
+                return; // appends for the other groups would fail too
+            }
+        }
+    }
+
+    fn expire_group_offsets(&mut self, env: &mut Env<'_>, id: &Text) -> Result<(), AppendError> {
+        let Some(group) = self.by_id.get(id) else { return Ok(()) };
+        let (now, retention_ms) = (env.wall, env.settings.offsets_retention_ms);
+        let is_expired = |committed: &OffsetCommitValue| is_expired(group, committed, now, retention_ms);
+        let mut expired = self.select_partitions(id, |_, _, committed| is_expired(committed));
+        if !expired.is_empty() {
+            let in_use = group.topics_in_use();
+            let is_kept =
+                |topic: &Text, partition| in_use.contains(topic) || group.offsets.is_pending(topic, partition);
+            expired.retain(|(topic, partition)| !is_kept(topic, *partition));
+        }
+        self.delete_committed(env, id, &expired)?;
+        let is_empty = self.by_id.get(id).is_some_and(|group| group.is_empty() && group.offsets.is_empty());
+        if is_empty { self.delete_group(env, id) } else { Ok(()) }
+    }
 }
 
 fn build_topic_response(
@@ -131,4 +158,13 @@ fn build_topic_response(
     };
     let partitions = request.partitions.iter().map(|item| partition(item.partition_index)).collect();
     OffsetDeleteResponseTopic { name: request.name.clone(), partitions }
+}
+
+/// Returns whether an offset has passed its retention period, or the expiry time that an old client set.
+fn is_expired(group: &Group, committed: &OffsetCommitValue, now: WallMillis, retention_ms: i64) -> bool {
+    if committed.expire_timestamp >= 0 {
+        return now.0 >= committed.expire_timestamp;
+    }
+    let since = group.retention_start(WallMillis(committed.commit_timestamp));
+    since.is_some_and(|since| now.0.saturating_sub(since.0) >= retention_ms)
 }

@@ -6,7 +6,6 @@
 
 mod commit;
 mod delete;
-mod expire;
 mod fetch;
 mod transaction;
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::harness::*;
+use crate::base::rng::Rng;
 use crate::coordinator::group::Response;
 use crate::coordinator::tests::fixtures::for_seeds;
 use crate::coordinator::{AppendError, RequestId};
@@ -184,7 +185,7 @@ struct World {
     shard: TestShard,
     consumers: Vec<TestConsumer>,
     classic: Protocol,
-    rng: u64,
+    rng: Rng,
 }
 
 impl World {
@@ -194,35 +195,28 @@ impl World {
             shard: TestShard::with_partitions(PARTITIONS as usize),
             consumers: Vec::new(),
             classic,
-            rng: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
+            rng: Rng::new(seed),
         }
     }
 
-    fn random_below(&mut self, bound: usize) -> usize {
-        self.rng ^= self.rng << 13;
-        self.rng ^= self.rng >> 7;
-        self.rng ^= self.rng << 17;
-        (self.rng % bound as u64) as usize
-    }
-
     fn step(&mut self, number: usize) {
-        let delay_ms = 1 << self.random_below(9);
+        let delay_ms = 1 << self.rng.below(9);
         self.shard.advance(delay_ms);
-        let event = self.random_below(40);
+        let event = self.rng.below(40);
         if self.consumers.is_empty() || event < 3 && self.consumers.len() < 5 {
-            let protocol = if self.random_below(3) == 0 { Protocol::Consumer } else { self.classic };
+            let protocol = if self.rng.below(3) == 0 { Protocol::Consumer } else { self.classic };
             let mut client = TestConsumer::new(protocol, number);
             client.poll(&mut self.shard);
             self.consumers.push(client);
         }
-        let index = self.random_below(self.consumers.len());
+        let index = self.rng.below(self.consumers.len());
         match event {
             3 => drop(self.consumers.remove(index)), // crashed
             4 | 5 => self.consumers.remove(index).leave(&mut self.shard),
             6 => self.fail_over(),
             7 => {
                 self.shard.log.error = Some(AppendError::NotAvailable);
-                self.shard.log.fail_after = self.random_below(4);
+                self.shard.log.fail_after = self.rng.below(4);
             }
             8..12 => self.shard.log.error = None,
             _ => self.consumers[index].poll(&mut self.shard),

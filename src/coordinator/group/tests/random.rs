@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use super::harness::*;
 use crate::base::ids::ProducerId;
+use crate::base::rng::Rng;
 use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
-use crate::coordinator::tests::fixtures::{Rng, compact, for_seeds};
+use crate::coordinator::tests::fixtures::{compact, for_seeds};
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::join_group::JoinGroupResponse;
 use crate::wire::{ErrorCode, Text};
@@ -64,7 +65,7 @@ impl World {
     }
 
     fn random_below(&mut self, bound: u64) -> u64 {
-        self.rng.below(bound)
+        self.rng.below(bound as usize) as u64
     }
 
     fn run(mut self) -> u64 {

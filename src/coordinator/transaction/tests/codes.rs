@@ -4,8 +4,7 @@ use super::harness::*;
 use crate::base::clock::WallMillis;
 use crate::base::ids::ProducerId;
 use crate::coordinator::AppendError;
-use crate::coordinator::transaction::metadata::{EndAttempt, TxnMetadata};
-use crate::coordinator::transaction::state::TxnState;
+use crate::coordinator::transaction::metadata::{EndAttempt, TxnMetadata, TxnState};
 use crate::record::TxnOutcome::{self, Abort, Commit};
 use crate::wire::ErrorCode;
 

@@ -7,7 +7,7 @@ use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEp
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
-use crate::coordinator::transaction::producer::ProducerIdAndEpoch;
+use crate::coordinator::transaction::metadata::ProducerIdAndEpoch;
 use crate::coordinator::transaction::*;
 use crate::metadata::partitions::Partition;
 use crate::metadata::{Image, MetadataRecord};

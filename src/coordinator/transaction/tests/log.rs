@@ -5,9 +5,8 @@ use bytes::Bytes;
 use super::harness::producer;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{ProducerEpoch, ProducerId};
-use crate::coordinator::transaction::metadata::TxnMetadata;
+use crate::coordinator::transaction::metadata::{TxnMetadata, TxnState};
 use crate::coordinator::transaction::records::{TransactionRecord, from_value, to_record};
-use crate::coordinator::transaction::state::TxnState;
 use crate::record::TxnOutcome;
 use crate::wire::Writer;
 

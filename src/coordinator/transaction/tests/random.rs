@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use super::harness::*;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
+use crate::base::rng::Rng;
 use crate::coordinator::log::collect_batch;
-use crate::coordinator::tests::fixtures::{Rng, compact, for_seeds};
-use crate::coordinator::transaction::metadata::TxnMetadata;
-use crate::coordinator::transaction::producer::ProducerIdAndEpoch;
+use crate::coordinator::tests::fixtures::{compact, for_seeds};
+use crate::coordinator::transaction::metadata::{ProducerIdAndEpoch, TxnMetadata};
 use crate::coordinator::transaction::records::to_record;
 use crate::coordinator::transaction::{MarkerRequest, TxnCoordinatorShard};
 use crate::coordinator::{AppendError, CoordinatorLog, RequestId};
@@ -111,7 +111,7 @@ impl World {
     }
 
     fn step(&mut self) {
-        let index = self.rng.below(self.clients.len() as u64) as usize;
+        let index = self.rng.below(self.clients.len());
         match self.rng.below(100) {
             0..3 => self.shard.log.error = Some(AppendError::NotAvailable),
             3..10 => self.shard.log.error = None,
@@ -133,7 +133,7 @@ impl World {
     fn fail_over(&mut self) {
         let committed = self.shard.committed.map_or(0, |end| end.0);
         let lost = self.shard.log.end().0 - committed;
-        let end = Offset(committed + self.rng.below(lost as u64 + 1) as i64);
+        let end = Offset(committed + self.rng.below(lost as usize + 1) as i64);
         self.shard.log.records.retain(|record| record.offset < end);
         self.shard.committed = Some(end);
         self.shard.fail_over();

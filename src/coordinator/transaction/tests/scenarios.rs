@@ -3,7 +3,7 @@
 use super::harness::*;
 use crate::base::ids::ProducerId;
 use crate::coordinator::AppendError;
-use crate::coordinator::transaction::producer::ProducerIdAndEpoch;
+use crate::coordinator::transaction::metadata::ProducerIdAndEpoch;
 use crate::wire::{ErrorCode, Text};
 
 #[test]

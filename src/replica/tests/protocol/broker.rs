@@ -3,13 +3,12 @@
 use super::client::{Entry, Request};
 use crate::base::ids::*;
 use crate::base::time::Millis;
-use crate::replica::LogOffsets;
 use crate::replica::StreamId;
-use crate::replica::epochs::{EpochEnd, EpochLookup};
 use crate::replica::follower::Follower;
 use crate::replica::leader::Leader;
 use crate::replica::producers::{ProducerRow, Producers, Rollback};
 use crate::replica::waiters::ProduceWaiters;
+use crate::replica::{EpochEnd, EpochLookup, LogOffsets};
 
 /// The state that survives a process crash.
 #[derive(Clone, Default)]

@@ -9,6 +9,7 @@ use super::controller::Controller;
 use super::requests::{DecidedProposal, Reply, SentProposal};
 use super::streams::MockStream;
 use crate::base::ids::*;
+use crate::base::rng::Rng;
 use crate::base::time::Millis;
 use crate::replica::leader::Leader;
 use crate::replica::{Durability, StreamId};
@@ -50,7 +51,9 @@ impl AddAssign for RunStats {
 }
 
 pub(super) struct World {
-    pub(super) rng_state: u64,
+    rng: Rng,
+    /// The seed plus the number of draws so far. It varies the clock step without using a draw.
+    jitter: u64,
     /// The enabled fault kinds, each repeated according to its weight.
     pub(super) faults: Vec<usize>,
     pub(super) faults_per_1000: usize,
@@ -80,7 +83,8 @@ impl World {
             broker.start(broker.epoch, 0, Millis(0));
         }
         let mut world = Self {
-            rng_state: seed,
+            rng: Rng::new(seed),
+            jitter: seed,
             faults: Vec::new(),
             faults_per_1000: 0,
             healed: false,
@@ -126,15 +130,9 @@ impl World {
         self.stats
     }
 
-    fn next_random(&mut self) -> u64 {
-        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.rng_state ^ (self.rng_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
     pub(super) fn random_below(&mut self, bound: usize) -> usize {
-        (self.next_random() % bound as u64) as usize
+        self.jitter = self.jitter.wrapping_add(1);
+        self.rng.below(bound)
     }
 
     pub(super) fn random_broker(&mut self) -> usize {
@@ -144,7 +142,7 @@ impl World {
     /// Performs one random step of a healthy cluster.
     fn progress(&mut self) {
         self.stats.steps += 1;
-        self.now = self.now.plus(self.rng_state % 4);
+        self.now = self.now.plus(self.jitter % 4);
         let id = self.random_broker();
         match self.random_below(100) {
             0..8 => self.advance_metadata(id),

@@ -1,7 +1,7 @@
 //! Converts metadata images and quorum state into admin API messages.
 
 use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
-use crate::base::limits::MAX_VOTER_SILENCE_MS;
+use crate::base::limits::MAX_VOTER_SILENCE;
 use crate::broker::OfflineReplica;
 use crate::controller::awaited_brokers;
 use crate::controller::supported_levels;
@@ -188,7 +188,7 @@ pub(super) fn leaderless_quorum(image: &Image, voters: Vec<Member>, mut unreacha
 fn voter(image: &Image, state: &MemberState) -> proto::Voter {
     let member = state.member.clone().unwrap_or_default();
     let directory = <[u8; 16]>::try_from(&member.directory_id[..]).map(Uuid).map(DirectoryId).unwrap_or_default();
-    let is_in_contact = state.last_contact_ms_ago.is_some_and(|ago| ago <= MAX_VOTER_SILENCE_MS);
+    let is_in_contact = state.last_contact_ms_ago.is_some_and(|ago| u128::from(ago) <= MAX_VOTER_SILENCE.as_millis());
     proto::Voter {
         node_id: member.node_id,
         directory_id: directory.to_string(),

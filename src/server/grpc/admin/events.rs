@@ -1,4 +1,4 @@
-//! The `Events` service, which records cluster changes and streams them to clients.
+//! The `Events` service, which records cluster changes, counts them for metrics and streams them to clients.
 //!
 //! Events have consecutive sequence numbers, and the last [`MAX_RETAINED_EVENTS`] are retained. A reader that falls
 //! further behind never blocks the node. It misses events instead, and sees a gap in the sequence numbers.
@@ -6,16 +6,18 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream;
+use futures_util::stream::{BoxStream, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use super::{AdminServices, ChangeCounts, changes};
+use super::{AdminServices, changes};
 use crate::base::clock::WallClock;
 use crate::base::ids::NodeId;
 use crate::base::limits::{EVENT_BATCH_SIZE, MAX_EVENT_READERS, MAX_RETAINED_EVENTS};
 use crate::broker::Broker;
+use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Delta, Image};
 use crate::rpc::admin::event::Kind;
 use crate::rpc::admin::events_server::Events;
@@ -137,6 +139,43 @@ impl EventRecorder {
 fn has_caught_up(broker: &Broker, image: &Image) -> bool {
     let registered = image.nodes().get(broker.node()).map(|node| node.epoch);
     registered.is_some() && registered == broker.epoch()
+}
+
+/// Counts of the metadata changes that this node has observed since it started.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ChangeCounts {
+    /// The number of replicas that left the ISR of a partition led by this node. `isr_expands` counts those that
+    /// joined.
+    pub isr_shrinks: u64,
+    pub isr_expands: u64,
+    /// The number of unclean leader elections while this node was the active controller.
+    pub unclean_elections: u64,
+}
+
+impl ChangeCounts {
+    pub fn record(&mut self, node_id: NodeId, old: &Image, new: &Image, delta: &Delta) {
+        let is_active = new.cluster().controller.is_some_and(|active| active.node == node_id);
+        for (id, changed) in &delta.topics {
+            let (Some(before), Some(after)) = (old.topics().get(*id), new.topics().get(*id)) else { continue };
+            for index in &changed.partitions {
+                let (Some(before), Some(after)) = (before.partition(*index), after.partition(*index)) else { continue };
+                self.record_partition(node_id, is_active, before, after);
+            }
+        }
+    }
+
+    fn record_partition(&mut self, node_id: NodeId, is_active: bool, before: &Partition, after: &Partition) {
+        // ISR sets refer to positions in the replica list, which a reassignment can change.
+        let (old_isr, new_isr) = (before.with_replicas(&after.replicas).state.isr, after.state.isr);
+        if after.state.leader == Some(node_id) {
+            self.isr_shrinks += old_isr.without(new_isr).len() as u64;
+            self.isr_expands += new_isr.without(old_isr).len() as u64;
+        }
+        let is_elected = after.state.leader_epoch != before.state.leader_epoch && after.state.leader.is_some();
+        if is_active && is_elected && after.state.recovery == LeaderRecovery::Recovering {
+            self.unclean_elections += 1;
+        }
+    }
 }
 
 #[cfg(test)]

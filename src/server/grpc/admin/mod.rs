@@ -12,17 +12,13 @@
 //!
 //! There is no authorization. The port is meant for operators and must not be exposed to clients.
 
-mod change_counts;
 mod changes;
 mod convert;
 
 mod cluster;
 mod events;
-mod metadata;
-mod nodes;
 mod partitions;
 mod quorum;
-mod strays;
 mod topics;
 
 #[cfg(test)]
@@ -54,7 +50,7 @@ use crate::rpc::controller::QuorumState;
 use crate::rpc::{ADMIN_DESCRIPTORS, STALE_HEADER};
 use crate::server::kafka::PortMetrics;
 use crate::telemetry::{Condition, Health};
-pub use change_counts::ChangeCounts;
+pub use events::ChangeCounts;
 use events::EventHistory;
 use proto::cluster_server::ClusterServer;
 use proto::events_server::EventsServer;

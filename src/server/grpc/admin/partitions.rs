@@ -1,19 +1,23 @@
-//! The `Partitions` service, which lists partitions, and plans and starts reassignments.
+//! The `Partitions` and `Strays` services, which list and reassign partitions, and adopt or purge stray replicas.
 
 use std::sync::Arc;
 
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream;
+use futures_util::stream::{BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::topics::{origin, unexpected_reply};
 use super::{AdminServices, convert, topics};
-use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{InvalidUuid, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_REBALANCE_SIZES;
-use crate::controller::{self, AlterReassignments, Command, PartitionOutcome, Reply};
+use crate::controller;
+use crate::controller::{AdoptStrays, AlterReassignments, Command, PartitionOutcome, Reply};
 use crate::metadata::Image;
 use crate::rpc::admin::partitions_server::Partitions;
+use crate::rpc::admin::strays_server::Strays;
 use crate::rpc::admin::{
-    ListPartitionsRequest, Partition, PlanRequest, ReassignReply, ReassignRequest, Reassignment, RejectedReassignment,
+    AdoptStraysRequest, ListPartitionsRequest, Partition, PlanRequest, PurgeStraysReply, PurgeStraysRequest,
+    ReassignReply, ReassignRequest, Reassignment, RejectedReassignment, Topic,
 };
 
 #[tonic::async_trait]
@@ -66,7 +70,7 @@ impl Partitions for AdminServices {
         let alter = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor: false };
         let outcomes = match self.submit(&Command::AlterReassignments(alter), &origin).await? {
             Reply::PartitionOutcomes(outcomes) => outcomes,
-            other => return Err(unexpected_reply(&other)),
+            _ => return Err(unexpected_reply()),
         };
         let outdated = outdated.into_iter().map(|it| RejectedReassignment {
             topic: it.topic,
@@ -100,6 +104,30 @@ fn to_reassignment(image: &Image, it: controller::Reassignment) -> Reassignment 
 fn to_rejection(it: PartitionOutcome) -> Option<RejectedReassignment> {
     let reason = it.outcome.err()?.to_string();
     Some(RejectedReassignment { topic: it.topic, partition: it.partition.0, reason })
+}
+
+#[tonic::async_trait]
+impl Strays for AdminServices {
+    async fn adopt(&self, request: Request<AdoptStraysRequest>) -> Result<Response<Topic>, Status> {
+        let origin = origin(&request, "Strays/Adopt");
+        let AdoptStraysRequest { topic_id, name, configs } = request.into_inner();
+        let (topic, configs) = (parse_stray(&topic_id)?, configs.into_iter().collect());
+        self.submit(&Command::AdoptStrays(AdoptStrays { topic, name, configs }), &origin).await?;
+        let image = self.image()?;
+        let still_recovering = || Status::unknown("the topic was adopted, but this node is still recovering its logs");
+        Ok(Response::new(convert::topic(&image, image.topics().get(topic).ok_or_else(still_recovering)?)))
+    }
+
+    async fn purge(&self, request: Request<PurgeStraysRequest>) -> Result<Response<PurgeStraysReply>, Status> {
+        let origin = origin(&request, "Strays/Purge");
+        let topic_id = request.into_inner().topic_id;
+        self.submit(&Command::PurgeStrays { topic: parse_stray(&topic_id)? }, &origin).await?;
+        Ok(Response::new(PurgeStraysReply { topic_id }))
+    }
+}
+
+fn parse_stray(topic_id: &str) -> Result<TopicId, Status> {
+    topic_id.parse().map_err(|error: InvalidUuid| Status::invalid_argument(error.to_string()))
 }
 
 #[cfg(test)]

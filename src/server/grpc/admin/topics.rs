@@ -2,14 +2,12 @@
 //!
 //! A controller rejection becomes the closest gRPC status, with Kafka's error name and the controller's message.
 
-use std::time::Duration;
-
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::{AdminServices, convert};
 use crate::base::ids::TopicId;
-use crate::base::limits::COMMAND_TIMEOUT_MS;
+use crate::base::limits::COMMAND_TIMEOUT;
 use crate::broker::SubmitError;
 use crate::controller::{Command, CreateTopics, DeleteTopics, NewTopic, Rejection, RejectionCode, Reply, TopicRef};
 use crate::metadata::Image;
@@ -57,7 +55,7 @@ impl Topics for AdminServices {
 
 impl AdminServices {
     pub(super) async fn submit(&self, command: &Command, origin: &RecordOrigin) -> Result<Reply, Status> {
-        let timeout = Duration::from_millis(COMMAND_TIMEOUT_MS);
+        let timeout = COMMAND_TIMEOUT;
         self.broker()?.submit(command, origin, timeout).await.map_err(|error| match error {
             SubmitError::Rejected(rejection) => to_status(&rejection),
             SubmitError::Unknown(_) => Status::unknown(error.to_string()),
@@ -95,8 +93,8 @@ pub(super) fn create_command(request: CreateTopicRequest) -> Result<Command, Sta
 }
 
 pub(super) fn to_created_topic(reply: Reply) -> Result<CreatedTopic, Status> {
-    let Reply::CreatedTopics(topics) = reply else { return Err(unexpected_reply(&reply)) };
-    let [topic] = <[_; 1]>::try_from(topics).map_err(|topics| unexpected_reply(&Reply::CreatedTopics(topics)))?;
+    let Reply::CreatedTopics(topics) = reply else { return Err(unexpected_reply()) };
+    let [topic] = <[_; 1]>::try_from(topics).map_err(|_| unexpected_reply())?;
     let info = topic.outcome.map_err(|rejection| to_status(&rejection))?;
     Ok(CreatedTopic {
         name: topic.name,
@@ -107,11 +105,14 @@ pub(super) fn to_created_topic(reply: Reply) -> Result<CreatedTopic, Status> {
 }
 
 pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {
-    let Reply::DeletedTopics(topics) = reply else { return Err(unexpected_reply(&reply)) };
-    let [topic] = <[_; 1]>::try_from(topics).map_err(|topics| unexpected_reply(&Reply::DeletedTopics(topics)))?;
+    let Reply::DeletedTopics(topics) = reply else { return Err(unexpected_reply()) };
+    let [topic] = <[_; 1]>::try_from(topics).map_err(|_| unexpected_reply())?;
     topic.outcome.map_err(|rejection| match rejection.code {
         // On deletion, this code means that the topic cannot be deleted, not that its name is invalid.
         RejectionCode::InvalidTopic => Status::failed_precondition(rejection.to_string()),
+        RejectionCode::UnknownTopicOrPartition => {
+            Status::not_found(format!("topic {} does not exist", topic.name.as_deref().unwrap_or_default()))
+        }
         _ => to_status(&rejection),
     })?;
     Ok(DeletedTopic { name: topic.name.unwrap_or_default(), topic_id: topic.id.unwrap_or_default().to_string() })
@@ -136,6 +137,6 @@ fn to_status(rejection: &Rejection) -> Status {
 }
 
 /// Returns the error for a controller reply that does not match the command.
-pub(super) fn unexpected_reply(reply: &Reply) -> Status {
-    Status::internal(format!("the controller sent an unexpected reply: {reply:?}"))
+pub(super) fn unexpected_reply() -> Status {
+    Status::internal("the controller sent an unexpected reply")
 }

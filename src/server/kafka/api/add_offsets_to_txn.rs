@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use crate::broker::CONSUMER_OFFSETS;
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};

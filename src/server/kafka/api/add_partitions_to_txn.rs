@@ -2,7 +2,7 @@
 //!
 //! Producers send v0-3 for one transaction, before their first write to a partition. Brokers send v4+ for several
 //! transactions. Dohle brokers do so on the peer port, with the same handling
-//! (`broker/transactions/add_partitions.rs`).
+//! (`broker/transactions/verification.rs`).
 //!
 //! Errors (per partition, except the last):
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE; see `coordinator/transaction/add.rs`.
@@ -15,10 +15,10 @@ use std::rc::Rc;
 use futures_util::future::{Either, join_all, ready};
 
 use crate::coordinator::transaction::build_result;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
-use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::dedup;
+use crate::server::kafka::request::fields::dedup;
 use crate::wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTransaction,
 };

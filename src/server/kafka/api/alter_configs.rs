@@ -1,46 +1,197 @@
-//! AlterConfigs (33), versions 0-2. Replaces a resource's entire configuration, deleting the keys that are omitted.
+//! AlterConfigs (33), versions 0-2, and IncrementalAlterConfigs (44), versions 0-1.
 //!
-//! Java clients use IncrementalAlterConfigs instead, but librdkafka and other clients still send this request.
+//! AlterConfigs replaces a resource's entire configuration, deleting the keys that are omitted. IncrementalAlterConfigs
+//! sets or deletes individual keys, and appends to or subtracts from lists. Java clients use only the latter.
 //!
-//! Errors (per resource): INVALID_REQUEST for a key without a value, and the errors listed in `alterations.rs`.
+//! Topics and groups are identified by name, a broker by its id, and all brokers by an empty name. A group's settings
+//! can be changed before the group exists. Any broker accepts a change; the active controller validates it against the
+//! table of keys and appends it to the metadata log. Only log levels are changed locally (`loggers.rs`). Client metrics
+//! configuration is not supported.
+//!
+//! Errors (per resource, which is then left unchanged):
+//! - INVALID_REQUEST for a duplicate resource, a missing value, or an invalid name, operation or broker setting.
+//! - INVALID_CONFIG for an invalid topic or group setting, or an append to a key that is not a list.
+//! - UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED.
+//! - REQUEST_TIMED_OUT if no controller is active.
 
 use std::rc::Rc;
 
-use crate::controller::ConfigOperation;
-use crate::server::kafka::auth::access::{Operation, Permission};
-use crate::server::kafka::configs::alterations::{Alteration, alter, null_value_error};
-use crate::server::kafka::request::api_error::ApiError;
+use crate::base::ids::NodeId;
+use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
+use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::configs::loggers;
+use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
+use crate::server::kafka::request::api_error;
+use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
-use crate::wire::messages::alter_configs::{
-    AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse, AlterableConfig,
+use crate::server::kafka::request::fields::find_duplicates;
+use crate::wire::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse};
+use crate::wire::messages::incremental_alter_configs::{
+    self as incremental, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
+use crate::wire::{ErrorCode, Text};
+
+// The operation codes of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
 
 /// The permission for topics. Groups need the same operation on the group, and brokers need it on the cluster.
 pub const NEEDS: Permission = Permission::topic(Operation::AlterConfigs);
 
 pub async fn handle(context: Rc<RequestContext>, request: AlterConfigsRequest) -> AlterConfigsResponse {
-    let alterations = request.resources.into_iter().map(to_alteration).collect();
-    let responses =
-        alter(&context, alterations, request.validate_only).await.map(|altered| AlterConfigsResourceResponse {
-            error_code: altered.error_code,
-            error_message: altered.error_message,
-            resource_type: altered.resource_type,
-            resource_name: altered.resource_name,
-            ..Default::default()
-        });
-    AlterConfigsResponse { responses: responses.collect(), ..Default::default() }
-}
-
-fn to_alteration(resource: AlterConfigsResource) -> Alteration {
-    Alteration {
-        operations: resource.configs.iter().map(to_operation).collect(),
+    let changes = request.resources.into_iter().map(|resource| Alteration {
+        operations: resource.configs.iter().map(|it| parse_operation(&it.name, SET, it.value.as_deref())).collect(),
         resource_type: resource.resource_type,
         resource_name: resource.resource_name,
         replaces: true,
+    });
+    let responses = alter(&context, changes.collect(), request.validate_only).await;
+    AlterConfigsResponse { responses, ..Default::default() }
+}
+
+pub async fn handle_incremental(
+    context: Rc<RequestContext>,
+    request: IncrementalAlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
+    let operation =
+        |it: &incremental::AlterableConfig| parse_operation(&it.name, it.config_operation, it.value.as_deref());
+    let changes = request.resources.into_iter().map(|resource| Alteration {
+        operations: resource.configs.iter().map(operation).collect(),
+        resource_type: resource.resource_type,
+        resource_name: resource.resource_name,
+        replaces: false,
+    });
+    let altered = alter(&context, changes.collect(), request.validate_only).await;
+    let responses = altered.into_iter().map(|altered| incremental::AlterConfigsResourceResponse {
+        error_code: altered.error_code,
+        error_message: altered.error_message,
+        resource_type: altered.resource_type,
+        resource_name: altered.resource_name,
+        ..Default::default()
+    });
+    IncrementalAlterConfigsResponse { responses: responses.collect(), ..Default::default() }
+}
+
+fn parse_operation(name: &Text, code: i8, value: Option<&str>) -> Result<(String, ConfigOperation), ApiError> {
+    let required = || value.map(str::to_owned).ok_or_else(|| invalid(format!("Null value not supported for : {name}")));
+    let operation = match code {
+        SET => ConfigOperation::Set(required()?),
+        DELETE => ConfigOperation::Delete,
+        APPEND => ConfigOperation::Append(required()?),
+        SUBTRACT => ConfigOperation::Subtract(required()?),
+        other => return Err(invalid(format!("unknown configuration operation {other}"))),
+    };
+    Ok((name.to_string(), operation))
+}
+
+/// The requested configuration changes for one resource.
+pub struct Alteration {
+    pub resource_type: i8,
+    pub resource_name: Text,
+    pub operations: Result<Vec<(String, ConfigOperation)>, ApiError>,
+    /// Whether keys that the request omits are reset to their defaults.
+    pub replaces: bool,
+}
+
+/// Submits configuration changes to the active controller, and returns the results in request order.
+async fn alter(
+    context: &RequestContext,
+    changes: Vec<Alteration>,
+    validate_only: bool,
+) -> Vec<AlterConfigsResourceResponse> {
+    let outcomes = apply_changes(context, &changes, validate_only).await;
+    let responses =
+        changes.into_iter().zip(outcomes).map(|(Alteration { resource_type, resource_name, .. }, outcome)| {
+            let (error_code, error_message) = error_fields(outcome);
+            AlterConfigsResourceResponse {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+                ..Default::default()
+            }
+        });
+    responses.collect()
+}
+
+async fn apply_changes(
+    context: &RequestContext,
+    changes: &[Alteration],
+    validate_only: bool,
+) -> Vec<Result<(), ApiError>> {
+    let name = |change: &Alteration| (change.resource_type, change.resource_name.clone());
+    let duplicates = find_duplicates(changes.iter().map(name));
+    let check_unique = |change: &Alteration| match duplicates.contains(&name(change)) {
+        true => Err(invalid("Each resource must appear at most once.")),
+        false => Ok(()),
+    };
+    let stored = changes.iter().filter(|change| change.resource_type != BROKER_LOGGER);
+    let parsed = stored.map(|change| check_unique(change).and_then(|()| parse(change))).collect();
+    let mut submitted = submit(context, parsed, validate_only).await.into_iter();
+    let outcome = |change: &Alteration| match change.resource_type {
+        BROKER_LOGGER => check_unique(change).and_then(|()| loggers::alter(context, change, validate_only)),
+        _ => submitted.next().expect("each submitted change has an outcome"),
+    };
+    changes.iter().map(outcome).collect()
+}
+
+async fn submit(
+    context: &RequestContext,
+    parsed: Vec<Result<ConfigAlteration, ApiError>>,
+    validate_only: bool,
+) -> Vec<Result<(), ApiError>> {
+    let (parsed, authorized) = context.authorize(parsed, resource);
+    let resources: Vec<ConfigAlteration> = parsed.iter().flatten().cloned().collect();
+    let results = if resources.is_empty() {
+        Ok(Vec::new())
+    } else {
+        let command = Command::AlterConfigs(AlterConfigs { resources, validate_only });
+        match context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await {
+            Ok(Reply::AlteredConfigs(altered)) => Ok(altered),
+            Ok(other) => unreachable!("unexpected reply to AlterConfigs: {other:?}"),
+            Err(error) => Err(error),
+        }
+    };
+    let altered = api_error::merge_results(parsed, results);
+    altered.map(|altered| altered.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
+}
+
+/// Returns the resource that the client must be authorized to configure for this change.
+fn resource(alteration: &ConfigAlteration) -> Resource<'_> {
+    match &alteration.target {
+        ConfigTarget::Topic(name) => Resource::Topic(name),
+        ConfigTarget::Group(name) => Resource::Group(name),
+        ConfigTarget::Cluster | ConfigTarget::Node(_) => Resource::Cluster,
     }
 }
 
-fn to_operation(config: &AlterableConfig) -> Result<(String, ConfigOperation), ApiError> {
-    let value = config.value.as_ref().ok_or_else(|| null_value_error(&config.name))?;
-    Ok((config.name.to_string(), ConfigOperation::Set(value.to_string())))
+fn parse(change: &Alteration) -> Result<ConfigAlteration, ApiError> {
+    let target = parse_target(change.resource_type, &change.resource_name)?;
+    Ok(ConfigAlteration { target, operations: change.operations.clone()?, replace_all: change.replaces })
+}
+
+fn parse_target(resource_type: i8, name: &Text) -> Result<ConfigTarget, ApiError> {
+    match resource_type {
+        TOPIC if name.is_empty() => Err(invalid("Default topic resources are not allowed.")),
+        TOPIC => Ok(ConfigTarget::Topic(name.to_string())),
+        BROKER if name.is_empty() => Ok(ConfigTarget::Cluster),
+        BROKER => {
+            let number =
+                name.parse::<i32>().map_err(|_| invalid(format!("Node id must be an integer, but it is: {name}")))?;
+            Ok(ConfigTarget::Node(NodeId(number)))
+        }
+        GROUP if name.is_empty() => Err(invalid("Default group resources are not allowed.")),
+        GROUP => Ok(ConfigTarget::Group(name.to_string())),
+        CLIENT_METRICS => {
+            Err(invalid(format!("{} {name:?} has no configuration that can be changed", type_name(CLIENT_METRICS))))
+        }
+        other => Err(invalid(format!("Unknown resource type {other}"))),
+    }
+}
+
+pub fn invalid(message: impl Into<Text>) -> ApiError {
+    ApiError::new(ErrorCode::InvalidRequest, message)
 }

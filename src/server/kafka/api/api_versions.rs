@@ -7,10 +7,10 @@
 //! - UNSUPPORTED_VERSION for an unknown version. The response uses v0 and includes the supported range (KIP-511).
 //! - INVALID_REQUEST if the client's software name or version is malformed.
 
-use crate::metadata::cluster::Cluster;
 use crate::metadata::features::{DOHLE_VERSION, FEATURES, Feature};
+use crate::metadata::image::Cluster;
 use crate::metadata::record::FeatureLevel;
-use crate::server::kafka::auth::access::Permission;
+use crate::server::kafka::auth::Permission;
 use crate::server::kafka::dispatch::SERVED;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::api_versions::{

@@ -13,10 +13,11 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
 use crate::base::ids::TopicId;
+use crate::config::key;
 use crate::coordinator::Reply;
 use crate::coordinator::group::{ClientInfo, Env, GroupCoordinatorShard};
 use crate::metadata::features::Feature;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use crate::wire::{ErrorCode, Text};
@@ -84,7 +85,7 @@ fn validate(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -
 }
 
 fn is_enabled(context: &RequestContext) -> bool {
-    let protocols = context.listener_context().settings().list("group.coordinator.rebalance.protocols");
+    let protocols = context.listener_context().settings().list(key!("group.coordinator.rebalance.protocols"));
     let view = context.view();
     protocols.iter().any(|protocol| protocol == "consumer")
         && Feature::named("group.version").is_some_and(|it| view.cluster().features.level(it) > 0)

@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use crate::base::ids::NodeId;
 use crate::controller::{Command, CreatePartitions, NewPartitions, Reply};
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::find_duplicates;
+use crate::server::kafka::request::fields::find_duplicates;
 use crate::wire::ErrorCode;
 use crate::wire::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,

@@ -14,7 +14,7 @@ use crate::base::ids::{NodeId, PartitionIndex};
 use crate::config::key::Key;
 use crate::config::table;
 use crate::controller::{Command, CreateTopics, NewTopic, Reply, TopicSummary};
-use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource};
+use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::lookup::ConfigSource;
 use crate::server::kafka::request::api_error::{ApiError, merge_results};
 use crate::server::kafka::request::context::RequestContext;

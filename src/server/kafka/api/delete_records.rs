@@ -16,9 +16,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::base::ids::Offset;
 use crate::partition::{DeleteResult, NotLeaderReason, Partition, PartitionError};
-use crate::server::kafka::auth::access::{Operation, Permission, TopicRef};
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::find_duplicates;
+use crate::server::kafka::request::fields::find_duplicates;
 use crate::server::kafka::request::partitions;
 use crate::wire::ErrorCode;
 use crate::wire::messages::delete_records::{

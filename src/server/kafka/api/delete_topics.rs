@@ -8,11 +8,12 @@
 use std::rc::Rc;
 
 use crate::base::ids::TopicId;
+use crate::config::key;
 use crate::controller::{Command, DeleteTopics, DeletedTopic, Reply, TopicRef};
-use crate::server::kafka::auth::access::{Authorized, Operation, Permission, Resource};
+use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::find_duplicates;
+use crate::server::kafka::request::fields::find_duplicates;
 use crate::wire::ErrorCode;
 use crate::wire::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
@@ -59,7 +60,7 @@ async fn delete(
     authorized: Authorized,
     timeout_ms: i32,
 ) -> Result<Vec<DeletedTopic>, ApiError> {
-    if !context.listener_context().settings().boolean("delete.topic.enable") {
+    if !context.listener_context().settings().boolean(key!("delete.topic.enable")) {
         return Err(ApiError::with_reason(ErrorCode::TopicDeletionDisabled, "see delete.topic.enable"));
     }
     let command = Command::DeleteTopics(DeleteTopics { topics, validate_only: false });

@@ -1,7 +1,7 @@
 //! DescribeAcls (29), versions 1-3. Always fails, like Kafka without an authorizer, because Dohle has none yet.
 //! Errors: CLUSTER_AUTHORIZATION_FAILED if the client is not authorized, and otherwise SECURITY_DISABLED.
 
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};

@@ -8,8 +8,7 @@
 //! - UNSUPPORTED_ENDPOINT_TYPE for an unknown endpoint type.
 
 use crate::metadata::nodes::Node;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
-use crate::server::kafka::auth::operations;
+use crate::server::kafka::auth::{NOT_REQUESTED, Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_cluster::{DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse};
 use crate::wire::{ErrorCode, Text};
@@ -40,7 +39,7 @@ pub fn handle(context: &RequestContext, request: DescribeClusterRequest) -> Desc
         brokers: visible.filter_map(|node| to_broker(context, node)).collect(),
         cluster_authorized_operations: match request.include_cluster_authorized_operations {
             true => view.authorized_operations(Resource::Cluster),
-            false => operations::NOT_REQUESTED,
+            false => NOT_REQUESTED,
         },
         ..Default::default()
     }

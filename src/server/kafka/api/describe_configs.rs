@@ -19,13 +19,14 @@ use crate::config::key::{Key, Value, ValueType};
 use crate::config::{ignore_reason, table, unsupported_reason};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::topics::check_name;
-use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource};
+use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::loggers;
-use crate::server::kafka::configs::lookup::{ConfigSource, SourcedValue};
-use crate::server::kafka::configs::resource_types::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
+use crate::server::kafka::configs::lookup::{
+    BROKER, BROKER_LOGGER, CLIENT_METRICS, ConfigSource, GROUP, SourcedValue, TOPIC, type_name,
+};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::dedup;
+use crate::server::kafka::request::fields::dedup;
 use crate::wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
     DescribeConfigsResult, DescribeConfigsSynonym,

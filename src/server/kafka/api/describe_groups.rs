@@ -1,19 +1,26 @@
-//! DescribeGroups (15), versions 0-6. Describes classic groups, including their members and assignments.
+//! DescribeGroups (15), versions 0-6, and ConsumerGroupDescribe (69), versions 0-1.
+//!
+//! DescribeGroups describes classic groups, including their members and assignments. ConsumerGroupDescribe describes
+//! KIP-848 groups with their current and target assignments.
 //!
 //! Errors (per group):
-//! - GROUP_ID_NOT_FOUND (v6+). Older versions report an unknown group as being in the `Dead` state.
+//! - GROUP_ID_NOT_FOUND if the group does not exist, or ConsumerGroupDescribe names a classic group. Before version 6,
+//!   DescribeGroups reports an unknown group as being in the `Dead` state instead.
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
 
-use std::future::Future;
 use std::rc::Rc;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::dedup;
-use crate::wire::Text;
+use crate::server::kafka::request::fields::dedup;
+use crate::wire::messages::consumer_group_describe::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup as ConsumerGroup,
+};
 use crate::wire::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup};
+use crate::wire::{ErrorCode, Text};
 
 pub const NEEDS: Permission = Permission::group(Operation::Describe);
 
@@ -21,23 +28,60 @@ pub fn handle(
     context: Rc<RequestContext>,
     request: DescribeGroupsRequest,
 ) -> impl Future<Output = DescribeGroupsResponse> {
-    let described: Vec<_> = dedup(request.groups, Text::clone).map(|group| describe(&context, group)).collect();
+    let fields: Fields<DescribedGroup> = |it| (it.error_code, &it.group_id, &mut it.authorized_operations);
+    describe_all(context, request.groups, request.include_authorized_operations, describe_classic, fields)
+        .map(|groups| DescribeGroupsResponse { groups, ..Default::default() })
+}
+
+pub fn handle_consumer(
+    context: Rc<RequestContext>,
+    request: ConsumerGroupDescribeRequest,
+) -> impl Future<Output = ConsumerGroupDescribeResponse> {
+    let fields: Fields<ConsumerGroup> = |it| (it.error_code, &it.group_id, &mut it.authorized_operations);
+    describe_all(context, request.group_ids, request.include_authorized_operations, describe_consumer, fields)
+        .map(|groups| ConsumerGroupDescribeResponse { groups, ..Default::default() })
+}
+
+/// Returns the error code, id and authorized operations of a described group, whose type differs between the APIs.
+type Fields<G> = fn(&mut G) -> (ErrorCode, &Text, &mut i32);
+
+/// Describes each group once, and adds the client's authorized operations if `include_operations` is set.
+fn describe_all<G, F: Future<Output = G>>(
+    context: Rc<RequestContext>,
+    group_ids: Vec<Text>,
+    include_operations: bool,
+    describe: fn(&Rc<RequestContext>, Text) -> F,
+    fields: Fields<G>,
+) -> impl Future<Output = Vec<G>> {
+    let described: Vec<_> = dedup(group_ids, Text::clone).map(|group| describe(&context, group)).collect();
     async move {
         let mut groups = join_all(described).await;
-        if request.include_authorized_operations {
+        if include_operations {
             let view = context.view();
-            let found = groups.iter_mut().filter(|group| !group.error_code.is_error());
-            found.for_each(|group| {
-                group.authorized_operations = view.authorized_operations(Resource::Group(&group.group_id))
-            });
+            for (_, group_id, operations) in groups.iter_mut().map(fields).filter(|(code, ..)| !code.is_error()) {
+                *operations = view.authorized_operations(Resource::Group(group_id));
+            }
         }
-        DescribeGroupsResponse { groups, ..Default::default() }
+        groups
     }
 }
 
-fn describe(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = DescribedGroup> + use<> {
+fn describe_classic(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = DescribedGroup> + use<> {
     let (group, version) = (group_id.clone(), context.version());
     let described = context.call_group(&group_id, move |groups, _| groups.describe(&group, version));
     let on_error = |error_code| DescribedGroup { error_code, group_id, ..Default::default() };
     async move { described.await.unwrap_or_else(on_error) }
+}
+
+fn describe_consumer(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = ConsumerGroup> + use<> {
+    let group = group_id.clone();
+    let described = context.call_group(&group_id, move |groups, env| groups.describe_consumer_group(env, &group));
+    let on_error = |error_code| ConsumerGroup { error_code, group_id, ..Default::default() };
+    let context = Rc::clone(context);
+    let authorize = move |group: ConsumerGroup| {
+        let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+        let topics = assignments.flat_map(|it| &it.topic_partitions).map(|it| Resource::Topic(&it.topic_name));
+        context.authorize_topics(Operation::Describe, topics).map(|()| group)
+    };
+    async move { described.await.and_then(authorize).unwrap_or_else(on_error) }
 }

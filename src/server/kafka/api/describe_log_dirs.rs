@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::broker::LogDirReport;
 use crate::partition::Partition;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,

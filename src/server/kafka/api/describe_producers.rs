@@ -5,9 +5,9 @@
 
 use crate::metadata::topics::check_name;
 use crate::replica::producers::ProducerRow;
-use crate::server::kafka::auth::access::{Operation, Permission, TopicRef};
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::dedup;
+use crate::server::kafka::request::fields::dedup;
 use crate::server::kafka::request::partitions;
 use crate::wire::messages::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicRequest, TopicResponse,

@@ -10,13 +10,12 @@
 //! - REQUEST_TIMED_OUT if no controller is active.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
-use crate::base::limits::KAFKA_QUORUM_TIMEOUT_MS;
+use crate::base::limits::KAFKA_QUORUM_TIMEOUT;
 use crate::rpc::controller::{MemberState, QuorumState};
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_quorum::{
@@ -49,7 +48,7 @@ async fn describe(
         return Ok(reject_partitions(request));
     }
     let broker = context.broker(&authorized);
-    let state = broker.describe_quorum(Duration::from_millis(KAFKA_QUORUM_TIMEOUT_MS)).await?;
+    let state = broker.describe_quorum(KAFKA_QUORUM_TIMEOUT).await?;
     Ok(build_response(&state, broker.world().clock.now()))
 }
 

@@ -8,10 +8,11 @@
 use std::collections::BTreeSet;
 
 use crate::base::ids::PartitionIndex;
+use crate::config::key;
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::partition::PartitionError;
-use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::partitions;
 use crate::wire::messages::describe_topic_partitions::{
@@ -23,7 +24,7 @@ use crate::wire::{ErrorCode, Text};
 pub const NEEDS: Permission = Permission::topic(Operation::Describe);
 
 pub fn handle(context: &RequestContext, request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
-    let limit = context.listener_context().settings().number("max.request.partition.size.limit");
+    let limit = context.listener_context().settings().number(key!("max.request.partition.size.limit"));
     build_page(&context.view(), limit, request)
 }
 
@@ -122,7 +123,7 @@ fn to_partition(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::kafka::api::fixtures;
+    use crate::server::kafka::tests::fixtures;
     use crate::wire::messages::describe_topic_partitions::TopicRequest;
 
     /// The topics and partition indexes on a page, and the start of the next page.

@@ -8,9 +8,9 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 
-use crate::server::kafka::auth::access::{Operation, Permission, ResourceType};
+use crate::server::kafka::auth::{Operation, Permission, ResourceType};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::dedup;
+use crate::server::kafka::request::fields::dedup;
 use crate::wire::Text;
 use crate::wire::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TransactionState,

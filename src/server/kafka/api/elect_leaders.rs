@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use crate::base::ids::PartitionIndex;
 use crate::controller::{Command, ElectLeaders, ElectionKind, PartitionOutcome, Reply};
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, check_topic_lengths, group_by_topic};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;

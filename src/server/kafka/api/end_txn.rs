@@ -8,8 +8,8 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::auth::access::Permission;
-use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::auth::Permission;
+use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 

@@ -12,7 +12,7 @@
 //! - FETCH_SESSION_ID_NOT_FOUND; INVALID_FETCH_SESSION_EPOCH, also for two concurrent requests in one session.
 //! - FETCH_SESSION_TOPIC_ID_ERROR if a session switches between topic names and topic ids.
 //! - OFFSET_OUT_OF_RANGE, but only after the controller has confirmed the leadership
-//!   (`broker/controller_client/metadata_sync.rs`). Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
+//!   (`broker/controller_client/metadata_feed.rs`). Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
 //! - NOT_LEADER_OR_FOLLOWER, with the leader (v12+) and its address (v16+). Briefly delayed if that leader may be dead.
 //! - FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, a diverging epoch (v12+), UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID.
 //! - CLUSTER_AUTHORIZATION_FAILED if the request has a replica id, because Dohle does not replicate with Fetch.
@@ -28,12 +28,12 @@ use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_PARKED;
 use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
-use crate::server::kafka::auth::access::{MetadataView, Operation, Permission};
+use crate::server::kafka::auth::{MetadataView, Operation, Permission};
 use crate::server::kafka::fetch::{FetchParams, FetchPass, FetchSession, PartitionKey, SessionLease};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::fields;
-use crate::server::kafka::request::leader_hints::LeaderHints;
 use crate::server::kafka::request::partitions;
+use crate::server::kafka::request::partitions::LeaderHints;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::server::kafka::transport::response_queue::ApiResponse;
 use crate::wire::messages::fetch::{

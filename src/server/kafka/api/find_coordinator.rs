@@ -15,9 +15,9 @@ use futures_util::future::join_all;
 use crate::broker::HostedCoordinator;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::TxnCoordinatorShard;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource, ResourceType};
+use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
-use crate::server::kafka::request::duplicates::dedup;
+use crate::server::kafka::request::fields::dedup;
 use crate::wire::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use crate::wire::{ErrorCode, Text};
 

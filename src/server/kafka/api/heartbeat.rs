@@ -6,7 +6,7 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::server::kafka::auth::access::{Operation, Permission};
+use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 

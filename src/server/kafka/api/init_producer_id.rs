@@ -12,8 +12,8 @@
 use std::rc::Rc;
 
 use crate::coordinator::transaction::Response;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
-use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::wire::{ErrorCode, Text};

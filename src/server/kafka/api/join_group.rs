@@ -8,7 +8,7 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::group::{ClientInfo, Response};
-use crate::server::kafka::auth::access::{Operation, Permission};
+use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 

@@ -2,12 +2,12 @@
 //! v0-2 removes the sender, and v3+ removes the listed members.
 //!
 //! Errors: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, and the request-level and
-//! per-member errors in `coordinator/group/classic/leave.rs`.
+//! per-member errors in `coordinator/group/classic/rebalance.rs`.
 
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::server::kafka::auth::access::{Operation, Permission};
+use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse};
 

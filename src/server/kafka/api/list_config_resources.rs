@@ -4,10 +4,10 @@
 //! Errors: UNSUPPORTED_VERSION for an unknown resource type.
 
 use crate::metadata::configs::ConfigScope;
-use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource};
-use crate::server::kafka::configs::resource_types::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
+use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
+use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::dedup;
+use crate::server::kafka::request::fields::dedup;
 use crate::wire::messages::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::broker::Shard;
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 

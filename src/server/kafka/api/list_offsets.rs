@@ -6,7 +6,7 @@
 //! -2). -5 (v9+) and -6 (v11+) refer to tiered storage and never match.
 //!
 //! Some clients reset their position if it is beyond the reported end. The broker therefore first checks whether it has
-//! been replaced as leader (`broker/controller_client/metadata_sync.rs`), and an isolated leader reports only the log
+//! been replaced as leader (`broker/controller_client/metadata_feed.rs`), and an isolated leader reports only the log
 //! start.
 //!
 //! Errors:
@@ -22,10 +22,10 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::TimestampMatch;
 use crate::partition::{Isolation, Partition, PartitionError};
-use crate::server::kafka::auth::access::{Operation, Permission, TopicRef};
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::duplicates::find_duplicates;
 use crate::server::kafka::request::fields;
+use crate::server::kafka::request::fields::find_duplicates;
 use crate::server::kafka::request::partitions;
 use crate::wire::ErrorCode;
 use crate::wire::messages::list_offsets::{

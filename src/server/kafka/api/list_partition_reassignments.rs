@@ -4,7 +4,7 @@
 use crate::base::ids::PartitionIndex;
 use crate::metadata::partitions::{Partition, ReplicaSet};
 use crate::metadata::topics::Topic;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::list_partition_reassignments::{

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::broker::Shard;
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{TransactionFilter, TxnCoordinatorShard};
-use crate::server::kafka::auth::access::{Operation, Permission, Resource, ResourceType};
+use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 

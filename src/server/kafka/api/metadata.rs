@@ -21,10 +21,9 @@ use crate::broker::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
-use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource, TopicRef};
-use crate::server::kafka::auth::operations;
+use crate::server::kafka::auth::{MetadataView, NOT_REQUESTED, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
-use crate::server::kafka::request::duplicates::dedup;
+use crate::server::kafka::request::fields::dedup;
 use crate::server::kafka::request::partitions;
 use crate::wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
@@ -59,7 +58,7 @@ pub async fn handle(context: Rc<RequestContext>, request: MetadataRequest) -> Me
     MetadataResponse {
         cluster_authorized_operations: match request.include_cluster_authorized_operations {
             true => view.authorized_operations(Resource::Cluster),
-            false => operations::NOT_REQUESTED,
+            false => NOT_REQUESTED,
         },
         cluster_id: view.cluster().id.map(|id| id.to_string().into()),
         controller_id: context.controller_id(&view, &brokers),
@@ -175,7 +174,7 @@ async fn create_unknown(context: &RequestContext, topics: &mut [MetadataResponse
 mod tests {
     use super::*;
     use crate::base::ids::Uuid;
-    use crate::server::kafka::api::fixtures;
+    use crate::server::kafka::tests::fixtures;
 
     fn query(version: i16, name: Option<&str>, topic_id: Uuid) -> MetadataResponseTopic {
         let requested = MetadataRequestTopic { topic_id, name: name.map(Text::from), ..Default::default() };

@@ -3,10 +3,10 @@
 //! To add an API:
 //! 1. Define its messages in a `.wire` file in `proto/kafka/`. Most APIs already have one.
 //! 2. Add a module here with a `handle` function that checks the permission in its `NEEDS`
-//!    (`server/kafka/auth/access.rs`).
+//!    (`server/kafka/auth.rs`).
 //! 3. Add it to the table in `dispatch.rs`, in API key order. Only the APIs in that table are served and advertised.
 //! 4. Test it in `tests/it/kafka_api/`. There, `golden.rs` compares responses with Kafka's in `tests/frames/`, and
-//!    `access.rs` fails until a recorded or hand-written request is denied. Test Kafka's tools in
+//!    `mod.rs` fails until a recorded or hand-written request is denied. Test Kafka's tools in
 //!    `tests/it/clients/tools.rs`.
 //!
 //! If the API changes metadata, follow `update_features.rs`. Its `Command` (`controller/mod.rs`) is validated in
@@ -24,7 +24,6 @@ pub mod add_raft_voter;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
 pub mod api_versions;
-pub mod consumer_group_describe;
 pub mod consumer_group_heartbeat;
 pub mod create_partitions;
 pub mod create_topics;
@@ -47,7 +46,6 @@ pub mod end_txn;
 pub mod fetch;
 pub mod find_coordinator;
 pub mod heartbeat;
-pub mod incremental_alter_configs;
 pub mod init_producer_id;
 pub mod join_group;
 pub mod leave_group;
@@ -69,5 +67,10 @@ pub mod unregister_broker;
 pub mod update_features;
 pub mod write_txn_markers;
 
-#[cfg(test)]
-pub mod fixtures;
+// These APIs share a file with the older API that they resemble.
+pub mod consumer_group_describe {
+    pub(crate) use super::describe_groups::{NEEDS, handle_consumer as handle};
+}
+pub mod incremental_alter_configs {
+    pub(crate) use super::alter_configs::{NEEDS, handle_incremental as handle};
+}

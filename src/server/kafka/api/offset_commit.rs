@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use futures_util::TryFutureExt;
 
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::offset_commit::{

@@ -3,7 +3,7 @@
 //! The result is the log's largest epoch that does not exceed the requested one, with its end offset. For an epoch
 //! older than all in the log it is the start of the first known epoch, because Java consumers treat -1 as a truncation.
 //! Epoch and offset are -1 only if the requested epoch has had no leader yet, and only after the controller has
-//! confirmed this broker's leadership (`broker/controller_client/metadata_sync.rs`).
+//! confirmed this broker's leadership (`broker/controller_client/metadata_feed.rs`).
 //!
 //! Errors: FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
 
@@ -12,7 +12,7 @@ use std::rc::Rc;
 use crate::base::ids::LeaderEpoch;
 use crate::log::EpochEnd;
 use crate::partition::PartitionError;
-use crate::server::kafka::auth::access::{Operation, Permission, TopicRef};
+use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields;
 use crate::server::kafka::request::partitions;

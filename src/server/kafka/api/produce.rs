@@ -12,7 +12,7 @@
 //! - INVALID_REQUIRED_ACKS, UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; INVALID_TOPIC_EXCEPTION for internal topics.
 //! - REQUEST_TIMED_OUT if a batch is not committed within `timeout_ms`. It may still be committed later.
 //! - NOT_LEADER_OR_FOLLOWER for a `NotLeaderReason`, with the current leader (v10+). The response is briefly delayed if
-//!   that leader may have just died (`partition/write/parking.rs`).
+//!   that leader may have just died (`partition/write/produce.rs`).
 //! - Validation errors (`record/check.rs`), with the invalid records (v8+); sequence errors; NOT_ENOUGH_REPLICAS.
 //! - The transaction coordinator's errors, mapped to codes that the request version supports.
 //! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch in a request without a transactional id.
@@ -29,16 +29,16 @@ use crate::partition::{AppendResult, Partition, PartitionError, TrafficKind};
 use crate::record::check::{self, Validation};
 use crate::record::{BatchHeader, RecordError};
 use crate::replica::leader::Acks;
-use crate::server::kafka::auth::access::{MetadataView, Operation, Permission, Resource, TopicRef};
-use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::produce::append::{
     AppendError, AppendOutcome, Appends, PendingAppend, ProduceDeadlines, append_all,
 };
 use crate::server::kafka::produce::verification;
 use crate::server::kafka::produce::verification::UnverifiedAppends;
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
-use crate::server::kafka::request::leader_hints::LeaderHints;
 use crate::server::kafka::request::partitions;
+use crate::server::kafka::request::partitions::LeaderHints;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::server::kafka::transport::response_queue::{ApiResponse, ResponseQueue};
 use crate::wire::messages::produce::{

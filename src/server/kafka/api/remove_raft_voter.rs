@@ -9,7 +9,7 @@
 use std::rc::Rc;
 
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::raft_voters::RaftVoter;

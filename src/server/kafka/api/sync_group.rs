@@ -7,7 +7,7 @@ use std::future::Future;
 use std::rc::Rc;
 
 use crate::coordinator::group::Response;
-use crate::server::kafka::auth::access::{Operation, Permission};
+use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 

@@ -9,8 +9,8 @@
 
 use std::rc::Rc;
 
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
-use crate::server::kafka::coordinator::transactions::TXN_WRITE;
+use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::txn_offset_commit::{

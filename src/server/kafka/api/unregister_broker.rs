@@ -12,7 +12,7 @@ use std::rc::Rc;
 use crate::base::ids::NodeId;
 use crate::base::limits::ALTER_CONFIGS_TIMEOUT_MS;
 use crate::controller::Command;
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::error_fields;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};

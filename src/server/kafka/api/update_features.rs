@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use crate::controller::{Command, FeatureUpdate, UpdateFeatures};
-use crate::server::kafka::auth::access::{Operation, Permission, Resource};
+use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;

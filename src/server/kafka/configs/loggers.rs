@@ -10,10 +10,10 @@
 
 use tracing::warn;
 
-use super::alterations::{Alteration, invalid};
 use super::lookup::ConfigSource;
 use crate::controller::ConfigOperation;
-use crate::server::kafka::auth::access::Resource;
+use crate::server::kafka::api::alter_configs::{Alteration, invalid};
+use crate::server::kafka::auth::Resource;
 use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::telemetry::LogLevel;
@@ -53,7 +53,8 @@ pub fn alter(context: &RequestContext, change: &Alteration, validate_only: bool)
     let levels: Vec<_> = change.operations.clone()?.into_iter().map(parse_level).collect::<Result<_, _>>()?;
     if let Some(level) = levels.last().filter(|level| !validate_only && Some(**level) != LogLevel::current()) {
         let by = context.client.address;
-        warn!(event = "log.level_changed", to = ?level, %by, "changed the log level until the next restart");
+        let to = LEVELS.into_iter().find(|(_, known)| known == level).map(|(name, _)| name);
+        warn!(event = "log.level_changed", to, %by, "changed the log level until the next restart");
         level.set_current();
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Looks up a configuration key in every source that sets it, in order of precedence.
+//! Defines the resource types that have a configuration, and looks up a key in every source that sets it.
 //!
 //! ```text
 //! topic or group > this broker > all brokers > static configuration > default
@@ -9,7 +9,8 @@ use std::borrow::Cow;
 
 use crate::base::ids::{NodeId, TopicId};
 use crate::config::key::{Key, Scope, Value};
-use crate::config::{CLUSTER_SETTING_KEYS, ResolvedConfig, problem::Origin, table};
+use crate::config::problem::Origin;
+use crate::config::{CLUSTER_SETTING_KEYS, ResolvedConfig, table};
 use crate::metadata::configs::{ConfigScope, Configs};
 
 /// The source of a configuration value. The discriminants are the codes used by DescribeConfigs.
@@ -136,4 +137,22 @@ impl ConfigLookup<'_> {
 fn default_entry(key: &'static Key) -> SourcedValue {
     let value = key.default();
     SourcedValue { name: (value != Value::Unset).then_some(key.name.into()), value, source: ConfigSource::Default }
+}
+
+pub const TOPIC: i8 = 2;
+pub const BROKER: i8 = 4;
+pub const BROKER_LOGGER: i8 = 8;
+pub const CLIENT_METRICS: i8 = 16;
+pub const GROUP: i8 = 32;
+
+/// Returns the name of a resource type, for use in messages.
+pub fn type_name(resource_type: i8) -> String {
+    match resource_type {
+        TOPIC => "topic".to_owned(),
+        BROKER => "broker".to_owned(),
+        BROKER_LOGGER => "broker logger".to_owned(),
+        CLIENT_METRICS => "client metrics".to_owned(),
+        GROUP => "group".to_owned(),
+        other => format!("unknown type {other}"),
+    }
 }

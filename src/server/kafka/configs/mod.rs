@@ -1,6 +1,4 @@
 //! Shared code of the APIs that describe and alter configurations.
 
-pub(crate) mod alterations;
 pub(crate) mod loggers;
 pub(crate) mod lookup;
-pub(crate) mod resource_types;

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 use super::session::FetchSession;
-use crate::base::limits::FETCH_SESSION_EVICTION_MS;
+use crate::base::limits::FETCH_SESSION_EVICTION;
 use crate::wire::ErrorCode;
 
 /// The broker's cache of fetch sessions. Clones share the same cache.
@@ -178,7 +178,7 @@ impl CacheState {
 }
 
 fn is_old(since: Instant, now: Instant) -> bool {
-    now.duration_since(since).as_millis() > u128::from(FETCH_SESSION_EVICTION_MS)
+    now.duration_since(since) > FETCH_SESSION_EVICTION
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
 use crate::partition::{Watch, WatchQueue};
-use crate::server::kafka::auth::access::TopicRef;
+use crate::server::kafka::auth::TopicRef;
 use crate::server::kafka::request::fields;
 use crate::wire::Text;
 use crate::wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};

@@ -18,8 +18,8 @@ use crate::partition::{AppendResult, NotLeaderReason, ParkedAppend, Partition, P
 use crate::record::check::{DeferredBatch, Validation};
 use crate::record::{Batch, BatchHeader, RecordError};
 use crate::replica::leader::Acks;
-use crate::server::kafka::auth::access::TopicRef;
-use crate::server::kafka::produce::decompression::DecompressionPool;
+use crate::server::kafka::auth::TopicRef;
+use crate::server::kafka::listener_context::DecompressionPool;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
 use crate::wire::ErrorCode;
 

@@ -1,7 +1,5 @@
 //! Prepares and appends the batches of Produce requests.
 
 pub(crate) mod append;
-pub(crate) mod decompression;
 pub(crate) mod sequence_gaps;
-pub(crate) mod stalled_producer;
 pub(crate) mod verification;

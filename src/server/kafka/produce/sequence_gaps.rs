@@ -23,7 +23,7 @@ use crate::metadata::topics::check_name;
 use crate::partition::{Partition, PartitionError};
 use crate::record::{Batch, BatchHeader};
 use crate::replica::producers::Sequence;
-use crate::server::kafka::auth::access::TopicRef;
+use crate::server::kafka::auth::TopicRef;
 
 /// The sequence gaps of the producers on one connection.
 #[derive(Default)]

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::api_error::ApiError;
 use crate::base::ids::NodeId;
-use crate::base::limits::MAX_COMMAND_TIMEOUT_MS;
+use crate::base::limits::MAX_COMMAND_TIMEOUT;
 use crate::broker::Broker;
 use crate::controller::{Command, Reply};
 use crate::metadata::nodes::{Node, Nodes};
 use crate::metadata::record::RecordOrigin;
-use crate::server::kafka::auth::access::{Authorized, ClientAccess, MetadataView, Operation, Permission, Resource};
+use crate::server::kafka::auth::{Authorized, ClientAccess, MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::lookup::ConfigLookup;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
@@ -161,7 +161,7 @@ impl RequestContext {
 
     /// Submits a command to the active controller. Waits for a controller for at most the client's timeout.
     pub async fn submit(&self, command: &Command, _: Authorized, timeout_ms: i32) -> Result<Reply, ApiError> {
-        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0).min(MAX_COMMAND_TIMEOUT_MS));
+        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
         Ok(self.listener_context().raw_broker().submit(command, &self.origin(), timeout).await?)
     }
 
@@ -212,7 +212,7 @@ fn endpoint(node: &Node, listener: &str, local_addr: Option<SocketAddr>) -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::kafka::api::fixtures;
+    use crate::server::kafka::tests::fixtures;
 
     #[test]
     fn advertises_the_registered_address_unless_a_local_one_is_given() {

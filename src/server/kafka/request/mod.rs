@@ -2,8 +2,6 @@
 
 pub(crate) mod api_error;
 pub(crate) mod context;
-pub(crate) mod duplicates;
 pub(crate) mod fields;
-pub(crate) mod leader_hints;
 pub(crate) mod partitions;
 pub(crate) mod raft_voters;

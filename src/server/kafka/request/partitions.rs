@@ -1,18 +1,18 @@
-//! Resolves the topics and partitions in a request to this broker's replicas.
+//! Resolves the topics and partitions in a request to this broker's replicas, or to hints about their leaders.
 //!
 //! Every API represents partition errors as [`PartitionError`]. Lookup errors come from this module and the rest from
 //! the partition. Handlers convert them with `report_error`, which logs the details that the error code omits.
 
 use std::sync::Arc;
 
-use super::context::RequestContext;
-use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex};
+use super::context::{Endpoint, RequestContext};
+use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::limits::MAX_LOGGED_REJECTIONS;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition as PartitionMetadata;
 use crate::metadata::topics::{Topic, check_name};
-use crate::partition::{Partition, PartitionError};
-use crate::server::kafka::auth::access::{MetadataView, TopicRef};
+use crate::partition::{NotLeaderReason, Partition, PartitionError};
+use crate::server::kafka::auth::{MetadataView, TopicRef};
 use crate::wire::ErrorCode;
 
 /// Returns this broker's replica of the topic's partition.
@@ -61,4 +61,55 @@ pub fn offline_replicas(view: &MetadataView, partition: &PartitionMetadata) -> V
     let is_offline = |slot: usize, node: NodeId| partition.state.offline.contains(slot) || is_down(node);
     let replicas = partition.replicas.iter().enumerate();
     replicas.filter(|(slot, node)| is_offline(*slot, **node)).map(|(_, node)| node.0).collect()
+}
+
+/// The leader endpoints collected for one response.
+pub struct LeaderHints<'a> {
+    context: &'a RequestContext,
+    view: &'a MetadataView,
+    endpoints: Vec<Endpoint>,
+}
+
+impl<'a> LeaderHints<'a> {
+    pub fn new(context: &'a RequestContext, view: &'a MetadataView) -> Self {
+        Self { context, view, endpoints: Vec::new() }
+    }
+
+    /// Returns the current leader, if it is known and `error` means that the client's leader is out of date.
+    pub fn leader(
+        &mut self,
+        topic: TopicId,
+        index: PartitionIndex,
+        error: &PartitionError,
+    ) -> Option<(NodeId, LeaderEpoch)> {
+        let known = match error {
+            // The metadata names this broker as the leader, but another broker may have replaced it.
+            PartitionError::NotLeader { reason: NotLeaderReason::Isolated | NotLeaderReason::Unconfirmed, .. } => {
+                return None;
+            }
+            PartitionError::NotLeader { leader, .. } => *leader,
+            PartitionError::FencedLeaderEpoch { .. } => None,
+            _ => return None,
+        };
+        self.add_endpoint(known.or_else(|| self.metadata_leader(topic, index))?)
+    }
+
+    /// Adds the leader's endpoint to the response. Returns `None` if clients cannot reach the leader.
+    fn add_endpoint(&mut self, (leader, epoch): (NodeId, LeaderEpoch)) -> Option<(NodeId, LeaderEpoch)> {
+        let endpoint = self.context.endpoint(self.view.nodes().get(leader)?)?;
+        if self.endpoints.iter().all(|known| known.node != leader) {
+            self.endpoints.push(endpoint);
+        }
+        Some((leader, epoch))
+    }
+
+    /// Returns the endpoints of all hinted leaders.
+    pub fn into_endpoints(self) -> Vec<Endpoint> {
+        self.endpoints
+    }
+
+    fn metadata_leader(&self, topic: TopicId, index: PartitionIndex) -> Option<(NodeId, LeaderEpoch)> {
+        let state = &self.view.topic_by_id(topic)?.partition(index)?.state;
+        Some((state.leader?, state.leader_epoch))
+    }
 }

@@ -7,11 +7,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::api_error::ApiError;
 use super::context::RequestContext;
 use crate::base::ids::{DirectoryId, NodeId};
-use crate::base::limits::{KAFKA_QUORUM_TIMEOUT_MS, MAX_COMMAND_TIMEOUT_MS, VOTER_CHECK_INTERVAL};
+use crate::base::limits::{KAFKA_QUORUM_TIMEOUT, MAX_COMMAND_TIMEOUT, VOTER_CHECK_INTERVAL};
 use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, Reply};
 use crate::metadata::configs::QUORUM_MEMBER;
 use crate::rpc::controller::Member;
-use crate::server::kafka::auth::access::Authorized;
+use crate::server::kafka::auth::Authorized;
 use crate::wire::ErrorCode;
 
 /// A controller as Kafka identifies it, by node id and directory id.
@@ -25,7 +25,7 @@ impl RaftVoter {
     /// Returns whether this node is currently a voter. Accepts the id of a log directory, which Kafka's tool sends, or
     /// of the metadata directory, which DescribeQuorum reports.
     pub async fn is_voter(self, context: &RequestContext) -> Result<bool, ApiError> {
-        let timeout = Duration::from_millis(KAFKA_QUORUM_TIMEOUT_MS);
+        let timeout = KAFKA_QUORUM_TIMEOUT;
         let state = context.listener_context().raw_broker().describe_quorum(timeout).await?;
         let is_same_dir = |it: &Member| it.directory_id[..] == self.directory.0.0 || self.is_registered(context);
         let mut voters = state.voters.iter().filter_map(|voter| voter.member.as_ref());
@@ -50,7 +50,7 @@ impl RaftVoter {
     ) -> Result<(), ApiError> {
         let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(membership.to_owned()))];
         let command = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Node(self.node), operations));
-        let wait_ms = i32::try_from(KAFKA_QUORUM_TIMEOUT_MS).unwrap_or(i32::MAX);
+        let wait_ms = i32::try_from(KAFKA_QUORUM_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         let Reply::AlteredConfigs(altered) = context.submit(&command, authorized, wait_ms).await? else {
             unreachable!("unexpected reply to AlterConfigs");
         };
@@ -64,8 +64,8 @@ impl RaftVoter {
         should_vote: bool,
         timeout_ms: i32,
     ) -> Result<(), ApiError> {
-        let wait_ms = u64::try_from(timeout_ms).unwrap_or(0).min(MAX_COMMAND_TIMEOUT_MS);
-        let deadline = Instant::now() + Duration::from_millis(wait_ms);
+        let wait = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
+        let deadline = Instant::now() + wait;
         let changed = async {
             while self.is_voter(context).await? != should_vote {
                 sleep(VOTER_CHECK_INTERVAL).await;

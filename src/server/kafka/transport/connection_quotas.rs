@@ -7,6 +7,8 @@
 //! All limits can change at runtime. If the broker's limit, which covers all listeners, drops below the number of open
 //! connections, those idle for longest are closed. Listener and address limits apply only to new connections.
 
+mod limits;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -19,13 +21,7 @@ use tracing::{debug, warn};
 
 use super::timeouts::LastUse;
 
-mod limits;
-mod rate_limiter;
-#[cfg(test)]
-mod tests;
-
 pub use limits::{ConnectionLimits, MAX_CONNECTIONS, MAX_PER_IP};
-use rate_limiter::RateLimiter;
 
 /// The connection limits of a broker, and the connections that count against them. Clones share their state.
 #[derive(Clone)]
@@ -233,3 +229,29 @@ impl QuotaState {
         }
     }
 }
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The connection rate limiter of one listener or of the broker.
+///
+/// Connections over the rate are delayed, never rejected. Each waits for at most one second, so even a rate of 0 does
+/// not block a listener. Kafka has the same maximum delay (`quota.window.size.seconds`), but allows bursts of ten
+/// seconds' worth.
+#[derive(Default)]
+pub struct RateLimiter {
+    /// GCRA's theoretical arrival time: when all connections so far would have arrived at exactly the allowed rate.
+    spent_until: Option<Instant>,
+}
+
+impl RateLimiter {
+    /// Counts a new connection, and returns how long it must wait.
+    pub fn delay(&mut self, per_second: u32, now: Instant) -> Duration {
+        let interval = SECOND / per_second.max(1);
+        let spent_until = self.spent_until.map_or(now, |until| until.max(now).min(now + SECOND)) + interval;
+        self.spent_until = Some(spent_until);
+        spent_until.saturating_duration_since(now + SECOND)
+    }
+}
+
+#[cfg(test)]
+mod tests;

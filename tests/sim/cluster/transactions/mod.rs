@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::clients::{FINAL_READER, LIVE_READER, client};
 use super::{Cluster, PARTITIONS, Phase, members};
 use crate::world::Machine;
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 pub use commit_order::CommitOrder;
 pub use convergence::{convergence_blocker, ends};
 pub use outcomes::{InputRange, TxnChecker};
@@ -54,7 +54,7 @@ const TIMEOUTS_MS: [i32; 3] = [1_000, 4_000, 60_000];
 const ABANDONED_TIMEOUT_MS: i32 = 3_000;
 
 /// Runs the transactional processors until all input is processed.
-pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmoil::Result {
+pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> turmoil::Result {
     let client = client(&machine, "group");
     while cluster.phase() < Phase::Faults {
         sleep(Duration::from_millis(50)).await;
@@ -71,7 +71,7 @@ pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: Rng) -> turmo
 }
 
 /// Keeps a processor running for one input partition, and sometimes starts a replacement while the old one still runs.
-async fn run_processors(cluster: &Cluster, client: &Client, input: PartitionIndex, rng: Rng) {
+async fn run_processors(cluster: &Cluster, client: &Client, input: PartitionIndex, rng: SharedRng) {
     let mut processors = FuturesUnordered::new();
     let mut replaced_at = Instant::now();
     while cluster.phase() <= Phase::Draining {
@@ -88,7 +88,7 @@ async fn run_processors(cluster: &Cluster, client: &Client, input: PartitionInde
 }
 
 /// Periodically begins a transaction and abandons it, so that only its timeout can end it.
-async fn abandon_transactions(cluster: &Cluster, client: &Client, rng: Rng) {
+async fn abandon_transactions(cluster: &Cluster, client: &Client, rng: SharedRng) {
     for number in 0.. {
         sleep(Duration::from_millis(rng.between(1_000, 8_000))).await;
         if cluster.phase() > Phase::Recovery {
@@ -101,7 +101,7 @@ async fn abandon_transactions(cluster: &Cluster, client: &Client, rng: Rng) {
     }
 }
 
-async fn begin_and_abandon(client: &Client, id: Text, rng: &Rng) -> Result<(), ClientError> {
+async fn begin_and_abandon(client: &Client, id: Text, rng: &SharedRng) -> Result<(), ClientError> {
     let versions = *rng.pick(&[VERSION_1, VERSION_2]);
     let mut producer = TxnProducer::init(client, id, versions, ABANDONED_TIMEOUT_MS).await?;
     for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {

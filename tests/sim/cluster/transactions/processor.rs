@@ -13,7 +13,7 @@ use super::outcomes::InputRange;
 use super::producer::GroupIdentity;
 use super::writer::TxnWriter;
 use crate::cluster::{Cluster, Phase, TOPIC};
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 
 const GROUP: Text = Text::from_static("processors");
 
@@ -24,13 +24,13 @@ const MAX_RECORDS_PER_TXN: u64 = 40;
 pub struct Processor<'a> {
     cluster: &'a Cluster,
     client: &'a Client,
-    rng: Rng,
+    rng: SharedRng,
     input: PartitionIndex,
     number: u32,
 }
 
 impl<'a> Processor<'a> {
-    pub fn new(cluster: &'a Cluster, client: &'a Client, rng: Rng, input: PartitionIndex) -> Self {
+    pub fn new(cluster: &'a Cluster, client: &'a Client, rng: SharedRng, input: PartitionIndex) -> Self {
         Self { cluster, client, rng, input, number: cluster.outcomes().register_processor() }
     }
 

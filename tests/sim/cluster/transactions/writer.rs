@@ -13,12 +13,12 @@ use super::OUTPUT_PARTITIONS;
 use super::outcomes::{InputRange, STATE_PREFIX, TxnNumber, encode_value, result_partition, state_partition};
 use super::producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};
 use crate::cluster::{Cluster, Phase};
-use crate::world::rng::Rng;
+use crate::world::rng::SharedRng;
 
 /// A transactional producer that writes the results of input records and reports each outcome to the checker.
 pub struct TxnWriter<'a> {
     cluster: &'a Cluster,
-    rng: &'a Rng,
+    rng: &'a SharedRng,
     producer: TxnProducer<'a>,
 }
 
@@ -27,7 +27,7 @@ impl<'a> TxnWriter<'a> {
     pub async fn init(
         cluster: &'a Cluster,
         client: &'a Client,
-        rng: &'a Rng,
+        rng: &'a SharedRng,
         id: Text,
         timeout_ms: i32,
     ) -> Result<Self, ClientError> {

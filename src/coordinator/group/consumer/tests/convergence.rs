@@ -2,22 +2,10 @@
 //! log reproduces the state, and that the assignment ends up balanced.
 
 use super::*;
+use crate::base::rng::Rng;
 
 /// A batch size limit that fits one member's records, but not always a whole group's.
 const MAX_BATCH_BYTES: usize = 450;
-
-/// A splitmix64 random number generator, so that each seed gives a reproducible run.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ z >> 31) % bound as u64) as usize
-    }
-}
 
 fn random_consumer(number: usize, rng: &mut Rng) -> Consumer {
     let id = format!("member-{number}");
@@ -72,7 +60,7 @@ fn assert_single_owners(consumers: &[Consumer], seed: u64) {
 #[test]
 fn consumers_converge_after_random_faults() {
     for seed in 0..40 {
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut world = World::with_topics(&[("crows", 5), ("magpies", 3)]);
         world.log.max_batch_bytes = MAX_BATCH_BYTES;
         let mut consumers = Vec::new();

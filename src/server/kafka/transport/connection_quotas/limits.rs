@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use tracing::warn;
 
 use crate::base::limits::MAX_KAFKA_CONNECTIONS;
-use crate::config::{Value, table};
+use crate::config::{KeyName, Value, key, table};
 use crate::server::kafka::configs::lookup::{ConfigLookup, SourcedValue};
 
-pub const MAX_CONNECTIONS: &str = "max.connections";
-pub const MAX_PER_IP: &str = "max.connections.per.ip";
-const MAX_PER_IP_OVERRIDES: &str = "max.connections.per.ip.overrides";
-const MAX_CREATION_RATE: &str = "max.connection.creation.rate";
+pub const MAX_CONNECTIONS: KeyName<i64> = key!("max.connections");
+pub const MAX_PER_IP: KeyName<i64> = key!("max.connections.per.ip");
+const MAX_PER_IP_OVERRIDES: KeyName<String> = key!("max.connections.per.ip.overrides");
+const MAX_CREATION_RATE: KeyName<i64> = key!("max.connection.creation.rate");
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
@@ -41,11 +41,11 @@ impl ConnectionLimits {
             };
             (listener.clone(), Quota::read(listener_value))
         };
-        let overrides = server_value(MAX_PER_IP_OVERRIDES).to_string();
+        let overrides = server_value(MAX_PER_IP_OVERRIDES.name()).to_string();
         let addresses = parse_addresses(&overrides);
         Self {
             broker: Quota::read(server_value),
-            per_address: to_count(&server_value(MAX_PER_IP)),
+            per_address: to_count(&server_value(MAX_PER_IP.name())),
             overrides: (overrides, addresses),
             listeners: listeners.iter().map(listener_quota).collect(),
         }
@@ -85,8 +85,8 @@ impl ConnectionLimits {
 
 impl Quota {
     fn read(value: impl Fn(&'static str) -> Value) -> Self {
-        let per_second = u32::try_from(to_count(&value(MAX_CREATION_RATE))).unwrap_or(u32::MAX);
-        Self { connections: to_count(&value(MAX_CONNECTIONS)).min(MAX_KAFKA_CONNECTIONS), per_second }
+        let per_second = u32::try_from(to_count(&value(MAX_CREATION_RATE.name()))).unwrap_or(u32::MAX);
+        Self { connections: to_count(&value(MAX_CONNECTIONS.name())).min(MAX_KAFKA_CONNECTIONS), per_second }
     }
 }
 

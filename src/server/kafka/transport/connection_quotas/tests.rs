@@ -101,3 +101,29 @@ async fn lowering_the_limit_evicts_least_recently_used_connections() {
     quotas.set_limits(limits(&["max.connections=1"]));
     assert_eq!(evicted(), [false, false, false, true], "an evicted connection is not signalled again");
 }
+
+#[test]
+fn allows_a_one_second_burst_then_throttles() {
+    let (mut limiter, start) = (RateLimiter::default(), Instant::now());
+    let mut now = start;
+    let mut accept = |count: usize| {
+        for _ in 0..count {
+            now += limiter.delay(10, now);
+        }
+        (now - start).as_millis()
+    };
+    assert_eq!(accept(10), 0);
+    assert_eq!(accept(1), 100);
+    assert_eq!(accept(19), 2_000);
+    let later = start + 10 * SECOND;
+    assert_eq!(limiter.delay(10, later), Duration::ZERO, "there is no delay after an idle period");
+    assert_eq!(limiter.delay(1, later), Duration::from_millis(100), "a new rate applies immediately");
+}
+
+#[test]
+fn zero_rate_never_blocks_and_huge_rate_never_delays() {
+    let (mut limiter, now) = (RateLimiter::default(), Instant::now());
+    assert_eq!([(); 3].map(|()| limiter.delay(0, now)), [Duration::ZERO, SECOND, SECOND]);
+    let mut limiter = RateLimiter::default();
+    assert!((0..10_000).all(|_| limiter.delay(i32::MAX as u32, now).is_zero()));
+}

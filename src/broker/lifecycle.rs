@@ -1,0 +1,158 @@
+//! Starts, registers and stops the broker.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
+
+use super::controller_client::link::ControllerLink;
+use super::controller_client::producer_ids::ProducerIds;
+use super::controller_client::{metadata_feed, session};
+use super::coordinators::{Coordinators, GroupContext};
+use super::handle::{Broker, Inner, JoinInfo, process_directory_queue};
+use super::partitions::Partitions;
+use super::peers::connections::Peers;
+use super::peers::recently_fenced::RecentlyFenced;
+use super::storage::log_dirs::LogDirs;
+use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
+use super::{coordinators, effects, transactions};
+use crate::base::World;
+use crate::base::executor::{Reactor, Task};
+use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId, PartitionIndex, TopicId};
+use crate::base::limits::{LOG_RECOVERY_THREADS, SHUTDOWN_NOTICE_TIMEOUT};
+use crate::config::ResolvedConfig;
+use crate::log::{DirMeta, LastShutdown, LogError};
+use crate::metadata::Image;
+use crate::partition::{BrokerContext, Partition};
+use crate::replication::{BrokerView, ReplicationFollower, ReplicationLeader};
+
+/// The broker's identity, and the state that its previous process left behind.
+pub struct BrokerIdentity {
+    pub node: NodeId,
+    pub cluster: ClusterIdentity,
+    pub directory: DirMeta,
+    /// The directory that stores the ids of the log directories, for use when one fails to open.
+    pub data_dir: PathBuf,
+    pub log_dirs: Vec<PathBuf>,
+    pub last_run: LastShutdown,
+    /// The broker epoch that the log directories should show for the previous run, and whether that run stopped
+    /// cleanly.
+    pub expected_last_run: Option<(BrokerEpoch, bool)>,
+    /// The peer addresses of the controllers that are known at startup.
+    pub controllers: Vec<String>,
+    pub join_info: JoinInfo,
+}
+
+/// A started broker and its background tasks. Dropping it cancels the tasks.
+pub struct RunningBroker {
+    pub broker: Broker,
+    session: Task,
+    _tasks: [Task; 6],
+}
+
+impl RunningBroker {
+    /// Opens the log directories and starts the tasks that join the cluster. Blocks on disk I/O.
+    pub fn start(
+        world: &World,
+        identity: BrokerIdentity,
+        node: &ResolvedConfig,
+        reactors: &[Arc<dyn Reactor>],
+    ) -> Result<Self, LogError> {
+        let context = Arc::new(BrokerContext::new(identity.node, world.clone()).with_reactors(reactors));
+        let dirs = &identity.log_dirs;
+        let log_dirs = LogDirs::open(world, dirs, &identity.directory, identity.last_run)?;
+        let mut log_dirs = log_dirs.with_saved_ids(&identity.data_dir);
+        let mut join_info = identity.join_info.with_directories(log_dirs.ids());
+        if log_dirs.load_last_run(identity.cluster, identity.expected_last_run) {
+            // The controller then no longer assumes that this broker's replicas are complete.
+            join_info.previous_epoch = None;
+        }
+        if log_dirs.may_be_torn() {
+            join_info.save_epoch = Arc::clone(&join_info.save_unrecovered);
+        }
+        let log_dirs = Arc::new(log_dirs);
+        let partitions = Arc::new(Partitions::new(Arc::clone(&context), Arc::clone(&log_dirs), node.clone()));
+        let image = watch::Sender::new(Arc::new(Image::default()));
+        let view: Arc<dyn BrokerView> =
+            Arc::new(ReplicationView { image: image.subscribe(), partitions: Arc::clone(&partitions) });
+        let incarnation = join_info.registration.incarnation;
+        let (producer_ids, completions) = (Arc::new(ProducerIds::default()), Arc::new(CompletionQueue::default()));
+        let transactions = TransactionContext {
+            settings: transaction_settings(node),
+            producer_ids: Arc::clone(&producer_ids),
+            completions: Arc::clone(&completions),
+        };
+        let broker = Broker(Arc::new(Inner {
+            partitions,
+            leading: ReplicationLeader::new(Arc::clone(&context), Arc::clone(&view)),
+            following: ReplicationFollower::new(Arc::clone(&context), view, incarnation),
+            link: ControllerLink::new(world.clone(), identity.cluster, identity.controllers),
+            image,
+            applied: Mutex::default(),
+            metadata_refreshed_at: AtomicU64::default(),
+            recently_fenced: RecentlyFenced::default(),
+            peers: Peers::default(),
+            groups: Arc::new(Coordinators::new(Arc::clone(&context), GroupContext::new(node))),
+            transactions: Arc::new(Coordinators::new(Arc::clone(&context), transactions)),
+            epoch: watch::Sender::new(None),
+            stopping: watch::Sender::new(false),
+            join_info: join_info.clone(),
+            node: node.clone(),
+            creating_internal_topics: Mutex::default(),
+            producer_ids,
+            openers: (0..LOG_RECOVERY_THREADS).map(|_| world.executor.worker("log-open")).collect(),
+            remover: world.executor.worker("log-remove"),
+            context,
+            log_dirs,
+        }));
+        let session = world.executor.spawn("broker.session", Box::pin(session::run(broker.clone(), join_info)));
+        let essential = |name, task| world.executor.spawn_essential(name, task);
+        let tasks = [
+            essential("broker.feed", Box::pin(metadata_feed::follow(broker.clone()))),
+            essential("broker.directories", Box::pin(process_directory_queue(broker.clone()))),
+            essential("broker.effects", Box::pin(effects::run(broker.clone()))),
+            essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
+            essential("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),
+            essential("broker.producer_ids", Box::pin(transactions::refill_producer_ids(broker.clone()))),
+        ];
+        Ok(Self { broker, session, _tasks: tasks })
+    }
+
+    /// Ends the controller sessions and closes every log, so that the next start needs no recovery. Returns the broker
+    /// epoch if the shutdown was clean.
+    pub async fn stop(self) -> Option<BrokerEpoch> {
+        let Self { broker, session, _tasks } = self;
+        broker.0.stopping.send_replace(true);
+        // Wait for the leaderships to move now, because the quorum may be lost once this node has stopped.
+        let handed_over = async {
+            session.join().await;
+            drop(broker.images().wait_for(|image| !leads_any(image, broker.node())).await);
+        };
+        drop(timeout(SHUTDOWN_NOTICE_TIMEOUT, handed_over).await);
+        drop(_tasks);
+        let worker = broker.0.context.world.executor.worker("log-close");
+        worker.call(move || broker.close_logs()).await
+    }
+}
+
+fn leads_any(image: &Image, node: NodeId) -> bool {
+    image.topics().hosted_by(node).any(|(_, _, partition)| partition.state.leader == Some(node))
+}
+
+/// A view of a broker that does not keep it alive.
+struct ReplicationView {
+    image: watch::Receiver<Arc<Image>>,
+    partitions: Arc<Partitions>,
+}
+
+impl BrokerView for ReplicationView {
+    fn image(&self) -> Arc<Image> {
+        Arc::clone(&self.image.borrow())
+    }
+
+    fn partition(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<Partition>> {
+        self.partitions.get(topic, index)
+    }
+}

@@ -1,0 +1,396 @@
+//! Flushes and compacts a partition's log, enforces retention, expires producers and handles DeleteRecords.
+//!
+//! Only the leader advances the log start offset. Followers receive it with the high watermark and delete the same
+//! records.
+//!
+//! Maintenance runs on a worker for many reasons, but enforces retention only at multiples of
+//! `log.retention.check.interval.ms` after broker start, like Kafka's periodic task. A partition skips the checks at
+//! which it has nothing to delete.
+//!
+//! Each replica compacts independently, below its high watermark and before the first open transaction.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::effects::{PartitionEffect, PostUnlock};
+use super::state::{DeleteWaiter, Partition, PartitionInner, Role};
+use super::{BrokerContext, Moment, PartitionError};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{Offset, ProducerId};
+use crate::base::limits::{MAX_MAINTENANCE_INTERVAL_MS, PARTITION_IDLE};
+use crate::base::time::Millis;
+use crate::log::{CleanedSegment, CleanerInput, Compaction, DeletedFiles, DirtyRange, Flush, LastBatch, LogError};
+use crate::replica::Durability;
+use crate::replica::producers::ProducerRow;
+
+/// The result of DeleteRecords on the leader.
+pub struct DeleteResult {
+    pub log_start: Offset,
+    /// A receiver that completes when all live replicas have deleted the records, or `None` if they already have.
+    pub replicated: Option<oneshot::Receiver<Result<(), PartitionError>>>,
+}
+
+impl Partition {
+    /// Deletes the records before `offset`, or before the high watermark if `offset` is `None` (DeleteRecords).
+    pub fn delete_before(self: &Arc<Self>, offset: Option<Offset>) -> Result<DeleteResult, PartitionError> {
+        self.with_state(|state, after| {
+            let committed = state.role.as_leader(state.leader_hint)?.high_watermark();
+            let before = offset.unwrap_or(committed);
+            if before > committed {
+                return Err(PartitionError::OffsetOutOfRange);
+            }
+            state.advance_log_start(self, before, after)?;
+            state.request_maintenance(self, after);
+            Ok(DeleteResult { log_start: state.log.log_start(), replicated: state.wait_for_deletion(before) })
+        })
+    }
+
+    /// Returns the smallest log start offset among the live replicas.
+    pub fn low_watermark(&self) -> Result<Offset, PartitionError> {
+        let state = self.lock();
+        Ok(state.role.as_leader(state.leader_hint)?.low_watermark())
+    }
+
+    /// Enforces retention if a check is due, and returns whether there are segments to delete. Maintenance step 1.
+    pub fn enforce_retention(self: &Arc<Self>) -> Result<bool, PartitionError> {
+        let Moment { now, wall } = self.context.moment();
+        self.with_state(|state, after| {
+            state.maintenance.run_requested = false;
+            let is_check_due = state.maintenance.retention_check_at.take_if(|at| *at <= now).is_some();
+            if is_check_due
+                && let (Role::Leading(leader), Some(retention)) = (&state.role, state.settings.cleanup.delete)
+            {
+                let mut start = state.log.retention_start(&retention, leader.core.high_watermark(), wall)?;
+                if start == state.log.log_end() && start > state.log.log_start() {
+                    match state.roll(self, wall, after) {
+                        Err(PartitionError::NoSpace) => start = state.log.active_base(), // keep the active segment
+                        rolled => rolled?,
+                    }
+                }
+                state.advance_log_start(self, start, after)?;
+            }
+            if state.log.is_all_deleted() {
+                match state.roll(self, wall, after) {
+                    Err(PartitionError::NoSpace) => {} // closed segments can still be deleted
+                    rolled => rolled?,
+                }
+            }
+            Ok(state.log.has_deletable_segments())
+        })
+    }
+
+    /// Removes the segments below `start` from the log, and returns them with the delay before their files are deleted.
+    /// Maintenance step 2, which must run after `start` has been checkpointed as the log start offset.
+    pub fn remove_segments(&self, start: Offset) -> Result<(DeletedFiles, Duration), PartitionError> {
+        let mut state = self.lock();
+        let start = start.min(state.log.log_start());
+        let delay = Duration::from_millis(state.settings.cleanup.delete_delay_ms);
+        Ok((state.log.delete_segments(start)?, delay))
+    }
+
+    /// Returns the topic's `file.delete.delay.ms`.
+    pub fn delete_delay(&self) -> Duration {
+        Duration::from_millis(self.lock().settings.cleanup.delete_delay_ms)
+    }
+
+    /// Returns whether the log is idle and keeps its files open only because it has unflushed data.
+    pub fn is_idle_and_unflushed(&self) -> bool {
+        let state = self.lock();
+        !state.maintenance.used && !state.log.is_flushed()
+    }
+
+    /// Expires idle producers and releases the resources of an idle log. Returns the delay until the next maintenance
+    /// run, if one is needed. This is the last maintenance step.
+    pub fn finish_maintenance(self: &Arc<Self>, interval: Duration, backoff: Duration) -> Option<Duration> {
+        let moment @ Moment { now, .. } = self.context.moment();
+        self.with_state(|state, _| {
+            let producer_idle_ms = state.settings.producer_idle_ms;
+            state.producers.expire(now, producer_idle_ms, state.role.high_watermark());
+            let retention_check_at = state.schedule_retention_check(moment, interval);
+            // Closed segments may not be flushed or old enough for compaction yet, so check them again later.
+            let is_dirty = state.settings.cleanup.compact.is_some() && state.log.cleaned_to() < state.log.active_base();
+            let was_used = std::mem::take(&mut state.maintenance.used);
+            if !was_used && let Err(error) = state.log.release() {
+                tracing::debug!(event = "log.release_failed", %error, "failed to release the memory of an idle log");
+            }
+            let keeps_files = was_used || !state.log.is_flushed();
+            let delays = [
+                retention_check_at.map(|at| at.since(now)),
+                is_dirty.then_some(backoff),
+                (!state.producers.is_empty()).then(|| Duration::from_millis(producer_idle_ms)),
+                keeps_files.then_some(PARTITION_IDLE),
+            ];
+            let next = delays.into_iter().flatten().min();
+            state.maintenance.run_scheduled = next.is_some();
+            // Cap the delay so that producers that appear before the next run are not expired much too late.
+            next.map(|next| next.min(Duration::from_millis(MAX_MAINTENANCE_INTERVAL_MS.min(producer_idle_ms / 4))))
+        })
+    }
+
+    /// Prepares the flush for a [`PartitionEffect::Flush`]. Run the result on a worker, then call `finish_flush`.
+    pub fn begin_flush(self: &Arc<Self>) -> Result<Flush, PartitionError> {
+        self.with_state(|state, _| {
+            state.maintenance.flush_requested = false;
+            state.maintenance.flush_at = None;
+            Ok(state.log.begin_flush()?)
+        })
+    }
+
+    /// Advances the recovery point after a successful flush and notifies the replica state machine.
+    pub fn finish_flush(self: &Arc<Self>, flush: &Flush) {
+        let now = self.context.now();
+        self.with_state(|state, _| {
+            state.log.finish_flush(flush);
+            let flushed_end = state.log.recovery_point().min(state.log.log_end());
+            match &mut state.role {
+                Role::Leading(leader) => leader.core.on_flushed(flushed_end, now, &mut leader.effects),
+                Role::Following(follower) => follower.core.on_flushed(flushed_end, &mut follower.effects),
+                Role::Changing => {}
+            }
+        });
+    }
+
+    /// Records that a write to the log failed because the disk is full.
+    pub fn on_disk_full(self: &Arc<Self>) {
+        self.with_state(|state, after| after.report_disk_full(self, &mut state.is_disk_full));
+    }
+
+    /// Resumes replication and flushing once the log directory has free space again.
+    pub fn on_space_freed(self: &Arc<Self>) {
+        self.with_state(|state, after| {
+            if std::mem::take(&mut state.is_disk_full) && matches!(state.role, Role::Following(_)) {
+                after.effect(PartitionEffect::Open(Arc::clone(self), 0));
+            }
+            state.flush_if_required(self, after);
+        });
+    }
+
+    /// Marks the log as failed after a flush error, because a later fsync could not prove that the data is on disk.
+    pub fn on_failed_flush(self: &Arc<Self>, error: &LogError) {
+        self.with_state(|state, after| {
+            state.log.fail(error);
+            state.failure_reported = true;
+            state.leader_hint = None;
+            state.resign(after);
+        });
+    }
+
+    /// Flushes and closes the log for a clean shutdown. Blocks on disk I/O.
+    pub fn close(self: &Arc<Self>) -> Result<(), PartitionError> {
+        let flush = self.with_state(|state, after| {
+            state.resign(after);
+            state.follower().core.detach();
+            state.write_snapshot();
+            state.log.close()
+        })?;
+        flush.run()?;
+        self.lock().log.finish_flush(&flush);
+        Ok(())
+    }
+
+    /// Returns the dirty range of the log, if the topic is compacted and the range is worth compacting.
+    pub fn dirty_range(&self) -> Result<Option<DirtyRange>, PartitionError> {
+        let wall = self.context.wall();
+        let mut state = self.lock();
+        let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
+        if state.maintenance.compaction_stalled_at == Some(state.log.active_base()) {
+            return Ok(None);
+        }
+        let bound = state.last_stable_offset();
+        let dirty = state.log.dirty_range(&rules, bound, wall)?;
+        Ok(dirty.should_compact(&rules).then_some(dirty))
+    }
+
+    /// Starts a compaction pass over the dirty range, or returns `None` if the topic is no longer compacted. The
+    /// recovery point checkpoint must be made durable between `dirty_range` and this call.
+    pub fn begin_compaction(
+        &self,
+        dirty: &DirtyRange,
+        max_key_bytes: usize,
+    ) -> Result<Option<Compaction>, PartitionError> {
+        let now = self.context.wall();
+        let mut state = self.lock();
+        let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
+        let producers = last_batches(&state.producers.export());
+        let is_fully_replicated = match &state.role {
+            Role::Leading(leader) => leader.core.is_fully_replicated(),
+            Role::Following(follower) => follower.core.is_fully_replicated(),
+            Role::Changing => false,
+        };
+        let input = CleanerInput { now, max_map_bytes: max_key_bytes, config: rules, producers, is_fully_replicated };
+        Ok(Some(state.log.begin_compaction(dirty, input)?))
+    }
+
+    /// Replaces the source segments with a cleaned segment and returns them for deletion. Returns `None` if the log has
+    /// changed, which ends the pass. Blocks on disk I/O, but not while holding the lock.
+    pub fn swap_segments(&self, mut cleaned: CleanedSegment) -> Result<Option<DeletedFiles>, PartitionError> {
+        if !self.lock().log.stage_swap(&mut cleaned)? {
+            return Ok(None);
+        }
+        if let Err(error) = cleaned.sync() {
+            self.lock().log.cancel_swap()?;
+            return Err(error.into());
+        }
+        Ok(self.lock().log.finish_swap(cleaned)?)
+    }
+
+    /// Suspends compaction until a new segment is rolled, because an immediate retry would hit the same error.
+    pub fn on_compaction_failed(self: &Arc<Self>) {
+        self.with_state(|state, _| state.maintenance.compaction_stalled_at = Some(state.log.active_base()));
+    }
+
+    /// Records the end of a compaction pass and schedules maintenance, since more may be left to compact. If the pass
+    /// made no progress (a transaction ends only in the active segment), suspends compaction until the next roll.
+    pub fn finish_compaction(self: &Arc<Self>, pass: &Compaction, cleaned_to: Offset) {
+        self.with_state(|state, after| {
+            if state.log.finish_compaction(pass, cleaned_to) {
+                state.request_maintenance(self, after);
+            } else {
+                state.maintenance.compaction_stalled_at = Some(state.log.active_base());
+            }
+        });
+    }
+}
+
+impl PartitionInner {
+    /// Schedules the first retention check at which there may be something to delete, and returns its time.
+    fn schedule_retention_check(&mut self, Moment { now, wall }: Moment, interval: Duration) -> Option<Millis> {
+        let deletable_at = self.settings.cleanup.delete.and_then(|retention| {
+            // An active log may receive old records or exceed its size limit before the next maintenance run.
+            if self.maintenance.used || retention.bytes.is_some_and(|limit| self.log.size() > limit) {
+                return Some(now);
+            }
+            let expires_at = self.log.expires_at(&retention)?;
+            Some(now.plus(u64::try_from(expires_at.0.saturating_sub(wall.0)).unwrap_or(0)))
+        });
+        let next = deletable_at.map(|at| BrokerContext::next_tick(at, interval));
+        let scheduled = &mut self.maintenance.retention_check_at;
+        *scheduled = next.map(|next| scheduled.map_or(next, |earlier| earlier.min(next)));
+        *scheduled
+    }
+
+    /// Advances the log start offset and notifies readers and followers.
+    fn advance_log_start(
+        &mut self,
+        partition: &Arc<Partition>,
+        start: Offset,
+        after: &mut PostUnlock,
+    ) -> Result<(), PartitionError> {
+        if start <= self.log.log_start() {
+            return Ok(());
+        }
+        self.log.advance_log_start(start)?;
+        if let Role::Leading(leader) = &mut self.role {
+            leader.core.on_log_start(start);
+        }
+        self.wake_readers(after);
+        self.notify_followers(partition, after);
+        Ok(())
+    }
+
+    fn roll(
+        &mut self,
+        partition: &Arc<Partition>,
+        wall: WallMillis,
+        after: &mut PostUnlock,
+    ) -> Result<(), PartitionError> {
+        self.log.roll(wall)?;
+        self.write_snapshot();
+        self.request_flush(partition, after);
+        Ok(())
+    }
+
+    /// Returns a receiver that completes when all live replicas have deleted the records below `before`, or `None` if
+    /// they already have.
+    fn wait_for_deletion(&mut self, before: Offset) -> Option<oneshot::Receiver<Result<(), PartitionError>>> {
+        let Role::Leading(leader) = &mut self.role else { return None };
+        if leader.core.low_watermark() >= before {
+            return None;
+        }
+        let (done, replicated) = oneshot::channel();
+        leader.delete_waiters.retain(|waiter| !waiter.done.is_closed());
+        leader.delete_waiters.push(DeleteWaiter { before, done });
+        Some(replicated)
+    }
+
+    /// Completes the DeleteRecords requests that all live replicas have now applied.
+    pub(crate) fn complete_deletions(&mut self, after: &mut PostUnlock) {
+        let Role::Leading(leader) = &mut self.role else { return };
+        if leader.delete_waiters.is_empty() {
+            return;
+        }
+        let low = leader.core.low_watermark();
+        for waiter in leader.delete_waiters.extract_if(.., |waiter| waiter.before <= low) {
+            after.reply(waiter.done, Ok(()));
+        }
+    }
+
+    /// Marks the log as used, and requests maintenance unless a run is already scheduled.
+    pub(crate) fn mark_used(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        self.maintenance.used = true;
+        if !self.maintenance.run_scheduled {
+            self.request_maintenance(partition, after);
+        }
+    }
+
+    /// Requests a maintenance run as soon as possible, unless one is already requested.
+    pub(crate) fn request_maintenance(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        self.maintenance.run_scheduled = true;
+        if !std::mem::replace(&mut self.maintenance.run_requested, true) {
+            after.effect(PartitionEffect::Maintenance(Arc::clone(partition)));
+        }
+    }
+
+    /// Requests an immediate flush after an append, or sets a flush deadline, depending on the topic's settings.
+    pub(crate) fn flush_after_append(
+        &mut self,
+        partition: &Arc<Partition>,
+        rolled: bool,
+        now: Millis,
+        after: &mut PostUnlock,
+    ) {
+        let unflushed = self.log.log_end().0 - self.log.recovery_point().0;
+        if rolled || self.must_flush() || unflushed >= self.settings.flush.records {
+            return self.request_flush(partition, after);
+        }
+        if let (Some(ms), None) = (self.settings.flush.ms, self.maintenance.flush_at) {
+            let at = now.plus(ms);
+            self.maintenance.flush_at = Some(at);
+            after.effect(PartitionEffect::WakeAt(Arc::clone(partition), at));
+        }
+    }
+
+    /// Returns whether every append must be flushed: with `durability=fsync`, or while a reassignment adds this
+    /// replica.
+    fn must_flush(&self) -> bool {
+        self.settings.policy.durability == Durability::Fsync
+            || matches!(&self.role, Role::Following(follower) if follower.core.must_flush())
+    }
+
+    /// If `must_flush` holds, flushes everything that is not durable yet, including what an earlier process left in the
+    /// page cache. Nothing else would, and until then the replica could not join the ISR.
+    pub(crate) fn flush_if_required(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        let is_flushed = self.log.recovery_point() >= self.log.log_end();
+        if self.must_flush() && !is_flushed {
+            self.request_flush(partition, after);
+        }
+    }
+
+    pub(crate) fn request_flush(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        if !std::mem::replace(&mut self.maintenance.flush_requested, true) {
+            after.effect(PartitionEffect::Flush(Arc::clone(partition)));
+        }
+    }
+}
+
+fn last_batches(rows: &[ProducerRow]) -> BTreeMap<ProducerId, LastBatch> {
+    // A producer's rows are in ascending order, so the map keeps its last row.
+    let last = |row: &ProducerRow| LastBatch {
+        epoch: row.producer_epoch,
+        last_offset: (row.last_offset.0 >= 0).then_some(row.last_offset),
+    };
+    rows.iter().map(|row| (row.producer_id, last(row))).collect()
+}

@@ -1,0 +1,382 @@
+//! Both ends of a replication stream. The leader accepts streams and supplies the records to send. The follower opens
+//! a stream, appends its records and truncates its log.
+//!
+//! Nothing is sent under the partition lock. A partition with new data adds itself once to the send queue of each
+//! follower's connection. When the connection is ready, it calls `pull` to get everything that has accumulated.
+
+use std::sync::Arc;
+
+use crate::base::ids::{LeaderEpoch, NodeId, Offset};
+use crate::base::limits::MAX_UNREPLICATED_TAIL_BYTES;
+use crate::log::{EpochStart, LogRead, LogSlice, ReadOutcome, ReadRequest};
+use crate::partition::effects::{PartitionEffect, PostUnlock};
+use crate::partition::state::{FollowerState, LeaderStream, LogEpochs, Partition, PartitionInner, Role, SendQueue};
+use crate::partition::{NotLeaderReason, PartitionError, ProducerLoader};
+use crate::record::Batch;
+use crate::replica::StreamId;
+use crate::replica::effect::{Ack, FollowerEffect, FollowerId, LeaderEffect, OpenRequest, OpenResponse};
+use crate::replica::follower::{DataAction, DataHeader, Watermarks};
+use crate::replica::verifications::Verifications;
+
+/// The next records and watermarks to send on a replication stream.
+pub struct OutgoingData {
+    pub leader_epoch: LeaderEpoch,
+    pub base_offset: Offset,
+    pub marks: Watermarks,
+    /// Whole batches from `base_offset`, or empty if only the watermarks changed. Call `mark_sent` after a cold read.
+    pub records: ReadOutcome,
+}
+
+/// A read that has been started for a stream, with its request and the metadata to send with the records.
+type PendingPull = (LogRead, ReadRequest, OutgoingData);
+
+impl Partition {
+    /// Handles a follower's request to open a stream. On success, also returns the leader epochs of the records to
+    /// send.
+    pub fn on_open(
+        self: &Arc<Self>,
+        from: FollowerId,
+        open: &OpenRequest,
+        queue: &Arc<SendQueue>,
+    ) -> (OpenResponse, Vec<EpochStart>) {
+        let now = self.context.now();
+        self.with_state(|state, after| {
+            let Role::Leading(leader) = &mut state.role else { return (OpenResponse::NotLeader, Vec::new()) };
+            let opened = leader.core.on_open(from, open, &LogEpochs(&state.log), now, &mut leader.effects);
+            let OpenResponse::Ok { high_watermark, log_start } = opened else { return (opened, Vec::new()) };
+            leader.streams.push(LeaderStream {
+                id: open.stream,
+                queue: Arc::clone(queue),
+                sent_end: open.log_end,
+                sent: Watermarks { high_watermark, log_start },
+                is_queued: false,
+            });
+            state.notify_followers(self, after);
+            (opened, state.log.epochs_from(open.log_end))
+        })
+    }
+
+    pub fn on_ack(self: &Arc<Self>, from: NodeId, ack: &Ack) {
+        let now = self.context.now();
+        self.with_state(|state, after| match &mut state.role {
+            Role::Leading(leader) => leader.core.on_ack(from, ack, now, &mut leader.effects),
+            _ => after.reject_stream(ack.stream),
+        });
+    }
+
+    /// Removes a stream that the follower closed or whose connection ended.
+    pub fn on_follower_stream_closed(self: &Arc<Self>, stream: StreamId) {
+        let now = self.context.now();
+        self.with_state(|state, _| {
+            if let Role::Leading(leader) = &mut state.role {
+                leader.streams.retain(|open| open.id != stream);
+                leader.core.on_stream_closed(stream, now, &mut leader.effects);
+            }
+        });
+    }
+
+    /// Returns whether the stream's follower is being added by a reassignment and is not yet in sync.
+    pub fn is_being_added(&self, stream: StreamId) -> bool {
+        matches!(&self.lock().role, Role::Leading(leader) if leader.core.is_being_added(stream, self.context.now()))
+    }
+
+    /// Returns the next data to send on `stream`, or `None` if the stream is closed or up to date.
+    pub fn pull(self: &Arc<Self>, stream: StreamId, max_bytes: usize) -> Result<Option<OutgoingData>, PartitionError> {
+        let Some((reading, request, data)) = self.begin_pull(stream, max_bytes)? else { return Ok(None) };
+        let records = self.finish_read(reading, request)?;
+        if let ReadOutcome::Ready(slice) = &records {
+            // If no records are sent, the follower's position must not advance, even past offsets removed by
+            // compaction.
+            self.mark_sent(stream, if slice.size > 0 { slice.next } else { data.base_offset });
+        }
+        Ok(Some(OutgoingData { records, ..data }))
+    }
+
+    /// Locates a stream's unsent records under the lock. The records are read after the lock is released.
+    fn begin_pull(&self, stream: StreamId, max_bytes: usize) -> Result<Option<PendingPull>, PartitionError> {
+        let mut state = self.lock();
+        let state = &mut *state;
+        let marks = state.watermarks();
+        let Role::Leading(leader) = &mut state.role else { return Ok(None) };
+        let Some(open) = leader.streams.iter_mut().find(|open| open.id == stream) else { return Ok(None) };
+        let (leader_epoch, base_offset, until) = (leader.core.leader_epoch(), open.sent_end, state.log.log_end());
+        if marks == open.sent && base_offset >= until {
+            open.is_queued = false;
+            return Ok(None);
+        }
+        let request = ReadRequest { from: base_offset, until, max_bytes, at_least_one: true };
+        let reading = state.log.read(&request)?;
+        open.sent = marks;
+        let records = ReadOutcome::Ready(LogSlice::empty(base_offset));
+        Ok(Some((reading, request, OutgoingData { leader_epoch, base_offset, marks, records })))
+    }
+
+    /// Records that `stream` has been sent everything before `end`, and queues it again if more remains.
+    pub fn mark_sent(self: &Arc<Self>, stream: StreamId, end: Offset) {
+        self.with_state(|state, after| {
+            if let Role::Leading(leader) = &mut state.role
+                && let Some(open) = leader.streams.iter_mut().find(|open| open.id == stream)
+            {
+                open.sent_end = end;
+                open.is_queued = false;
+            }
+            state.notify_followers(self, after);
+        });
+    }
+
+    /// Returns the leader's node id and epoch, if this replica is following a leader.
+    pub fn leader(&self) -> Option<(NodeId, LeaderEpoch)> {
+        let state = self.lock();
+        state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)))
+    }
+
+    /// Makes this replica discard its log and replicate it again, once a leader confirms that it has a complete copy.
+    pub fn require_fresh_copy(&self) {
+        self.lock().follower().core.require_fresh_copy();
+    }
+
+    /// Returns the `Open` request to send to the leader for `stream`, or `None` if no stream should be opened now.
+    pub fn open(self: &Arc<Self>, stream: StreamId) -> Option<OpenRequest> {
+        self.with_state(|state, _| match &mut state.role {
+            Role::Following(follower) if !state.is_disk_full => follower.core.open(stream, &LogEpochs(&state.log)),
+            _ => None,
+        })
+    }
+
+    /// Handles the leader's response to an `Open`. `epochs` lists the leader epochs of the records that will follow.
+    pub fn on_opened(self: &Arc<Self>, stream: StreamId, opened: OpenResponse, epochs: Vec<EpochStart>) {
+        self.with_state(|state, _| {
+            if let Role::Following(follower) = &mut state.role {
+                let high_watermark = follower.core.high_watermark();
+                follower.core.on_opened(stream, opened, &LogEpochs(&state.log), &mut follower.effects);
+                if follower.core.is_streaming_on(stream) {
+                    state.log.expect_epochs(epochs);
+                    state.log.store_epochs_if_needed(high_watermark);
+                }
+            }
+        });
+    }
+
+    /// Appends batches received from the leader.
+    pub fn on_data(
+        self: &Arc<Self>,
+        data: &DataHeader,
+        marks: Watermarks,
+        batches: &[Batch],
+    ) -> Result<(), PartitionError> {
+        let moment = self.context.moment();
+        self.with_state(|state, after| {
+            let Role::Following(follower) = &mut state.role else { return Ok(()) };
+            if follower.core.on_data(data, &mut follower.effects) == DataAction::Append {
+                let appended = state.log.append_as_follower(batches, moment.wall);
+                state.on_appended(self, appended, batches, marks, moment, after)?;
+            }
+            Ok(())
+        })
+    }
+
+    pub fn on_watermarks(self: &Arc<Self>, stream: StreamId, marks: Watermarks) {
+        self.with_state(|state, _| {
+            if let Role::Following(follower) = &mut state.role {
+                follower.core.on_watermarks(stream, marks, &mut follower.effects);
+            }
+        });
+    }
+
+    /// Notifies the follower state machine that its stream ended or was rejected by the leader.
+    pub fn on_leader_stream_closed(self: &Arc<Self>, stream: StreamId) {
+        self.with_state(|state, _| {
+            if let Role::Following(follower) = &mut state.role {
+                follower.core.on_stream_closed(stream, &mut follower.effects);
+            }
+        });
+    }
+
+    /// Lowers the recovery point to an offset that would survive a crash during truncation to `to`, and returns it.
+    /// Blocks on disk I/O.
+    pub fn prepare_truncation(&self, to: Offset) -> Result<Offset, PartitionError> {
+        Ok(self.lock().log.prepare_truncation(to)?)
+    }
+
+    /// Executes a [`PartitionEffect::Truncate`] unless it is already done or the epoch has changed. Blocks on disk I/O.
+    ///
+    /// The durable recovery point checkpoint must already be at or below the result of `prepare_truncation`.
+    pub fn truncate(self: &Arc<Self>, to: Offset, epoch: LeaderEpoch) -> Result<(), PartitionError> {
+        let moment = self.context.moment();
+        self.with_state(|state, after| {
+            if !state.is_follower_in(epoch) || !state.follower().core.should_truncate_to(to) {
+                return Ok(());
+            }
+            state.truncations += 1;
+            state.log.truncate_to(to)?;
+            let end = state.log.log_end();
+            state.roll_back_producers(end, moment);
+            let truncated = PartitionError::NotLeader { leader: state.leader_hint, reason: NotLeaderReason::Truncated };
+            state.commit_waiters.on_truncated(end, |writer| after.reply(writer, Err(truncated.clone())));
+            let follower = state.follower();
+            follower.core.on_truncated(end, &mut follower.effects);
+            Ok(())
+        })
+    }
+
+    /// Executes a [`PartitionEffect::ResetLog`] unless it is already done or the epoch has changed. Blocks on disk I/O.
+    ///
+    /// `checkpoint` must durably checkpoint that the log starts at `at` and has no recovery point. It is called only if
+    /// the reset is about to happen, because a crash after that checkpoint loses all records.
+    pub fn reset_log(
+        self: &Arc<Self>,
+        at: Offset,
+        epoch: LeaderEpoch,
+        checkpoint: impl FnOnce() -> Result<(), PartitionError>,
+    ) -> Result<(), PartitionError> {
+        let _role_guard = self.lock_role();
+        if !self.lock().needs_reset(at, epoch) {
+            return Ok(());
+        }
+        self.lock().log.lower_recovery_point(Offset(0));
+        checkpoint()?;
+        let moment = self.context.moment();
+        self.with_state(|state, after| {
+            if !state.needs_reset(at, epoch) {
+                return Ok(()); // the log was closed, and the checkpoints are rewritten after closing
+            }
+            state.fail_commit_waiters(after);
+            state.truncations += 1;
+            state.log.truncate_fully_and_start_at(at, moment.wall)?;
+            state.producers = ProducerLoader::new(moment).producers;
+            state.verifications = Verifications::default(); // their end markers are skipped too
+            let follower = state.follower();
+            follower.core.on_restarted(at, &mut follower.effects);
+            Ok(())
+        })
+    }
+
+    /// Notifies the follower state machine that truncating or resetting the log failed.
+    pub fn on_truncation_failed(self: &Arc<Self>) {
+        self.with_state(|state, _| {
+            if let Role::Following(follower) = &mut state.role {
+                follower.core.on_truncation_failed(&mut follower.effects);
+            }
+        });
+    }
+}
+
+impl PartitionInner {
+    /// Adds every stream that has unsent records or watermarks to its connection's send queue.
+    pub(crate) fn notify_followers(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        let marks = self.watermarks();
+        let Role::Leading(leader) = &mut self.role else { return };
+        let end = self.log.log_end();
+        for open in leader.streams.iter_mut().filter(|open| !open.is_queued) {
+            if open.sent_end < end || open.sent != marks {
+                open.is_queued = true;
+                after.enqueue_stream(Arc::clone(&open.queue), open.id, partition);
+            }
+        }
+    }
+
+    pub(crate) fn run_leader_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        let Role::Leading(leader) = &mut self.role else {
+            return self.tail.limit(&mut self.log, MAX_UNREPLICATED_TAIL_BYTES);
+        };
+        let mut effects = std::mem::take(&mut leader.effects);
+        for effect in effects.drain(..) {
+            self.run_leader_effect(partition, effect, after);
+        }
+        if let Role::Leading(leader) = &mut self.role {
+            leader.effects = effects; // reuse the allocation
+            let max_bytes = if leader.streams.is_empty() { MAX_UNREPLICATED_TAIL_BYTES } else { usize::MAX };
+            self.tail.limit(&mut self.log, max_bytes);
+        }
+    }
+
+    fn run_leader_effect(&mut self, partition: &Arc<Partition>, effect: LeaderEffect, after: &mut PostUnlock) {
+        match effect {
+            LeaderEffect::HighWatermark(committed) => {
+                self.on_high_watermark(committed, after);
+                self.notify_followers(partition, after);
+            }
+            LeaderEffect::ProposeIsr(proposal) => {
+                after.effect(PartitionEffect::Propose(Arc::clone(partition), proposal));
+            }
+            LeaderEffect::WakeAt(at) => after.effect(PartitionEffect::WakeAt(Arc::clone(partition), at)),
+            LeaderEffect::RejectStream(stream) => {
+                if let Role::Leading(leader) = &mut self.role {
+                    leader.streams.retain(|open| open.id != stream);
+                }
+                after.reject_stream(stream);
+            }
+        }
+    }
+
+    pub(crate) fn follower(&mut self) -> &mut FollowerState {
+        match &mut self.role {
+            Role::Following(follower) => follower,
+            _ => unreachable!("a replica that is not the leader must be a follower"),
+        }
+    }
+
+    fn needs_reset(&self, at: Offset, epoch: LeaderEpoch) -> bool {
+        self.is_follower_in(epoch)
+            && matches!(&self.role, Role::Following(follower) if follower.core.should_restart_at(at))
+    }
+
+    fn is_follower_in(&self, epoch: LeaderEpoch) -> bool {
+        let is_current = self.leader_hint.is_some_and(|(_, current)| current == epoch);
+        is_current && matches!(self.role, Role::Following(_))
+    }
+
+    pub(crate) fn run_follower_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+        while let Role::Following(follower) = &mut self.role
+            && !follower.effects.is_empty()
+        {
+            for effect in std::mem::take(&mut follower.effects) {
+                self.run_follower_effect(partition, effect, after);
+            }
+        }
+    }
+
+    fn run_follower_effect(&mut self, partition: &Arc<Partition>, effect: FollowerEffect, after: &mut PostUnlock) {
+        match effect {
+            FollowerEffect::OpenAfter { ms } => after.effect(PartitionEffect::Open(Arc::clone(partition), ms)),
+            FollowerEffect::Truncate { to } => {
+                let Some((_, epoch)) = self.leader_hint else { return };
+                after.effect(PartitionEffect::Truncate(Arc::clone(partition), to, epoch));
+            }
+            FollowerEffect::RestartAt { log_start } => {
+                let Some((_, epoch)) = self.leader_hint else { return };
+                after.effect(PartitionEffect::ResetLog(Arc::clone(partition), log_start, epoch));
+            }
+            FollowerEffect::WarnCommittedTruncated { from, diverged_at, high_watermark } => tracing::warn!(
+                event = "log.truncated_below_high_watermark",
+                topic = %partition.name, partition = %partition.index,
+                records = high_watermark.0 - from.0, %from, %diverged_at, %high_watermark,
+                "truncating committed records after an unclean leader election"
+            ),
+            FollowerEffect::Ack(ack) => after.effect(PartitionEffect::Acknowledge(Arc::clone(partition), ack)),
+            // Producers from this replica's time as leader may still be waiting for a commit. Consumers only read from
+            // the leader, but a standby coordinator replays committed records from this replica.
+            FollowerEffect::HighWatermark(committed) => {
+                self.on_high_watermark(committed, after);
+            }
+            FollowerEffect::LogStart(log_start) => {
+                self.follow_log_start(log_start);
+                if self.log.has_deletable_segments() || self.log.is_all_deleted() {
+                    self.request_maintenance(partition, after);
+                }
+            }
+            FollowerEffect::Fault(fault) => after.effect(PartitionEffect::Fault(Arc::clone(partition), fault)),
+        }
+    }
+
+    fn follow_log_start(&mut self, log_start: Offset) {
+        match self.log.advance_log_start(log_start) {
+            Ok(()) => {
+                if let Role::Following(follower) = &mut self.role {
+                    follower.core.on_log_start(log_start, &mut follower.effects);
+                }
+            }
+            Err(error) => tracing::error!(event = "log.failed", %error, "failed to advance the log start offset"),
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Probes the ports of nodes that may have died, and publishes the nodes that missed heartbeats for indirect probes.
+//!
+//! Each node has at most one probe in flight. Every session sends the list to its broker. The probe results are
+//! interpreted in `controller/liveness.rs`.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use crate::base::ids::NodeId;
+use crate::base::limits::{MAX_PROBES, PORT_PROBE_PAUSE, PORT_PROBE_TIMEOUT};
+use crate::base::network::Network;
+use crate::net::{LivenessResult, Prober};
+
+/// A receiver for the nodes that have missed heartbeats, which sessions forward to the brokers.
+pub(crate) type SuspectsReceiver = watch::Receiver<Vec<NodeId>>;
+
+/// The prober that checks on nodes that have missed heartbeats.
+pub(crate) struct SuspectProber {
+    me: NodeId,
+    suspects_tx: watch::Sender<Vec<NodeId>>,
+    probes: Prober,
+    /// The nodes that have been logged as suspects since their last heartbeat.
+    logged: BTreeSet<NodeId>,
+}
+
+impl SuspectProber {
+    pub fn new(me: NodeId, network: Arc<dyn Network>, suspects_tx: watch::Sender<Vec<NodeId>>) -> Self {
+        Self { me, suspects_tx, probes: Prober::new(network), logged: BTreeSet::new() }
+    }
+
+    /// Records a heartbeat from `node`, so that the node is logged again if it becomes a suspect.
+    pub fn on_heartbeat(&mut self, node: NodeId) {
+        self.logged.remove(&node);
+    }
+
+    /// Probes each suspect at its address, and publishes the list so that the brokers probe them too.
+    pub fn probe(&mut self, mut suspects: Vec<(NodeId, String)>) {
+        suspects.truncate(MAX_PROBES);
+        let list: Vec<NodeId> = suspects.iter().map(|(node, _)| *node).collect();
+        // Log each node once, because a node that responds to probes without sending heartbeats is suspected
+        // repeatedly. If this node is a suspect, its broker just has no session yet.
+        for node in list.iter().filter(|node| **node != self.me) {
+            if self.logged.insert(*node) {
+                info!(event = "node.unresponsive", %node, "node missed heartbeats, probing it");
+            }
+        }
+        self.suspects_tx.send_if_modified(|current| {
+            *current != list && {
+                *current = list;
+                true
+            }
+        });
+        for (node, address) in suspects {
+            self.probes.start(node, address);
+        }
+    }
+
+    /// Waits for the next probe result. Stays pending while no probe is in flight.
+    pub async fn next(&mut self) -> (NodeId, LivenessResult) {
+        self.probes.next().await
+    }
+}
+
+/// The number of refused connections that indicate a dead process. A restarting process also refuses briefly.
+pub(crate) const PROBE_ATTEMPTS: usize = 2;
+
+/// The result of probing a port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PortStatus {
+    /// Every connection attempt was refused, so the process is dead.
+    Refused,
+    Open,
+    /// The attempt timed out or failed for another reason, so the state of the process is unknown.
+    Unknown,
+}
+
+impl fmt::Display for PortStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Refused => "refused",
+            Self::Open => "open",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
+/// Connects to `address`, and tries again if the connection is refused.
+pub(crate) async fn probe_port(network: Arc<dyn Network>, address: String) -> PortStatus {
+    for attempt in 0..PROBE_ATTEMPTS {
+        if attempt > 0 {
+            sleep(PORT_PROBE_PAUSE).await;
+        }
+        match timeout(PORT_PROBE_TIMEOUT, network.connect(&address)).await {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+            Ok(Ok(_)) => return PortStatus::Open,
+            Ok(Err(_)) | Err(_) => return PortStatus::Unknown,
+        }
+    }
+    PortStatus::Refused
+}

@@ -1,0 +1,58 @@
+//! Records each node's last heartbeat, and the time from a node's failure until its partitions have new leaders.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::base::ids::{BrokerEpoch, NodeId};
+use crate::controller::liveness::FenceReason;
+
+/// The failover times since this controller started, grouped by how the failure was detected. Clones share them.
+#[derive(Clone, Default)]
+pub struct FailoverStats(Arc<Mutex<BTreeMap<FenceReason, FailoverTimes>>>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct FailoverTimes {
+    pub count: u64,
+    /// The sum of the times from last contact with a node until the new leaders were committed.
+    pub total: Duration,
+}
+
+impl FailoverStats {
+    pub(crate) fn record(&self, reason: FenceReason, duration: Duration) {
+        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let times = times.entry(reason).or_default();
+        times.count += 1;
+        times.total += duration;
+    }
+
+    pub fn times(&self) -> BTreeMap<FenceReason, FailoverTimes> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// The broker epoch and time of each node's last heartbeat. Shared by the session task and the decision loop.
+#[derive(Clone, Default)]
+pub(crate) struct LastContacts(Arc<Mutex<BTreeMap<NodeId, (BrokerEpoch, Instant)>>>);
+
+impl LastContacts {
+    pub fn record(&self, node: NodeId, epoch: BrokerEpoch) {
+        self.lock().insert(node, (epoch, Instant::now()));
+    }
+
+    /// Removes a node whose session stream has closed.
+    pub fn remove(&self, node: NodeId) {
+        self.lock().remove(&node);
+    }
+
+    /// Returns whether the node has an open session with this epoch and sent a heartbeat within `within`.
+    pub fn is_recent(&self, node: NodeId, epoch: BrokerEpoch, within: Duration) -> bool {
+        self.lock().get(&node).is_some_and(|(last_epoch, at)| *last_epoch == epoch && at.elapsed() < within)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (BrokerEpoch, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,4 +1,0 @@
-//! Authorizes requests.
-
-pub(crate) mod access;
-pub(crate) mod operations;

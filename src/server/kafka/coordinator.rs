@@ -1,0 +1,88 @@
+//! Routes requests to the group and transaction coordinators.
+//!
+//! A request is submitted before its handler returns a future, because a connection polls only its first pending
+//! response. Otherwise a LeaveGroup or EndTxn queued behind a waiting request would be lost if the connection closed.
+
+use std::future::{Future, ready};
+use std::sync::Arc;
+
+use futures_util::TryFutureExt;
+use futures_util::future::join_all;
+
+use super::auth::{Operation, Permission, Resource, ResourceType};
+use super::request::context::RequestContext;
+use crate::broker::{HostedCoordinator, Shard};
+use crate::coordinator::group::{Env, GroupCoordinatorShard, Response};
+use crate::coordinator::transaction::{self, TxnCoordinatorShard};
+use crate::coordinator::{Reply, RequestId};
+use crate::wire::ErrorCode;
+
+impl RequestContext {
+    /// Runs `act` on the group's coordinator. The future resolves once the result is committed.
+    pub fn call_group<T, F>(&self, group: &str, act: F) -> impl Future<Output = Result<T, ErrorCode>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
+    {
+        ready(self.group_coordinator(group).map(|shard| shard.submit(act))).try_flatten()
+    }
+
+    /// Like `call_group`, for requests that the coordinator may complete much later.
+    pub fn call_group_deferred<F>(
+        &self,
+        group: &str,
+        act: F,
+    ) -> impl Future<Output = Result<Response, ErrorCode>> + use<F>
+    where
+        F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>, RequestId) + Send + 'static,
+    {
+        ready(self.group_coordinator(group).map(|shard| shard.submit_deferred(act))).try_flatten()
+    }
+
+    pub fn group_coordinator(&self, group: &str) -> Result<Arc<Shard<GroupCoordinatorShard>>, ErrorCode> {
+        self.authorize_one(Resource::Group(group)).map_err(|error| error.code)?;
+        self.listener_context().raw_broker().coordinator(group)
+    }
+
+    /// Returns the client's address in Java's format, with a leading slash, as Kafka's tools display it.
+    pub fn client_host(&self) -> String {
+        format!("/{}", self.client.address.ip().to_canonical())
+    }
+
+    /// Runs `act` on the coordinator of a transactional id. The response may be delayed until the transaction ends.
+    pub fn call_txn_coordinator<F>(
+        &self,
+        transactional_id: &str,
+        act: F,
+    ) -> impl Future<Output = Result<transaction::Response, ErrorCode>> + use<F>
+    where
+        F: FnOnce(&mut TxnCoordinatorShard, &mut transaction::Env<'_>, RequestId) + Send + 'static,
+    {
+        ready(self.txn_coordinator(transactional_id, TXN_WRITE).map(|shard| shard.submit_deferred(act))).try_flatten()
+    }
+
+    /// Returns the coordinator of a transactional id, after checking that the client has `permission` on that id.
+    pub fn txn_coordinator(
+        &self,
+        transactional_id: &str,
+        permission: Permission,
+    ) -> Result<Arc<Shard<TxnCoordinatorShard>>, ErrorCode> {
+        self.authorize_one_with(permission, Resource::TransactionalId(transactional_id)).map_err(|error| error.code)?;
+        self.listener_context().raw_broker().coordinator(transactional_id)
+    }
+
+    /// Runs `list` on every local coordinator of type `C`. Returns the authorized items and the first error, if any.
+    pub async fn list_coordinators<C: HostedCoordinator, T, F: Future<Output = Result<Vec<T>, ErrorCode>>>(
+        &self,
+        list: impl Fn(Arc<Shard<C>>) -> F,
+        resource: impl Fn(&T) -> Resource<'_>,
+    ) -> (Vec<T>, ErrorCode) {
+        let shards = self.listener_context().raw_broker().coordinators::<C>();
+        let listed = join_all(shards.into_iter().map(list)).await;
+        let error = listed.iter().find_map(|it| it.as_ref().err().copied()).unwrap_or(ErrorCode::None);
+        (listed.into_iter().flatten().flatten().filter(|it| self.authorize_one(resource(it)).is_ok()).collect(), error)
+    }
+}
+
+/// The permission that a producer needs on its transactional id, in addition to any other that its request needs.
+pub const TXN_WRITE: Permission = Permission::Required(Operation::Write, ResourceType::TransactionalId);

@@ -1,0 +1,174 @@
+//! Counts the requests, errors and connections of the Kafka port.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::transport::connection_quotas::ConnectionQuotas;
+use crate::telemetry::Latencies;
+use crate::wire::{ApiKey, ErrorCode};
+
+/// The metrics of all listeners combined. Clones share the same counters.
+///
+/// To add a metric, add a field here, update it through the listener's context, export it in
+/// `server/http/metrics.rs`, and test it in `tests/it/kafka_api/metrics.rs`.
+#[derive(Clone)]
+pub struct PortMetrics {
+    pub times: RequestTimes,
+    pub errors: RequestErrors,
+    pub connection_quotas: ConnectionQuotas,
+}
+
+/// The error counts of all listeners, shared between clones. Only responses with errors take the lock.
+#[derive(Clone, Default)]
+pub struct RequestErrors(Arc<Mutex<BTreeMap<(ApiKey, ErrorCode), u64>>>);
+
+impl RequestErrors {
+    /// Adds the error counts of one response.
+    pub fn record(&self, api: ApiKey, errors: BTreeMap<ErrorCode, u64>) {
+        if errors.is_empty() {
+            return;
+        }
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for (error, count) in errors {
+            *counts.entry((api, error)).or_default() += count;
+        }
+    }
+
+    pub fn counts(&self) -> BTreeMap<(ApiKey, ErrorCode), u64> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Quantiles cover the last one to two windows, so that old requests do not mask the current latency.
+const WINDOW: Duration = Duration::from_secs(60);
+
+/// The request latencies of all reactors. Clones share the same data.
+///
+/// Each reactor has its own statistics, whose lock is contended only by metric scrapes, so recording is cheap.
+#[derive(Clone)]
+pub struct RequestTimes(Arc<[Mutex<ByApi>]>);
+
+/// A handle for recording the request latencies of one reactor.
+#[derive(Clone)]
+pub struct ReactorTimes {
+    all: RequestTimes,
+    reactor: usize,
+}
+
+type ByApi = BTreeMap<i16, ApiTimes>;
+
+/// The request count and latencies of one API.
+#[derive(Clone, Default)]
+pub struct ApiTimes {
+    pub count: u64,
+    pub total: Duration,
+    /// The start of the current window.
+    window_start: Option<Instant>,
+    current: Latencies,
+    previous: Latencies,
+}
+
+impl RequestTimes {
+    pub fn new(reactors: usize) -> Self {
+        Self((0..reactors).map(|_| Mutex::default()).collect())
+    }
+
+    pub fn for_reactor(&self, reactor: usize) -> ReactorTimes {
+        assert!(reactor < self.0.len(), "reactor index out of range");
+        ReactorTimes { all: self.clone(), reactor }
+    }
+
+    /// Returns the statistics of each API that was used, summed over all reactors.
+    pub fn by_api(&self) -> BTreeMap<ApiKey, ApiTimes> {
+        let now = Instant::now();
+        let mut sums: BTreeMap<ApiKey, ApiTimes> = BTreeMap::new();
+        for reactor in &*self.0 {
+            let mut apis = reactor.lock().unwrap_or_else(PoisonError::into_inner);
+            for (api, times) in &mut *apis {
+                let Some(api) = ApiKey::from_number(*api) else { continue };
+                times.rotate_window(now);
+                sums.entry(api).or_default().add(times);
+            }
+        }
+        sums
+    }
+}
+
+impl ReactorTimes {
+    /// Records the latency of requests that have just completed, given their API keys and arrival times.
+    pub fn record_completed(&self, requests: impl Iterator<Item = (i16, Instant)>) {
+        let mut requests = requests.peekable();
+        if requests.peek().is_none() {
+            return;
+        }
+        let now = Instant::now();
+        let mut apis = self.all.0[self.reactor].lock().unwrap_or_else(PoisonError::into_inner);
+        for (api, start) in requests {
+            apis.entry(api).or_default().record(now.saturating_duration_since(start), now);
+        }
+    }
+}
+
+impl ApiTimes {
+    /// Returns a latency quantile of recent requests. `thousandths` is 990 for the 99th percentile.
+    pub fn quantile(&self, thousandths: u64) -> Option<Duration> {
+        let mut latest = self.current.clone();
+        latest.merge(&self.previous);
+        latest.quantile(thousandths)
+    }
+
+    fn record(&mut self, latency: Duration, now: Instant) {
+        self.rotate_window(now);
+        self.count += 1;
+        self.total += latency;
+        self.current.record(latency);
+    }
+
+    fn rotate_window(&mut self, now: Instant) {
+        let age = now.saturating_duration_since(*self.window_start.get_or_insert(now));
+        if age >= WINDOW {
+            let current = std::mem::take(&mut self.current);
+            self.previous = if age < 2 * WINDOW { current } else { Latencies::default() };
+            self.window_start = Some(now);
+        }
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.count += other.count;
+        self.total += other.total;
+        self.current.merge(&other.current);
+        self.previous.merge(&other.previous);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn quantiles_expire_after_two_windows_but_counts_do_not() {
+        let times = RequestTimes::new(2);
+        let record = |reactor: usize, latency: u64| {
+            let start = Instant::now() - Duration::from_millis(latency);
+            times.for_reactor(reactor).record_completed([(ApiKey::Metadata.number(), start)].into_iter());
+        };
+        let snapshot = || {
+            let metadata = times.by_api().remove(&ApiKey::Metadata).unwrap();
+            (metadata.count, metadata.quantile(999).map(|latency| latency.as_millis()))
+        };
+        tokio::time::advance(Duration::from_secs(10)).await;
+        record(0, 500);
+        record(1, 5);
+        assert_eq!(snapshot(), (2, Some(503)));
+        tokio::time::advance(WINDOW).await;
+        record(1, 7);
+        assert_eq!(snapshot(), (3, Some(503)), "the previous window still counts");
+        tokio::time::advance(WINDOW).await;
+        assert_eq!(snapshot(), (3, Some(7)));
+        tokio::time::advance(2 * WINDOW).await;
+        assert_eq!(snapshot(), (3, None));
+    }
+}
