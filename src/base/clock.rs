@@ -10,7 +10,7 @@ pub struct WallMillis(pub i64);
 
 impl WallMillis {
     /// Returns the absolute difference between two times, since the clocks of different machines may disagree.
-    pub fn abs_diff(self, other: Self) -> Duration {
+    pub(crate) fn abs_diff(self, other: Self) -> Duration {
         Duration::from_millis(self.0.abs_diff(other.0))
     }
 }

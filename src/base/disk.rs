@@ -118,7 +118,7 @@ impl FileRange {
     }
 
     /// Moves the start of the range forward.
-    pub fn advance(&mut self, by: usize) {
+    pub(crate) fn advance(&mut self, by: usize) {
         assert!(by <= self.length, "advanced past the end of a file range");
         self.position += by as u64;
         self.length -= by;
@@ -155,7 +155,7 @@ impl FileRange {
 }
 
 /// Returns the error for a range whose file has been truncated.
-pub fn truncated_error() -> io::Error {
+pub(crate) fn truncated_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated while it was being sent")
 }
 
@@ -175,7 +175,7 @@ impl fmt::Debug for FileRange {
 }
 
 /// Returns whether the process or the machine ran out of file descriptors, which is not a disk failure.
-pub fn is_out_of_files(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))

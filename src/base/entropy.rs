@@ -8,14 +8,14 @@ pub trait Entropy: Send + Sync + 'static {
 }
 
 impl dyn Entropy {
-    pub fn next_u64(&self) -> u64 {
+    pub(crate) fn next_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
         u64::from_le_bytes(bytes)
     }
 
     /// Returns a random version 4 UUID. As in Kafka, its text form never starts with a dash.
-    pub fn uuid(&self) -> Uuid {
+    pub(crate) fn uuid(&self) -> Uuid {
         loop {
             let mut bytes = [0; 16];
             self.fill(&mut bytes);

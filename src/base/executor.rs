@@ -48,7 +48,7 @@ pub trait Executor: Send + Sync + 'static {
 
 impl dyn Executor {
     /// Spawns a task that must run until its handle is dropped. If the task exits earlier, the node stops.
-    pub fn spawn_essential(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
+    pub(crate) fn spawn_essential(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
         let failure = self.failure().clone();
         let task = async move {
             future.await;
@@ -63,7 +63,7 @@ impl dyn Executor {
 pub struct FailureSignal(Arc<watch::Sender<Option<String>>>);
 
 impl FailureSignal {
-    pub fn report(&self, reason: String) {
+    pub(crate) fn report(&self, reason: String) {
         self.0.send_if_modified(|current| {
             let is_first = current.is_none();
             current.get_or_insert(reason);
@@ -93,7 +93,7 @@ impl FailureSignal {
     }
 
     /// Runs a worker's job. Reports the failure and returns `false` if the job panics.
-    pub fn run_job(&self, worker: &'static str, job: Job) -> bool {
+    pub(crate) fn run_job(&self, worker: &'static str, job: Job) -> bool {
         let done = catch_unwind(AssertUnwindSafe(job));
         done.map_err(|panic| self.report(format!("a job on thread {worker} panicked: {}", panic_message(&*panic))))
             .is_ok()

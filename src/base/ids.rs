@@ -83,9 +83,9 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
-    pub const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
+    pub(crate) const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
     /// Reported after a recovery of the metadata by a broker that has no directory for the replica.
-    pub const MISSING: Self = Self { epoch: LeaderEpoch(-2), offset: Offset(0) };
+    pub(crate) const MISSING: Self = Self { epoch: LeaderEpoch(-2), offset: Offset(0) };
 }
 
 impl LeaderEpoch {
@@ -193,17 +193,17 @@ impl RecoveryId {
     }
 
     /// Returns whether this recovery's epoch is safely above the leader epochs that were used after `earlier`.
-    pub fn supersedes(self, earlier: Self) -> bool {
+    pub(crate) fn supersedes(self, earlier: Self) -> bool {
         i64::from(self.epoch().0) - i64::from(earlier.epoch().0) >= Self::EPOCH_GAP / 2
     }
 
     /// Returns whether a log that ends in `log_epoch` holds only records from before this recovery, although its
     /// partition has since moved on to `leader_epoch`.
-    pub fn separates(self, log_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
+    pub(crate) fn separates(self, log_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
         self.has_happened() && (LeaderEpoch(0)..self.epoch()).contains(&log_epoch) && leader_epoch >= self.epoch()
     }
 
-    pub fn has_happened(self) -> bool {
+    pub(crate) fn has_happened(self) -> bool {
         self.0 != 0
     }
 }
@@ -242,12 +242,12 @@ impl ClusterIdentity {
     }
 
     /// Returns whether both identities descend from the same bootstrap, whatever recoveries followed it.
-    pub fn has_same_origin(self, other: Self) -> bool {
+    pub(crate) fn has_same_origin(self, other: Self) -> bool {
         (self.id, self.bootstrap) == (other.id, other.bootstrap)
     }
 
     /// Checks the identity in a peer's request.
-    pub fn check_peer(self, encoded: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_peer(self, encoded: &[u8]) -> Result<(), String> {
         match Self::decode(encoded) {
             Some(peer) if peer == self => Ok(()),
             Some(peer) => Err(format!("this node belongs to cluster {self}, but the caller belongs to cluster {peer}")),
@@ -269,7 +269,7 @@ impl fmt::Display for ClusterIdentity {
     }
 }
 
-pub const UUID_TEXT_LEN: usize = 22;
+pub(crate) const UUID_TEXT_LEN: usize = 22;
 
 impl Uuid {
     /// The value that Kafka uses for a missing id.
@@ -280,7 +280,7 @@ impl Uuid {
     }
 
     /// Returns whether most bytes are equal, which indicates that one id is a corrupted copy of the other.
-    pub fn resembles(self, other: Self) -> bool {
+    pub(crate) fn resembles(self, other: Self) -> bool {
         self.0.iter().zip(other.0).filter(|(one, other)| *one == other).count() > self.0.len() / 2
     }
 }

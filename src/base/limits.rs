@@ -4,50 +4,50 @@ use std::time::Duration;
 
 /// Bytes of its tail that a log without followers caches. Consumers need only the last few records, and the page cache
 /// holds the rest. A larger cache would make every append write to cold memory.
-pub const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
+pub(crate) const MAX_UNREPLICATED_TAIL_BYTES: usize = 64 * 1024;
 
 /// Total memory for the cached tails of all logs on a node. Followers read older data from the page cache.
-pub const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_TAIL_BYTES: usize = 256 * 1024 * 1024;
 
 /// Capacity of a worker's job queue. A longer queue would only hide that the disk cannot keep up.
-pub const MAX_QUEUED_JOBS: usize = 1024;
+pub(crate) const MAX_QUEUED_JOBS: usize = 1024;
 
 /// Timeout for a new connection to the peer port to send the byte that selects its lane.
-pub const LANE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const LANE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Accepted connections queued for a server. Further connections wait in the kernel's backlog.
-pub const MAX_QUEUED_CONNECTIONS: usize = 64;
+pub(crate) const MAX_QUEUED_CONNECTIONS: usize = 64;
 
 /// Bytes of recent Raft entries cached in memory, so that replication does not read them from disk.
-pub const MAX_RAFT_TAIL_BYTES: usize = 16 * 1024 * 1024;
+pub(crate) const MAX_RAFT_TAIL_BYTES: usize = 16 * 1024 * 1024;
 
 /// Maximum number of entries that one read of the Raft log fetches from the store.
-pub const MAX_RAFT_READ_ENTRIES: usize = 1024;
+pub(crate) const MAX_RAFT_READ_ENTRIES: usize = 1024;
 
 /// Size of the entries in one Raft append or metadata feed frame, although a single entry may be larger. It is small
 /// enough to cross a slow link in time, and large enough to keep a fast link busy.
-pub const MAX_RAFT_APPEND_BYTES: usize = 256 * 1024;
+pub(crate) const MAX_RAFT_APPEND_BYTES: usize = 256 * 1024;
 
 /// Raft appends of at least this size use a separate connection, so that they do not delay heartbeats.
-pub const MIN_RAFT_BULK_BYTES: usize = 32 * 1024;
+pub(crate) const MIN_RAFT_BULK_BYTES: usize = 32 * 1024;
 
 /// A connection whose calls time out is treated as slow, not dead, for this long after its last response.
-pub const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
+pub(crate) const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
 
 /// The lowest expected transfer rate between controllers, used to extend the timeout of large Raft requests.
-pub const MIN_RAFT_BYTES_PER_SECOND: u64 = 128 * 1024;
+pub(crate) const MIN_RAFT_BYTES_PER_SECOND: u64 = 128 * 1024;
 
 /// Chunk size for sending a snapshot to another controller.
-pub const RAFT_SNAPSHOT_CHUNK_BYTES: usize = 128 * 1024;
+pub(crate) const RAFT_SNAPSHOT_CHUNK_BYTES: usize = 128 * 1024;
 
 /// How long a snapshot transfer to another controller may make no progress.
-pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The lowest expected rate at which a controller installs a snapshot. It extends the stall timeout.
-pub const MIN_INSTALL_BYTES_PER_SECOND: u64 = 1024 * 1024;
+pub(crate) const MIN_INSTALL_BYTES_PER_SECOND: u64 = 1024 * 1024;
 
 /// Maximum size of a message between nodes. Metadata entries are far smaller, so no valid peer exceeds it.
-pub const MAX_PEER_MESSAGE_BYTES: usize = 32 * 1024 * 1024;
+pub(crate) const MAX_PEER_MESSAGE_BYTES: usize = 32 * 1024 * 1024;
 
 /// Maximum size of a record batch, and so the upper bound of `max.message.bytes`. A batch is replicated in one message,
 /// which delays all other partitions on the same connection.
@@ -55,57 +55,57 @@ pub const MAX_BATCH_BYTES: usize = 32 * 1024 * 1024;
 
 /// Maximum size of a message from a leader to a follower. Old logs may hold batches above `MAX_BATCH_BYTES`, and
 /// rejecting such a batch would break the connection between the two brokers repeatedly.
-pub const MAX_REPLICATION_MESSAGE_BYTES: usize = i32::MAX as usize;
+pub(crate) const MAX_REPLICATION_MESSAGE_BYTES: usize = i32::MAX as usize;
 
 /// Maximum number of connections to the peer port that have not yet selected a lane.
-pub const MAX_PEER_HANDSHAKES: usize = 64;
+pub(crate) const MAX_PEER_HANDSHAKES: usize = 64;
 
 /// Backoff after `accept` fails. Without free file descriptors, an immediate retry would only waste CPU.
-pub const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Capacity of the active controller's command queue. Senders wait while the queue is full.
-pub const MAX_QUEUED_COMMANDS: usize = 1024;
+pub(crate) const MAX_QUEUED_COMMANDS: usize = 1024;
 
 /// Maximum number of commands batched into one entry of the metadata log.
-pub const MAX_COMMANDS_PER_ENTRY: usize = 512;
+pub(crate) const MAX_COMMANDS_PER_ENTRY: usize = 512;
 
 /// Size at which a metadata log entry accepts no further commands. A single command may exceed it.
-pub const MAX_ENTRY_BYTES: usize = 1024 * 1024;
+pub(crate) const MAX_ENTRY_BYTES: usize = 1024 * 1024;
 /// Maximum size of one command's records. An entry too large for a peer message would block the quorum forever.
 pub const MAX_COMMAND_BYTES: usize = MAX_PEER_MESSAGE_BYTES / 2;
 
 /// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
-pub const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
+pub(crate) const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
 
 /// Delay between successive voters' attempts to replace a dead leader. It allows for a few round trips.
-pub const ELECTION_STAGGER: Duration = Duration::from_millis(25);
+pub(crate) const ELECTION_STAGGER: Duration = Duration::from_millis(25);
 
 /// Backoff before reconnecting to another voter.
-pub const VOTER_RECONNECT: Duration = Duration::from_millis(20);
+pub(crate) const VOTER_RECONNECT: Duration = Duration::from_millis(20);
 
 /// Timeout for connecting to another voter.
-pub const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Leadership is not transferred to a voter that has not responded to the leader for this long.
-pub const MAX_TRANSFER_TARGET_SILENCE: Duration = Duration::from_millis(500);
+pub(crate) const MAX_TRANSFER_TARGET_SILENCE: Duration = Duration::from_millis(500);
 
 /// A Raft leader reports itself as leader to brokers for this long after a quorum last confirmed it.
-pub const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
+pub(crate) const MAX_QUORUM_ACK_AGE: Duration = Duration::from_secs(1);
 
 /// A voter that has had no contact with the leader for this long counts as absent from the quorum.
-pub const MAX_VOTER_SILENCE: Duration = Duration::from_secs(1);
+pub(crate) const MAX_VOTER_SILENCE: Duration = Duration::from_secs(1);
 
 /// Age of its applied metadata at which a controller warns brokers that it may be stale.
-pub const MAX_STALENESS: Duration = Duration::from_secs(1);
+pub(crate) const MAX_STALENESS: Duration = Duration::from_secs(1);
 
 /// Entries that a learner may lag and still become a voter. It catches up before its vote is needed.
-pub const MAX_LEARNER_LAG: u64 = 1_000;
+pub(crate) const MAX_LEARNER_LAG: u64 = 1_000;
 
 /// How often the active controller checks whether the voter set should change.
-pub const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a node with the controller role asks to join the quorum.
-pub const QUORUM_JOIN_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const QUORUM_JOIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long an outgoing voter waits for a replacement, which needs time to join and copy the metadata log.
 pub const VOTER_REPLACEMENT_WAIT: Duration = Duration::from_secs(5);
@@ -115,449 +115,449 @@ pub const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a stopping broker keeps redirecting clients to the new leaders. If it only closed their connections, the
 /// clients would have to discover the new leaders themselves.
-pub const SHUTDOWN_LINGER: Duration = Duration::from_millis(300);
+pub(crate) const SHUTDOWN_LINGER: Duration = Duration::from_millis(300);
 
 /// How long a stopping broker waits for in-flight responses. Long-polling consumers always have a request open.
-pub const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+pub(crate) const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a stopping broker waits for the controllers to receive its shutdown notice.
-pub const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
+pub(crate) const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Maximum number of entries sent to a subscriber of the metadata feed at once.
-pub const MAX_FEED_ENTRIES: u64 = 64;
+pub(crate) const MAX_FEED_ENTRIES: u64 = 64;
 
 /// Maximum number of metadata records in one snapshot frame. A record is at most about 50 kB.
-pub const MAX_SNAPSHOT_FRAME_RECORDS: usize = 64;
+pub(crate) const MAX_SNAPSHOT_FRAME_RECORDS: usize = 64;
 
 /// How long the metadata feed may be idle before the controller sends a keepalive.
-pub const FEED_KEEPALIVE: Duration = Duration::from_secs(1);
+pub(crate) const FEED_KEEPALIVE: Duration = Duration::from_secs(1);
 
 /// Minimum time that a broker stays subscribed to a controller that may be stale. While no controller is active, all of
 /// them may be stale.
-pub const MIN_SUBSCRIPTION: Duration = Duration::from_secs(1);
+pub(crate) const MIN_SUBSCRIPTION: Duration = Duration::from_secs(1);
 
 /// Capacity of the session event queue. Each open session reserves a slot, so its close event is never lost.
-pub const MAX_QUEUED_SESSION_EVENTS: usize = 16 * 1024;
+pub(crate) const MAX_QUEUED_SESSION_EVENTS: usize = 16 * 1024;
 
 /// Timeout for connecting to the port of a node that may be dead.
-pub const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Pause between two port probes, because a restarting process refuses connections for a moment.
-pub const PORT_PROBE_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const PORT_PROBE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Delay before probing a node again if its stream broke but its port was still open. The kernel closes the sockets of
 /// a dead process one by one, and the listener may be the last.
-pub const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
+pub(crate) const PORT_PROBE_RETRY: Duration = Duration::from_millis(10);
 
 /// Timeout of a liveness probe. It is counted in ticks of the probing node, so that time during which that node gets no
 /// CPU does not count.
-pub const PROBE_TICKS: u32 = 20;
-pub const PROBE_TICK: Duration = Duration::from_millis(20);
+pub(crate) const PROBE_TICKS: u32 = 20;
+pub(crate) const PROBE_TICK: Duration = Duration::from_millis(20);
 
 /// Maximum number of concurrent liveness probes. If more nodes are silent, the prober's own network has failed.
-pub const MAX_PROBES: usize = 16;
+pub(crate) const MAX_PROBES: usize = 16;
 
 /// Timeout for a seed node's response during cluster bootstrap.
-pub const SEED_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const SEED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a sole seed listens for its former cluster before it bootstraps. Raft retries at least every 500 ms.
-pub const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const SOLE_SEED_WAIT: Duration = Duration::from_secs(1);
 
 /// How many ids of deleted topics the metadata keeps: 1.6 MB in a snapshot. A replica whose tombstone was evicted is
 /// set aside instead of deleted.
-pub const MAX_TOPIC_TOMBSTONES: usize = 100_000;
+pub(crate) const MAX_TOPIC_TOMBSTONES: usize = 100_000;
 
 /// A broker that lags by more entries than this receives a metadata snapshot instead of the log.
-pub const MAX_FEED_REPLAY_ENTRIES: u64 = 10_000;
+pub(crate) const MAX_FEED_REPLAY_ENTRIES: u64 = 10_000;
 
 /// Maximum number of partitions listed in one log message. The rest are only counted.
-pub const MAX_LOGGED_PARTITIONS: usize = 10;
+pub(crate) const MAX_LOGGED_PARTITIONS: usize = 10;
 
 /// Limits on logging: rejected partitions per request, and characters of a client-chosen name.
-pub const MAX_LOGGED_REJECTIONS: u8 = 10;
-pub const MAX_LOGGED_NAME_CHARS: usize = 255;
+pub(crate) const MAX_LOGGED_REJECTIONS: u8 = 10;
+pub(crate) const MAX_LOGGED_NAME_CHARS: usize = 255;
 
 /// Pause between two rounds of querying all seed nodes.
-pub const SEED_RETRY: Duration = Duration::from_millis(50);
+pub(crate) const SEED_RETRY: Duration = Duration::from_millis(50);
 
 /// Interval for asking the seeds for the controllers' addresses while no leader is known. It is longer than an election
 /// takes when no address has changed.
-pub const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long each initial voter waits for the preceding ones to bootstrap the cluster. This is enough if they are up.
-pub const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
+pub(crate) const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
 
 /// How long client connections are held during startup. They are then closed, so that clients try other nodes.
-pub const MAX_STARTUP_HOLD: Duration = Duration::from_secs(5);
+pub(crate) const MAX_STARTUP_HOLD: Duration = Duration::from_secs(5);
 
 /// How often a node logs what it is still waiting for.
-pub const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum number of initial voters. A larger Raft quorum would be slower and no safer.
-pub const MAX_INITIAL_VOTERS: usize = 15;
+pub(crate) const MAX_INITIAL_VOTERS: usize = 15;
 
 /// Partitions that one request may create, as in Kafka. A larger metadata entry would delay all other entries.
-pub const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
+pub(crate) const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
 /// How long other replicas are preferred as leaders after a broker restarts. Clients back off from a broker that
 /// refused their connections: librdkafka for up to 10 s, and it resets the backoff after as long without a retry.
-pub const RESTART_COOLDOWN: Duration = Duration::from_secs(15);
+pub(crate) const RESTART_COOLDOWN: Duration = Duration::from_secs(15);
 
 /// Leader changes per step of a preferred leader election, so that brokers and clients can follow gradually.
-pub const MAX_ELECTIONS_PER_DECISION: usize = 2_000;
+pub(crate) const MAX_ELECTIONS_PER_DECISION: usize = 2_000;
 
 /// How often the active controller checks for partitions to return to their preferred leader, unless
 /// `leader.imbalance.check.interval.seconds` is set.
-pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The longest time for which a throttled replication stream is postponed.
-pub const MAX_THROTTLE_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const MAX_THROTTLE_DELAY: Duration = Duration::from_millis(100);
 
 /// Number of partitions of an internal topic whose replication factor is raised at the same time.
-pub const REASSIGNMENT_BATCH_SIZE: usize = 50;
+pub(crate) const REASSIGNMENT_BATCH_SIZE: usize = 50;
 
 /// Pause between the steps of a preferred leader election.
-pub const REBALANCE_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const REBALANCE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Producers that one partition remembers, because clients choose their producer ids freely. Beyond this, those that
 /// have been idle the longest are evicted, but never one with an open transaction or an uncommitted batch.
-pub const MAX_PRODUCERS_PER_PARTITION: usize = 10_000;
+pub(crate) const MAX_PRODUCERS_PER_PARTITION: usize = 10_000;
 
 /// How long a producer may keep retrying a batch: the `delivery.timeout.ms` of Kafka's clients.
-pub const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
+pub(crate) const PRODUCER_RETRY_WINDOW_MS: u64 = 120_000;
 
 /// Partitions per connection for which a rejected batch is tracked, so that later batches cannot overtake it.
-pub const MAX_SEQUENCE_GAPS: usize = 4_096;
+pub(crate) const MAX_SEQUENCE_GAPS: usize = 4_096;
 
 /// Timeout for one attempt to send a command to a controller. The next attempt uses another controller.
-pub const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a broker waits for an active controller before it reports that there is none.
-pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Backoff before retrying a request to a controller.
-pub const CONTROLLER_RETRY: Duration = Duration::from_millis(20);
+pub(crate) const CONTROLLER_RETRY: Duration = Duration::from_millis(20);
 
 /// A broker reconnects, possibly to another controller, if its feed or session is silent for this long.
-pub const FEED_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const FEED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A broker prefers other controllers if one has not responded to heartbeats for this long.
-pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// Interval between a broker's heartbeats.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Capacity of a session's queue of outgoing messages.
-pub const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
+pub(crate) const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
 
 /// How long a broker is suspected to be dead after a connection to it broke, unless an update about it arrives.
-pub const SUSPICION_MS: u64 = 1_000;
+pub(crate) const SUSPICION_MS: u64 = 1_000;
 
 /// How long a fenced broker is still advertised, so that its clients can learn the new leaders and coordinators. Kafka
 /// takes this long to detect a dead broker, and clients rely on that.
-pub const FENCED_ADVERTISE_MS: u64 = 9_000;
+pub(crate) const FENCED_ADVERTISE_MS: u64 = 9_000;
 
 /// How long a replica that may soon lead holds client requests instead of redirecting them to a dead leader.
-pub const MAX_PARKED: Duration = Duration::from_millis(300);
+pub(crate) const MAX_PARKED: Duration = Duration::from_millis(300);
 
 /// Bytes of batches that one partition holds while it waits for a leader. Further batches are rejected.
-pub const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
 
 /// How long a Metadata request waits for an update on a suspected leader. It covers an election on a busy machine.
-pub const METADATA_ELECTION_WAIT: Duration = Duration::from_millis(500);
+pub(crate) const METADATA_ELECTION_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a Metadata request waits for a first sign of a leader failure, which a client may detect slightly earlier
 /// than this broker.
-pub const METADATA_SUSPICION_WAIT: Duration = Duration::from_millis(10);
+pub(crate) const METADATA_SUSPICION_WAIT: Duration = Duration::from_millis(10);
 
 /// How long a Metadata request waits while all brokers are fenced, as they are after startup. A response without
 /// brokers is useless, but a client that tries several nodes must not wait too long for any one of them.
-pub const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const METADATA_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long ListOffsets relies on one check that the broker's metadata is current. It bounds the load that clients can
 /// put on the controller, and is shorter than it takes to replace a frozen leader.
-pub const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
+pub(crate) const METADATA_REFRESH_INTERVAL_MS: u64 = 500;
 
 /// How long ListOffsets waits for that check. It is the added latency while no controller is active.
-pub const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often high watermarks and recovery points are checkpointed. Later progress is recovered from the logs.
-pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A full log directory is usable again once the smaller of these two amounts of disk space is free.
-pub const MIN_FREE_PERCENT: u64 = 5;
-pub const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
+pub(crate) const MIN_FREE_PERCENT: u64 = 5;
+pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Disk space that is held back so that the metadata store can open on a full disk. RocksDB then flushes up to 24 MiB
 /// of recovered writes and preallocates 4 MiB for its manifest; later it preallocates 18 MiB for a new write-ahead log.
 pub const STORE_RESERVE_BYTES: u64 = 32 * 1024 * 1024;
 
 /// Pause between attempts to restore the metadata store's space reserve while the disk is too full.
-pub const STORE_RESERVE_RETRY: Duration = Duration::from_secs(1);
+pub(crate) const STORE_RESERVE_RETRY: Duration = Duration::from_secs(1);
 
 /// The flush interval for `durability=interval` if `flush.ms` is not set.
-pub const FLUSH_INTERVAL_MS: u64 = 1_000;
+pub(crate) const FLUSH_INTERVAL_MS: u64 = 1_000;
 
 /// Threads that open and recover logs, so that one log's disk reads overlap with the validation of another.
-pub const LOG_RECOVERY_THREADS: usize = 4;
+pub(crate) const LOG_RECOVERY_THREADS: usize = 4;
 /// How long a broker delays new metadata so that the partitions which it creates are ready when clients learn of them.
-pub const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
+pub(crate) const MAX_DIRECTORY_WAIT: Duration = Duration::from_millis(250);
 
 /// Threads that flush logs. Concurrent flushes share one write of the file system's journal.
-pub const FLUSH_THREADS: usize = 4;
+pub(crate) const FLUSH_THREADS: usize = 4;
 
 /// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
-pub const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a partition must be idle before it releases its memory and file descriptors.
-pub const PARTITION_IDLE: Duration = Duration::from_secs(60);
+pub(crate) const PARTITION_IDLE: Duration = Duration::from_secs(60);
 
 /// The longest interval between maintenance checks of a non-empty partition, in case the clock was changed.
-pub const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;
+pub(crate) const MAX_MAINTENANCE_INTERVAL_MS: u64 = 3_600_000;
 
 /// How long a broker waits for its registration, and then for a new block of producer ids.
-pub const PRODUCER_IDS_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const PRODUCER_IDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of tasks waiting to be started on one reactor.
 pub const MAX_QUEUED_REACTOR_TASKS: usize = 64;
 
 /// In-flight requests per Kafka connection. The broker stops reading from a connection at this limit.
-pub const MAX_IN_FLIGHT_REQUESTS: usize = 64;
+pub(crate) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 
 /// Bytes of in-flight requests and responses per Kafka connection. The broker stops reading at this limit, but a single
 /// request or response may exceed it.
-pub const MAX_IN_FLIGHT_BYTES: usize = 32 * 1024 * 1024;
+pub(crate) const MAX_IN_FLIGHT_BYTES: usize = 32 * 1024 * 1024;
 
 /// Length of a string in a request, as in Kafka. Older protocol versions and coordinator records store the length in 16
 /// bits, so a longer string could not be returned to other clients or written to a log.
-pub const MAX_KAFKA_STRING_BYTES: usize = i16::MAX as usize;
+pub(crate) const MAX_KAFKA_STRING_BYTES: usize = i16::MAX as usize;
 
 /// Estimated memory that one array element of a request needs while it is handled, although it may take one byte on the
 /// wire.
-pub const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
+pub(crate) const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
 
 /// Estimated memory of all array elements of one request (see `wire/reader.rs`): about 250,000 topics and partitions.
-pub const MAX_DECODED_REQUEST_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_DECODED_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 
 /// Size of an encoded message without its record batches, which `fetch.max.bytes` limits. This is Kafka's default limit
 /// on requests, and holds the metadata of more than a million partitions.
-pub const MAX_KAFKA_MESSAGE_BYTES: usize = 100 * 1024 * 1024;
+pub(crate) const MAX_KAFKA_MESSAGE_BYTES: usize = 100 * 1024 * 1024;
 
 /// Groups in one DescribeConfigs request. Any name is a valid group, and each adds kilobytes to the response.
 pub const MAX_DESCRIBED_GROUP_CONFIGS: usize = 2_000;
 
 /// Rejected records that one Produce response explains. A compressed record takes a byte or two, its error hundreds.
-pub const MAX_KAFKA_RECORD_ERRORS: usize = 50_000;
+pub(crate) const MAX_KAFKA_RECORD_ERRORS: usize = 50_000;
 
 /// Appends to one partition that are batched under its lock. This exceeds what clients usually have in flight.
-pub const MAX_BATCHED_APPENDS: usize = 64;
+pub(crate) const MAX_BATCHED_APPENDS: usize = 64;
 
 /// Threads that decompress large batches. Each thread may hold one decompressed batch in memory.
-pub const DECOMPRESSION_THREADS: usize = 4;
+pub(crate) const DECOMPRESSION_THREADS: usize = 4;
 
 /// Request bytes that each Kafka connection may always buffer: one socket read plus a few queued requests.
-pub const REQUEST_ALLOWANCE_BYTES: usize = 192 * 1024;
+pub(crate) const REQUEST_ALLOWANCE_BYTES: usize = 192 * 1024;
 
 /// Request memory shared by all Kafka connections beyond their own allowance. Connections wait if it runs out.
-pub const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
 
 /// Response memory shared by all Kafka connections. Above it, each connection gets one response at a time and reads are
 /// kept small.
-pub const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
+pub(crate) const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
 /// Unsent response bytes that a connection may hold even when the shared response memory is far exceeded.
-pub const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
+pub(crate) const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 
 /// How long a Kafka connection may wait for memory in the middle of a request. Waiting connections already hold memory,
 /// so they could deadlock without this timeout.
-pub const REQUEST_MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The base timeout for receiving a request, regardless of its size.
-pub const KAFKA_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const KAFKA_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// The lowest rate at which a large request must arrive.
-pub const MIN_REQUEST_BYTES_PER_SECOND: usize = 1024;
+pub(crate) const MIN_REQUEST_BYTES_PER_SECOND: usize = 1024;
 
 /// How often the broker checks whether a Kafka connection is idle or slow.
-pub const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Hard limit on Kafka connections per broker, regardless of `max.connections`.
-pub const MAX_KAFKA_CONNECTIONS: usize = 1_000_000;
+pub(crate) const MAX_KAFKA_CONNECTIONS: usize = 1_000_000;
 
 /// Upper bound on the timeout that a client may request for an operation that needs the active controller.
-pub const MAX_COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const MAX_COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A fetch session that was used within this time is not evicted. Kafka uses the same value.
-pub const FETCH_SESSION_EVICTION: Duration = Duration::from_secs(120);
+pub(crate) const FETCH_SESSION_EVICTION: Duration = Duration::from_secs(120);
 
 /// Total partitions in all fetch sessions, at about 500 bytes each. Further clients are served without a session.
-pub const MAX_FETCH_SESSION_PARTITIONS: usize = 1_000_000;
+pub(crate) const MAX_FETCH_SESSION_PARTITIONS: usize = 1_000_000;
 
 /// How long a configuration change waits for an active controller. These requests carry no timeout.
-pub const ALTER_CONFIGS_TIMEOUT_MS: i32 = 30_000;
+pub(crate) const ALTER_CONFIGS_TIMEOUT_MS: i32 = 30_000;
 
 /// Protocols that a member of a classic group may offer. Selecting a common protocol takes quadratic time.
-pub const MAX_GROUP_PROTOCOLS: usize = 64;
+pub(crate) const MAX_GROUP_PROTOCOLS: usize = 64;
 
 /// Size of the metadata of a classic group member, which is kept until the member leaves. Much more would not fit in
 /// the coordinator's log.
-pub const MAX_GROUP_MEMBER_BYTES: usize = 1024 * 1024;
+pub(crate) const MAX_GROUP_MEMBER_BYTES: usize = 1024 * 1024;
 
 /// Bytes that a request may add to a group and still use the part of `dohle.group.member.memory.bytes` that is reserved
 /// for ordinary consumers. This is enough to subscribe to several hundred topics.
-pub const MAX_SMALL_MEMBER_BYTES: usize = 64 * 1024;
+pub(crate) const MAX_SMALL_MEMBER_BYTES: usize = 64 * 1024;
 
 /// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
-pub const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
+pub(crate) const GROUP_MEMORY_WARNING_INTERVAL_MS: u64 = 60_000;
 
 /// Distinct subscription patterns in one consumer group, and their total length. All of them are compiled and matched
 /// under the coordinator's lock when topics change. Members normally share one pattern, or two during a rollout.
-pub const MAX_GROUP_PATTERNS: usize = 16;
-pub const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
+pub(crate) const MAX_GROUP_PATTERNS: usize = 16;
+pub(crate) const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
 
 /// Member ids per group that have been assigned but not yet used to join.
-pub const MAX_PENDING_GROUP_MEMBERS: usize = 10_000;
+pub(crate) const MAX_PENDING_GROUP_MEMBERS: usize = 10_000;
 
 /// How long a coordinator waits for its records to commit before responding: Kafka's `offsets.commit.timeout.ms`.
-pub const COORDINATOR_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const COORDINATOR_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a FindCoordinator request waits for a live leader.
-pub const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request waits for a coordinator that is being loaded.
-pub const COORDINATOR_LOAD_TIMEOUT_MS: u64 = 1_000;
+pub(crate) const COORDINATOR_LOAD_TIMEOUT_MS: u64 = 1_000;
 
 /// Bytes of its log that a coordinator replays at a time, while holding its lock.
-pub const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
+pub(crate) const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
 
 /// Maximum number of uncommitted records per coordinator. Further writes are rejected.
-pub const MAX_UNCOMMITTED_RECORDS: i64 = 100_000;
+pub(crate) const MAX_UNCOMMITTED_RECORDS: i64 = 100_000;
 
 /// Threads that load coordinators.
-pub const COORDINATOR_LOAD_THREADS: usize = 2;
+pub(crate) const COORDINATOR_LOAD_THREADS: usize = 2;
 
 /// How often standby coordinators check for new records to replay.
-pub const STANDBY_REPLAY_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const STANDBY_REPLAY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for a Kafka request between brokers. It is longer than a coordinator may take to load and commit.
-pub const PEER_REQUEST_TIMEOUT: Duration =
+pub(crate) const PEER_REQUEST_TIMEOUT: Duration =
     Duration::from_millis(2 * COORDINATOR_LOAD_TIMEOUT_MS).saturating_add(COORDINATOR_COMMIT_TIMEOUT);
 
 /// Transactions whose markers are written concurrently. Further transactions are queued.
-pub const MAX_COMPLETING_TRANSACTIONS: usize = 256;
+pub(crate) const MAX_COMPLETING_TRANSACTIONS: usize = 256;
 
 /// Maximum number of partitions in one request to write transaction markers.
-pub const MAX_MARKERS_PER_REQUEST: usize = 1_000;
+pub(crate) const MAX_MARKERS_PER_REQUEST: usize = 1_000;
 
 /// Backoff before retrying failed transaction markers. It doubles from the minimum to the maximum.
-pub const MIN_MARKER_BACKOFF: Duration = Duration::from_millis(20);
-pub const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
+pub(crate) const MIN_MARKER_BACKOFF: Duration = Duration::from_millis(20);
+pub(crate) const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 
 /// How long the first request that needs an internal topic waits for an active controller to create it.
-pub const INTERNAL_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const INTERNAL_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the creation of an internal topic waits for the brokers of a new cluster, to assign replicas to them.
-pub const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a request about the quorum waits for an active controller. These requests carry no timeout.
-pub const KAFKA_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const KAFKA_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a request waits for a missing topic to be created automatically.
-pub const KAFKA_AUTO_CREATE_TIMEOUT_MS: i32 = 2_000;
+pub(crate) const KAFKA_AUTO_CREATE_TIMEOUT_MS: i32 = 2_000;
 /// Requests that the built-in client may queue for sending on one connection.
-pub const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
+pub(crate) const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
 
 /// In-flight Produce requests per connection of the built-in producer. A broker remembers this many batches per
 /// producer and partition, so it could not detect duplicates among more.
-pub const MAX_IN_FLIGHT_PRODUCE_REQUESTS: usize = 5;
+pub(crate) const MAX_IN_FLIGHT_PRODUCE_REQUESTS: usize = 5;
 
 /// The largest response that the built-in client accepts. Fetches request far less, but a first batch is never split.
-pub const MAX_CLIENT_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_CLIENT_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 /// Capacity of the built-in producer's input queue, in records.
-pub const MAX_PRODUCER_QUEUED_RECORDS: usize = 64 * 1024;
+pub(crate) const MAX_PRODUCER_QUEUED_RECORDS: usize = 64 * 1024;
 
 /// Bytes of undelivered keys and values that the built-in producer buffers.
-pub const MAX_PRODUCER_BUFFER_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_PRODUCER_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 
 /// Bytes that the built-in consumer fetches at a time from one broker, and from one partition.
-pub const MAX_CONSUMER_FETCH_BYTES: i32 = 4 * 1024 * 1024;
-pub const MAX_CONSUMER_PARTITION_BYTES: i32 = 1024 * 1024;
+pub(crate) const MAX_CONSUMER_FETCH_BYTES: i32 = 4 * 1024 * 1024;
+pub(crate) const MAX_CONSUMER_PARTITION_BYTES: i32 = 1024 * 1024;
 
 /// Fetched chunks that the built-in consumer buffers for its caller. Fetching pauses at this limit.
-pub const MAX_CONSUMER_CHUNKS: usize = 64;
+pub(crate) const MAX_CONSUMER_CHUNKS: usize = 64;
 /// Bytes of records that a leader may send on one replication lane before the follower has processed them.
-pub const REPLICATION_CREDIT_BYTES: u32 = 16 * 1024 * 1024;
+pub(crate) const REPLICATION_CREDIT_BYTES: u32 = 16 * 1024 * 1024;
 
 /// Bytes of records in one replication frame, unless a single batch is larger. It is large enough to make the overhead
 /// per frame negligible, and small enough for many partitions to share a lane fairly.
-pub const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
+pub(crate) const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
 /// The frame size for throttled replication. Many short bursts of work delay clients less than a few long ones.
-pub const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
+pub(crate) const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 
 /// HTTP/2 window sizes on a replication lane. They cover the credit, so that only the credit limits the flow.
-pub const REPLICATION_STREAM_WINDOW_BYTES: u32 = REPLICATION_CREDIT_BYTES;
-pub const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STREAM_WINDOW_BYTES;
+pub(crate) const REPLICATION_STREAM_WINDOW_BYTES: u32 = REPLICATION_CREDIT_BYTES;
+pub(crate) const REPLICATION_CONNECTION_WINDOW_BYTES: u32 = 2 * REPLICATION_STREAM_WINDOW_BYTES;
 
 /// HTTP/2 frame size on a replication lane. The default of 16 KiB uses 25% more CPU.
-pub const REPLICATION_HTTP2_FRAME_BYTES: u32 = 1024 * 1024;
+pub(crate) const REPLICATION_HTTP2_FRAME_BYTES: u32 = 1024 * 1024;
 
 /// A replication connection is pinged after being idle for this long.
-pub const REPLICATION_KEEPALIVE: Duration = Duration::from_secs(1);
+pub(crate) const REPLICATION_KEEPALIVE: Duration = Duration::from_secs(1);
 /// A replication connection is closed if a ping gets no response for this long.
-pub const REPLICATION_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REPLICATION_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for two brokers to connect and complete the replication handshake.
-pub const REPLICATION_HELLO_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REPLICATION_HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Backoff before a follower reconnects to a leader. It doubles from the minimum to the maximum.
-pub const MIN_REPLICATION_BACKOFF_MS: u64 = 20;
-pub const MAX_REPLICATION_BACKOFF_MS: u64 = 1_000;
+pub(crate) const MIN_REPLICATION_BACKOFF_MS: u64 = 20;
+pub(crate) const MAX_REPLICATION_BACKOFF_MS: u64 = 1_000;
 
 /// How long a follower keeps a connection that has no open streams.
-pub const REPLICATION_LINGER: Duration = Duration::from_secs(10);
+pub(crate) const REPLICATION_LINGER: Duration = Duration::from_secs(10);
 
 /// Maximum number of partitions waiting to be opened on one replication lane.
-pub const MAX_PENDING_STREAM_OPENS: usize = 1024;
+pub(crate) const MAX_PENDING_STREAM_OPENS: usize = 1024;
 
 /// Maximum number of partitions in one frame of acknowledgements or high watermarks.
-pub const MAX_PARTITIONS_PER_FRAME: usize = 4096;
+pub(crate) const MAX_PARTITIONS_PER_FRAME: usize = 4096;
 
 /// How long a high watermark update may be delayed to batch it with other updates or with records.
-pub const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
+pub(crate) const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
 /// Maximum number of concurrent disk reads per replication lane.
-pub const MAX_REPLICATION_COLD_READS: usize = 4;
+pub(crate) const MAX_REPLICATION_COLD_READS: usize = 4;
 /// Cluster events that a node keeps for later readers, at about 200 bytes each.
-pub const MAX_RETAINED_EVENTS: usize = 4_096;
+pub(crate) const MAX_RETAINED_EVENTS: usize = 4_096;
 
 /// Events published before yielding to other tasks. One broker failure may produce 100,000 events.
-pub const EVENT_BATCH_SIZE: usize = 256;
+pub(crate) const EVENT_BATCH_SIZE: usize = 256;
 
 /// Maximum number of clients that watch a node's events at the same time.
-pub const MAX_EVENT_READERS: usize = 64;
+pub(crate) const MAX_EVENT_READERS: usize = 64;
 
 /// How long a node tries to get the quorum status from the active controller. It is longer than an election.
-pub const QUORUM_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const QUORUM_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long there must be no active controller before a node warns, so that normal elections cause no warning.
-pub const NO_CONTROLLER_WARNING: Duration = Duration::from_secs(3);
+pub(crate) const NO_CONTROLLER_WARNING: Duration = Duration::from_secs(3);
 
 /// How often cluster health is checked for clients that watch it.
-pub const HEALTH_POLL: Duration = Duration::from_secs(1);
+pub(crate) const HEALTH_POLL: Duration = Duration::from_secs(1);
 
 /// How often cluster health is checked while no controller is active.
-pub const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
+pub(crate) const NO_CONTROLLER_POLL: Duration = Duration::from_millis(50);
 
 /// Connect and response timeouts of the command line. They outlast a node's wait for an active controller.
-pub const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-pub const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Limits on the committed offsets in a metrics scrape and on the length of group ids, since clients control both.
-pub const MAX_METRIC_OFFSETS: usize = 100_000;
-pub const MAX_METRIC_LABEL_BYTES: usize = 255;
+pub(crate) const MAX_METRIC_OFFSETS: usize = 100_000;
+pub(crate) const MAX_METRIC_LABEL_BYTES: usize = 255;
 
 /// The number of partitions whose sizes a rebalance considers. The largest ones are taken.
-pub const MAX_REBALANCE_SIZES: usize = 10_000;
+pub(crate) const MAX_REBALANCE_SIZES: usize = 10_000;
 /// The number of exchanges of replicas in one rebalance. Each one takes a pass over all sizes.
-pub const MAX_REBALANCE_EXCHANGES: usize = 200;
+pub(crate) const MAX_REBALANCE_EXCHANGES: usize = 200;
 /// Replicas are not exchanged for a smaller gain than this.
-pub const MIN_REBALANCE_GAIN_BYTES: u64 = 64 << 20;
+pub(crate) const MIN_REBALANCE_GAIN_BYTES: u64 = 64 << 20;

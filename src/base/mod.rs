@@ -12,7 +12,6 @@ pub mod rng;
 pub mod spelling;
 pub mod time;
 
-pub mod machine;
 pub mod mutants;
 
 pub mod clock;

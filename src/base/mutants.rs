@@ -163,7 +163,7 @@ impl Mutant {
 
     /// Returns whether this mutant is enabled.
     #[cfg(feature = "mutants")]
-    pub fn is_enabled(self) -> bool {
+    pub(crate) fn is_enabled(self) -> bool {
         ENABLED.get() == Some(&self)
     }
 

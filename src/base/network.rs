@@ -64,7 +64,7 @@ pub trait DetachedStream: Send + 'static {
 }
 
 /// Sends data from a file range by copying it through a buffer.
-pub fn poll_copy(
+pub(crate) fn poll_copy(
     stream: Pin<&mut (impl AsyncWrite + ?Sized)>,
     cx: &mut Context<'_>,
     range: &FileRange,

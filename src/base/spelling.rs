@@ -1,7 +1,7 @@
 //! Suggestions for misspelled names.
 
 /// Returns the known name that is most similar to `name`, or `None` if none is close.
-pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let max_distance = name.len() / 4;
     let candidates = known
         .into_iter()

@@ -13,12 +13,12 @@ impl Millis {
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is in the future.
-    pub fn since(self, earlier: Self) -> Duration {
+    pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.ms_since(earlier))
     }
 
     /// Returns the milliseconds elapsed since `earlier`, or zero if `earlier` is in the future.
-    pub fn ms_since(self, earlier: Self) -> u64 {
+    pub(crate) fn ms_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }

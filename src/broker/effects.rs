@@ -24,8 +24,7 @@ use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{CHECKPOINT_INTERVAL, FLUSH_THREADS};
 use crate::base::time::Millis;
 use crate::log::LogError;
-use crate::partition::PartitionError;
-use crate::partition::{Partition, PartitionEffect};
+use crate::partition::{Partition, PartitionEffect, PartitionError};
 
 /// Executes partition effects for as long as the broker runs.
 pub(super) async fn run(broker: Broker) {
@@ -69,8 +68,8 @@ pub(super) async fn run(broker: Broker) {
 
 /// Waits for the maintenance round in progress, or forever if there is none.
 async fn wait_for_round(
-    round: &mut Option<BoxFuture<'static, maintenance::RoundOutcome>>,
-) -> maintenance::RoundOutcome {
+    round: &mut Option<BoxFuture<'static, maintenance::MaintenanceOutcome>>,
+) -> maintenance::MaintenanceOutcome {
     match round {
         Some(round) => round.await,
         None => std::future::pending().await,
@@ -86,7 +85,7 @@ struct EffectRunner {
     maintenance: LogMaintenance,
     compactions: CompactionQueue,
     /// The maintenance round in progress, if any.
-    round: Option<BoxFuture<'static, maintenance::RoundOutcome>>,
+    round: Option<BoxFuture<'static, maintenance::MaintenanceOutcome>>,
     timers: BinaryHeap<Reverse<(Millis, u64, TimerTarget)>>,
     /// A sequence number that orders timers with the same deadline.
     timer_sequence: u64,

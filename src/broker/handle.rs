@@ -92,7 +92,7 @@ impl Broker {
     }
 
     /// Returns the leader side of replication, which serves the gRPC calls of followers.
-    pub fn leading(&self) -> Arc<ReplicationLeader> {
+    pub(crate) fn leading(&self) -> Arc<ReplicationLeader> {
         Arc::clone(&self.0.leading)
     }
 
@@ -106,7 +106,7 @@ impl Broker {
     }
 
     /// Returns one of the threads that serve clients, chosen round-robin.
-    pub fn reactor(&self) -> Option<Arc<dyn Reactor>> {
+    pub(crate) fn reactor(&self) -> Option<Arc<dyn Reactor>> {
         self.0.context.next_reactor()
     }
 
@@ -116,13 +116,13 @@ impl Broker {
     }
 
     /// Subscribes to the metadata images that this broker publishes.
-    pub fn images(&self) -> watch::Receiver<Arc<Image>> {
+    pub(crate) fn images(&self) -> watch::Receiver<Arc<Image>> {
         self.0.image.subscribe()
     }
 
     /// Returns the image after a bounded wait for it to list a serving broker and no active broker that is suspected
     /// dead.
-    pub async fn stable_image(&self) -> Arc<Image> {
+    pub(crate) async fn stable_image(&self) -> Arc<Image> {
         drop(timeout(METADATA_BROKER_WAIT, self.wait_for_serving_broker()).await);
         let context = &self.0.context;
         wait_for_suspects(self.0.image.subscribe(), &context.suspects, || context.now()).await;
@@ -131,7 +131,7 @@ impl Broker {
 
     /// Waits until the image contains this process's registration, and therefore everything that was committed before
     /// the broker started. Until then, existing topics may be missing from the image.
-    pub async fn wait_until_caught_up(&self) {
+    pub(crate) async fn wait_until_caught_up(&self) {
         let is_registered =
             |image: &Arc<Image>| image.nodes().get(self.node()).is_some_and(|me| self.is_this_incarnation(me));
         // The sender lives as long as the broker.
@@ -157,12 +157,12 @@ impl Broker {
     }
 
     /// Returns whether a broker is listed to clients, which is the case if it is unfenced or was fenced very recently.
-    pub fn is_advertised(&self, node: &Node) -> bool {
+    pub(crate) fn is_advertised(&self, node: &Node) -> bool {
         self.0.recently_fenced.is_advertised(node, self.0.context.now())
     }
 
     /// Returns whether clients may still have a fenced or removed broker cached as their coordinator.
-    pub fn may_have_stale_coordinators(&self) -> bool {
+    pub(crate) fn may_have_stale_coordinators(&self) -> bool {
         self.0.recently_fenced.may_be_cached(self.0.context.now()) || self.image().nodes().iter().any(Node::is_fenced)
     }
 
@@ -174,7 +174,7 @@ impl Broker {
     }
 
     /// Waits for an image that is newer than `index`, and returns it.
-    pub async fn image_after(&self, index: MetadataIndex) -> Arc<Image> {
+    pub(crate) async fn image_after(&self, index: MetadataIndex) -> Arc<Image> {
         let mut images = self.0.image.subscribe();
         let newer = images.wait_for(|image| image.applied() > index).await.map(|image| Arc::clone(&image));
         newer.expect("the broker holds the sender")
@@ -201,7 +201,7 @@ impl Broker {
     }
 
     /// Returns whether this broker has recently received a heartbeat response from the active controller.
-    pub fn has_controller_contact(&self) -> bool {
+    pub(crate) fn has_controller_contact(&self) -> bool {
         self.0.context.lease.is_held(self.0.context.now())
     }
 
@@ -215,22 +215,22 @@ impl Broker {
     }
 
     /// Returns the addresses at which this broker tries to reach the controllers.
-    pub fn controller_addresses(&self) -> Vec<String> {
+    pub(crate) fn controller_addresses(&self) -> Vec<String> {
         self.0.link.addresses()
     }
 
     /// Adds an address at which this broker tries to reach a controller.
-    pub fn add_controller_address(&self, address: String) {
+    pub(crate) fn add_controller_address(&self, address: String) {
         self.0.link.add_address(address);
     }
 
     /// Queries the active controller for the state of the quorum.
-    pub async fn describe_quorum(&self, max_wait: Duration) -> Result<QuorumState, SubmitError> {
+    pub(crate) async fn describe_quorum(&self, max_wait: Duration) -> Result<QuorumState, SubmitError> {
         self.0.link.describe_quorum(max_wait).await
     }
 
     /// Allocates a producer id, requesting a new block from the controller if necessary.
-    pub async fn producer_id(&self) -> Result<ProducerId, SubmitError> {
+    pub(crate) async fn producer_id(&self) -> Result<ProducerId, SubmitError> {
         loop {
             if let Some(id) = self.0.producer_ids.take() {
                 return Ok(id);
@@ -241,7 +241,7 @@ impl Broker {
 
     /// Fetches a block of producer ids if none are left, so that the transaction coordinator can take one without
     /// waiting.
-    pub async fn ensure_producer_ids(&self) -> Result<(), SubmitError> {
+    pub(crate) async fn ensure_producer_ids(&self) -> Result<(), SubmitError> {
         self.0.producer_ids.refill(Box::pin(self.allocate_producer_ids())).await
     }
 
@@ -386,7 +386,7 @@ impl Broker {
 
     /// Performs a controlled shutdown, in which the controller moves this broker's leaderships to other brokers. Waits
     /// until the result is applied or the request times out. Returns whether any leadership moved.
-    pub async fn controlled_shutdown(&self) -> bool {
+    pub(crate) async fn controlled_shutdown(&self) -> bool {
         let led_before = self.leader_count();
         let Some(epoch) = self.epoch() else { return false };
         let command = Command::ShutDown { node: self.node(), epoch };
@@ -516,16 +516,16 @@ impl Broker {
     }
 
     /// Returns the client traffic, since startup, of partitions that have been removed from this broker.
-    pub fn traffic_of_deleted(&self) -> TrafficCounts {
+    pub(crate) fn traffic_of_deleted(&self) -> TrafficCounts {
         self.0.partitions.traffic_of_deleted()
     }
 
-    pub fn failed_log_dirs(&self) -> usize {
+    pub(crate) fn failed_log_dirs(&self) -> usize {
         self.0.log_dirs.failed_count()
     }
 
     /// Describes each log directory and its partitions. Blocks on disk I/O.
-    pub fn log_dirs(&self) -> Vec<LogDirReport> {
+    pub(crate) fn log_dirs(&self) -> Vec<LogDirReport> {
         self.0.log_dirs.report(&self.0.partitions.all())
     }
 

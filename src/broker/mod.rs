@@ -28,5 +28,6 @@ pub use coordinators::{CONSUMER_OFFSETS, HostedCoordinator, InternalTopic, Shard
 pub use handle::{Broker, EpochWriter, JoinInfo};
 pub use lifecycle::{BrokerIdentity, RunningBroker};
 pub use partitions::{OfflineReplica, Partitions};
-pub use storage::log_dirs::{LogDirReport, LogDirs, MissingLogDir, check_for_missing_log_dirs};
-pub use transactions::TransactionClaim;
+pub(crate) use storage::log_dirs::LogDirReport;
+pub use storage::log_dirs::{LogDirs, MissingLogDir, check_for_missing_log_dirs};
+pub(crate) use transactions::TransactionClaim;

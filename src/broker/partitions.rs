@@ -23,8 +23,7 @@ use crate::metadata::nodes::{LogEnds, Node};
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
-use crate::partition::{BrokerContext, Partition, TargetRole, TrafficCounts};
-use crate::partition::{PartitionError, TopicSettings};
+use crate::partition::{BrokerContext, Partition, PartitionError, TargetRole, TopicSettings, TrafficCounts};
 use crate::replica::follower::Leadership;
 use crate::replica::isr::{BrokerStatus, ReplicaInfo};
 use crate::replica::leader::LeaderAssignment;
@@ -85,12 +84,12 @@ impl Partitions {
         self.table.read().unwrap_or_else(PoisonError::into_inner).get(&(topic, index)).cloned()
     }
 
-    pub fn traffic_of_deleted(&self) -> TrafficCounts {
+    pub(crate) fn traffic_of_deleted(&self) -> TrafficCounts {
         *self.traffic_of_deleted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the replicas that are assigned to this broker but cannot be used.
-    pub fn all_offline(&self) -> Vec<OfflineReplica> {
+    pub(crate) fn all_offline(&self) -> Vec<OfflineReplica> {
         self.offline.borrow().values().cloned().collect()
     }
 
@@ -139,7 +138,7 @@ impl Partitions {
     }
 
     /// Applies changed topic settings to partitions, together with their roles (step 2 of applying an image).
-    pub fn configure(&self, image: &Image, delta: &Delta) {
+    pub(crate) fn configure(&self, image: &Image, delta: &Delta) {
         self.context.copy_throttle.on_metadata(image, self.context.me);
         if delta.configs.is_empty() {
             return;
@@ -201,7 +200,7 @@ impl Partitions {
     }
 
     /// Notifies partitions of the brokers whose status changed (the last step of applying an image).
-    pub fn apply_node_changes(&self, old: &Image, new: &Image, delta: &Delta) {
+    pub(crate) fn apply_node_changes(&self, old: &Image, new: &Image, delta: &Delta) {
         for node in &delta.nodes {
             self.on_node_changed(old, new, *node);
         }
@@ -312,7 +311,7 @@ impl Partitions {
     }
 
     /// Takes all partitions in a failed log directory offline.
-    pub fn fail_dir(&self, dir: &Path, cause: &LogError) {
+    pub(crate) fn fail_dir(&self, dir: &Path, cause: &LogError) {
         let removed: Vec<_> = self.table().extract_if(.., |_, partition| partition.log_dir() == dir).collect();
         let error = PartitionError::Storage(cause.to_string());
         for (key, partition) in removed {

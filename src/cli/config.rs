@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::server::read_file;
 use super::{Console, Exit, Output};
 use crate::base::World;
-use crate::config::{File, Scope, load, report};
+use crate::config::{ConfigFile, Scope, load, report};
 use crate::host;
 
 #[derive(Args)]
@@ -75,13 +75,13 @@ pub(super) fn run(args: ConfigArgs, world: &World, console: &mut Console) -> Exi
                 },
                 None => None,
             };
-            let file = text.as_ref().map(|(name, text)| File { name, text });
+            let file = text.as_ref().map(|(name, text)| ConfigFile { name, text });
             let (settings, _) = load(file, host::environment(), &[]);
             report::explain(&key, &settings, format)
         }
         ConfigCommand::Check { file } => {
             let Some(text) = read_file(&file, world, console) else { return Exit::Failed };
-            report::check(File { name: &file.display().to_string(), text: &text }, format)
+            report::check(ConfigFile { name: &file.display().to_string(), text: &text }, format)
         }
     };
     console.print(&report.output);

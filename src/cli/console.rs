@@ -72,11 +72,11 @@ impl From<Output> for report::Format {
 
 /// A table of text cells with an optional header row.
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct TextTable {
     rows: Vec<Vec<String>>,
 }
 
-impl Table {
+impl TextTable {
     pub(super) fn new<const N: usize>(header: [&str; N]) -> Self {
         Self { rows: vec![header.map(str::to_owned).to_vec()] }
     }
@@ -113,10 +113,10 @@ mod tests {
 
     #[test]
     fn pads_columns_to_the_widest_cell_without_trailing_spaces() {
-        let mut table = Table::new(["NAME", "RACK", "X"]);
+        let mut table = TextTable::new(["NAME", "RACK", "X"]);
         table.push(["größer".into(), String::new(), "1".into()]);
         table.push(["b".into(), "cellar".into(), String::new()]);
         assert_eq!(table.render(), "NAME    RACK    X\ngrößer  -       1\nb       cellar  -\n");
-        assert_eq!(Table::default().render(), "");
+        assert_eq!(TextTable::default().render(), "");
     }
 }

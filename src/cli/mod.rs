@@ -27,7 +27,7 @@ use console::{Console, Exit, Output};
 #[command(name = "dohle", version = VERSION, max_term_width = 120, after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
 const VERSION: &str =
@@ -44,7 +44,7 @@ const EXAMPLES: &str = "Examples:
   dohle config explain log.retention.hours      # Describe a configuration key and show where it is set";
 
 #[derive(Subcommand)]
-enum Command {
+enum CliCommand {
     /// Run a node until it receives SIGTERM or Ctrl-C
     Server(Box<server::ServerArgs>),
     /// Run a local three-node cluster under load, and kill and restart its nodes
@@ -78,12 +78,12 @@ pub fn main() -> ExitCode {
     };
     let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()) };
     let exit = match cli.command {
-        Command::Server(args) => server::run(&args, &host::world(), &mut console),
-        Command::Lab(args) => lab::run(&args, &host::world(), &mut console),
-        Command::Busy(args) => lab::run_busy(&args, &mut console),
-        Command::Bench(args) => bench::run(&args, &host::world(), &mut console),
-        Command::Admin(command) => admin::run(command, &host::world(), &mut console),
-        Command::Config(args) => config::run(args, &host::world(), &mut console),
+        CliCommand::Server(args) => server::run(&args, &host::world(), &mut console),
+        CliCommand::Lab(args) => lab::run(&args, &host::world(), &mut console),
+        CliCommand::Busy(args) => lab::run_busy(&args, &mut console),
+        CliCommand::Bench(args) => bench::run(&args, &host::world(), &mut console),
+        CliCommand::Admin(command) => admin::run(command, &host::world(), &mut console),
+        CliCommand::Config(args) => config::run(args, &host::world(), &mut console),
     };
     exit.into()
 }

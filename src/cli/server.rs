@@ -8,9 +8,9 @@ use tracing::{info, warn};
 
 use super::console::{Console, Exit, UNOPTIMISED_WARNING};
 use crate::base::World;
-use crate::config::{File, Level, NodeConfig, Origin, Problem, RawSetting, problem};
+use crate::config::{ConfigFile, Level, NodeConfig, Origin, Problem, RawSetting, problem};
 use crate::host;
-use crate::node::Node;
+use crate::node::RunningNode;
 use crate::telemetry::{LogFormat, LogLevel, start_logging};
 
 #[derive(Args)]
@@ -172,7 +172,7 @@ async fn serve(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::er
     let mut shutdown_signal = pin!(host::wait_for_stop_signal());
     let node = tokio::select! {
         biased;
-        started = Node::start(world, config) => started?,
+        started = RunningNode::start(world, config) => started?,
         signal = &mut shutdown_signal => {
             info!(event = "node.stopped", signal = signal?, "received a shutdown signal during startup");
             return Ok(());
@@ -192,7 +192,7 @@ async fn serve(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::er
 
 /// Waits until the node is ready, then logs that and notifies the service manager. Test container libraries wait for
 /// one of Kafka's two startup messages, so the log line must contain both verbatim.
-async fn announce_ready<Never>(node: &Node) -> Never {
+async fn announce_ready<Never>(node: &RunningNode) -> Never {
     node.ready().await;
     info!(
         event = "node.ready",
@@ -216,7 +216,7 @@ fn load_config(args: &ServerArgs, world: &World, console: &mut Console) -> Optio
         None => None,
     };
     let name = args.config.as_deref().unwrap_or_else(|| Path::new("")).display().to_string();
-    let file = text.as_deref().map(|text| File { name: &name, text });
+    let file = text.as_deref().map(|text| ConfigFile { name: &name, text });
     let (config, load_problems) = NodeConfig::load(file, host::environment(), &overrides);
     problems.extend(load_problems);
     // `dohle config check` reports notes on files. Keep those on environment variables, which no other command checks.

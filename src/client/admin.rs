@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{ClientError, Cluster, TopicView, backoff};
+use super::{ClientError, KafkaCluster, TopicView, backoff};
 use crate::wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use crate::wire::{ErrorCode, Text};
 
@@ -19,7 +19,7 @@ pub struct TopicSpec {
     pub configs: BTreeMap<&'static str, String>,
 }
 
-impl Cluster {
+impl KafkaCluster {
     /// Waits until at least `count` brokers are up.
     pub async fn wait_for_brokers(&self, count: usize, timeout: Duration) -> Result<(), ClientError> {
         let check = || async {

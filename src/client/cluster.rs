@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::metadata::{Leader, MetadataCache, TopicPartition, TopicView};
-use super::{ClientError, ClientRuntime, Connection};
+use super::metadata::{LeaderAndEpoch, MetadataCache, TopicPartition, TopicView};
+use super::{BrokerConnection, ClientError, ClientRuntime};
 use crate::base::ids::{LeaderEpoch, NodeId, Uuid};
 use crate::wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use crate::wire::{Request, Text};
@@ -18,7 +18,7 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A handle to a Kafka cluster. Clones share their state. Connections are opened lazily.
 #[derive(Clone)]
-pub struct Cluster(Arc<ClusterInner>);
+pub struct KafkaCluster(Arc<ClusterInner>);
 
 struct ClusterInner {
     runtime: ClientRuntime,
@@ -31,18 +31,18 @@ struct ClusterInner {
 
 #[derive(Default)]
 struct CurrentBroker {
-    connection: Option<Connection>,
+    connection: Option<BrokerConnection>,
     /// The number of failovers to another broker so far. Selects the next address to try.
     failovers: usize,
 }
 
 impl CurrentBroker {
-    fn open_connection(&self) -> Option<Connection> {
-        self.connection.clone().filter(Connection::is_open)
+    fn open_connection(&self) -> Option<BrokerConnection> {
+        self.connection.clone().filter(BrokerConnection::is_open)
     }
 }
 
-impl Cluster {
+impl KafkaCluster {
     /// Creates a handle. `bootstrap` lists the `host:port` addresses of one or more brokers.
     pub fn new(runtime: ClientRuntime, bootstrap: Vec<String>, client_id: &str) -> Self {
         Self(Arc::new(ClusterInner {
@@ -59,7 +59,7 @@ impl Cluster {
     }
 
     /// Returns the partition's leader from the cached metadata.
-    pub fn leader(&self, partition: &TopicPartition) -> Option<Leader> {
+    pub fn leader(&self, partition: &TopicPartition) -> Option<LeaderAndEpoch> {
         self.cache().leader(partition)
     }
 
@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Returns the live brokers and their addresses from the cached metadata.
-    pub fn brokers(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn brokers(&self) -> BTreeMap<NodeId, String> {
         self.cache().brokers().clone()
     }
 
@@ -97,13 +97,13 @@ impl Cluster {
     /// Applies the leader hint from an error response. A `node` of -1 means that there is no hint.
     pub(super) fn apply_hint(&self, partition: &TopicPartition, node: i32, epoch: i32, endpoint: Option<(&str, i32)>) {
         if node >= 0 {
-            let leader = Leader { node: NodeId(node), epoch: LeaderEpoch(epoch) };
+            let leader = LeaderAndEpoch { node: NodeId(node), epoch: LeaderEpoch(epoch) };
             self.cache().apply_hint(partition, leader, endpoint);
         }
     }
 
     /// Opens a new connection to a broker.
-    pub async fn dial(&self, node: NodeId) -> Result<Connection, ClientError> {
+    pub async fn dial(&self, node: NodeId) -> Result<BrokerConnection, ClientError> {
         let address = self.cache().brokers().get(&node).cloned().ok_or(ClientError::NoAddress)?;
         self.connect(&address).await
     }
@@ -131,7 +131,7 @@ impl Cluster {
     /// Concurrent callers each open their own connection, and then all use the first one that was established. If they
     /// waited for a single attempt instead, a caller that is no longer polled, such as an idle consumer, would block
     /// the others forever.
-    async fn current_connection(&self) -> Result<Connection, ClientError> {
+    async fn current_connection(&self) -> Result<BrokerConnection, ClientError> {
         let failovers = {
             let state = self.lock_current();
             if let Some(connection) = state.open_connection() {
@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     /// Switches to the next broker, unless a concurrent call has already done so.
-    fn fail_over(&self, failed: Option<Connection>) {
+    fn fail_over(&self, failed: Option<BrokerConnection>) {
         let mut state = self.lock_current();
         let is_current = match (&state.connection, &failed) {
             (Some(current), Some(failed)) => current.ptr_eq(failed),
@@ -165,8 +165,8 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn connect(&self, address: &str) -> Result<Connection, ClientError> {
-        Connection::open(&self.0.runtime, address, &self.0.client_id, CONNECT_TIMEOUT).await
+    pub(super) async fn connect(&self, address: &str) -> Result<BrokerConnection, ClientError> {
+        BrokerConnection::open(&self.0.runtime, address, &self.0.client_id, CONNECT_TIMEOUT).await
     }
 
     /// Returns the addresses to try: the last known live brokers, then the bootstrap addresses.

@@ -33,7 +33,7 @@ const RECEIVE_BYTES: usize = 64 * 1024;
 
 /// A connection to a broker, shared by its clones. Closes when it fails or the last clone is dropped.
 #[derive(Clone)]
-pub struct Connection(Arc<ConnectionInner>);
+pub struct BrokerConnection(Arc<ConnectionInner>);
 
 struct ConnectionInner {
     address: String,
@@ -42,25 +42,25 @@ struct ConnectionInner {
     versions: OnceLock<BTreeMap<ApiKey, Versions>>,
     next_correlation_id: AtomicI32,
     writer: Mutex<Writer>,
-    queue: mpsc::Sender<QueuedRequest>,
+    queue: mpsc::Sender<UnsentRequest>,
     task: Mutex<Option<Task>>,
 }
 
 /// A request that has not been written to the socket yet.
-struct QueuedRequest {
+struct UnsentRequest {
     frame: Frame,
-    in_flight: InFlightRequest,
+    in_flight: SentRequest,
 }
 
 /// A request that is waiting for its response.
-struct InFlightRequest {
+struct SentRequest {
     api: ApiKey,
     version: i16,
     correlation_id: i32,
     sender: oneshot::Sender<Result<Bytes, ClientError>>,
 }
 
-impl Connection {
+impl BrokerConnection {
     /// Connects to a broker and negotiates API versions.
     pub async fn open(
         runtime: &ClientRuntime,
@@ -111,7 +111,7 @@ impl Connection {
         Ok(())
     }
 
-    pub fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.0.address
     }
 
@@ -130,7 +130,7 @@ impl Connection {
     }
 
     /// Queues a request, using the highest API version that both sides support.
-    pub fn send<R: Request>(&self, request: &R, deadline: Instant) -> Result<ResponseHandle<R>, ClientError> {
+    pub(crate) fn send<R: Request>(&self, request: &R, deadline: Instant) -> Result<ResponseHandle<R>, ClientError> {
         self.send_up_to(i16::MAX, request, deadline)
     }
 
@@ -171,8 +171,8 @@ impl Connection {
         drop(writer);
         let frame = frame.map_err(|error| ClientError::Encode(error.to_string()))?;
         let (sender, receiver) = oneshot::channel();
-        let in_flight = InFlightRequest { api: R::API, version, correlation_id: header.correlation_id, sender };
-        self.0.queue.try_send(QueuedRequest { frame, in_flight }).map_err(|error| match error {
+        let in_flight = SentRequest { api: R::API, version, correlation_id: header.correlation_id, sender };
+        self.0.queue.try_send(UnsentRequest { frame, in_flight }).map_err(|error| match error {
             TrySendError::Full(_) => ClientError::Busy { address: self.0.address.clone() },
             TrySendError::Closed(_) => self.closed_error(),
         })?;
@@ -202,7 +202,7 @@ fn common_versions(response: &ApiVersionsResponse) -> BTreeMap<ApiKey, Versions>
 /// A handle for awaiting the response to a sent request.
 #[must_use = "only the response shows whether the request succeeded"]
 pub struct ResponseHandle<R: Request> {
-    connection: Connection,
+    connection: BrokerConnection,
     version: i16,
     deadline: Instant,
     timeout: Duration,
@@ -227,7 +227,7 @@ impl<R: Request> ResponseHandle<R> {
 }
 
 /// Drives a connection until it breaks, then fails all in-flight requests.
-async fn run(stream: network::Connection, queue: mpsc::Receiver<QueuedRequest>, address: String) {
+async fn run(stream: network::Connection, queue: mpsc::Receiver<UnsentRequest>, address: String) {
     let (reader, writer) = split(stream);
     let in_flight = Mutex::new(VecDeque::new());
     let cause = tokio::select! {
@@ -242,7 +242,7 @@ async fn run(stream: network::Connection, queue: mpsc::Receiver<QueuedRequest>, 
 }
 
 /// Reads and dispatches responses until the connection fails. Returns the reason.
-async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<VecDeque<InFlightRequest>>) -> String {
+async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<VecDeque<SentRequest>>) -> String {
     let mut received = BytesMut::with_capacity(RECEIVE_BYTES);
     loop {
         loop {
@@ -266,7 +266,7 @@ async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<VecDeque<
 }
 
 /// Passes a response to the oldest in-flight request.
-fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<InFlightRequest>>) -> Result<(), String> {
+fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<SentRequest>>) -> Result<(), String> {
     let oldest = in_flight.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     let request = oldest.ok_or("received a response with no request in flight")?;
     let decoded = ResponseHeader::decode(request.api, request.version, frame);
@@ -293,10 +293,10 @@ fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<InFlightRequest>>) -> Resul
 /// Writes requests until a write fails or the last `Connection` handle is dropped. Returns the reason.
 async fn transmit(
     mut writer: impl AsyncWrite + Unpin,
-    mut queue: mpsc::Receiver<QueuedRequest>,
-    in_flight: &Mutex<VecDeque<InFlightRequest>>,
+    mut queue: mpsc::Receiver<UnsentRequest>,
+    in_flight: &Mutex<VecDeque<SentRequest>>,
 ) -> String {
-    while let Some(QueuedRequest { frame, in_flight: request }) = queue.recv().await {
+    while let Some(UnsentRequest { frame, in_flight: request }) = queue.recv().await {
         in_flight.lock().unwrap_or_else(PoisonError::into_inner).push_back(request);
         for segment in frame.segments() {
             if let Err(error) = writer.write_all(segment.bytes()).await {

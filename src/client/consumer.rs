@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::metadata::is_same_topic;
 use super::pool::ConnectionPool;
-use super::{ClientError, Cluster, Connection, TopicPartition, backoff};
+use super::{BrokerConnection, ClientError, KafkaCluster, TopicPartition, backoff};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{NodeId, Offset};
 use crate::base::limits::{MAX_CONSUMER_CHUNKS, MAX_CONSUMER_FETCH_BYTES, MAX_CONSUMER_PARTITION_BYTES};
@@ -57,7 +57,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    pub fn assign(cluster: &Cluster, from: impl IntoIterator<Item = (TopicPartition, Offset)>) -> Self {
+    pub fn assign(cluster: &KafkaCluster, from: impl IntoIterator<Item = (TopicPartition, Offset)>) -> Self {
         let (out, fetched) = mpsc::channel(MAX_CONSUMER_CHUNKS);
         let fetcher = Fetcher::new(cluster.clone(), from.into_iter().collect(), out);
         Self { fetched, _fetcher: cluster.runtime().executor.spawn("client.consumer", Box::pin(fetcher.run())) }
@@ -71,7 +71,7 @@ impl Consumer {
 }
 
 struct Fetcher {
-    cluster: Cluster,
+    cluster: KafkaCluster,
     positions: BTreeMap<TopicPartition, FetchPosition>,
     out: mpsc::Sender<Result<FetchedRecords, ClientError>>,
     pool: ConnectionPool,
@@ -91,13 +91,13 @@ struct FetchPosition {
 
 enum FetcherEvent {
     Refreshed,
-    Connected { node: NodeId, result: Result<Connection, ClientError> },
+    Connected { node: NodeId, result: Result<BrokerConnection, ClientError> },
     Response { node: NodeId, partitions: Vec<TopicPartition>, result: Result<FetchResponse, ClientError> },
 }
 
 impl Fetcher {
     fn new(
-        cluster: Cluster,
+        cluster: KafkaCluster,
         from: BTreeMap<TopicPartition, Offset>,
         out: mpsc::Sender<Result<FetchedRecords, ClientError>>,
     ) -> Self {
@@ -171,7 +171,7 @@ impl Fetcher {
         }
     }
 
-    fn fetch(&mut self, node: NodeId, connection: &Connection, partitions: Vec<TopicPartition>, now: Instant) {
+    fn fetch(&mut self, node: NodeId, connection: &BrokerConnection, partitions: Vec<TopicPartition>, now: Instant) {
         let request = self.build_request(&partitions);
         for partition in &partitions {
             if let Some(position) = self.positions.get_mut(partition) {

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::metadata::{address, by_topic};
-use super::{ClientError, Cluster, Connection, GroupView, TopicPartition};
+use super::{BrokerConnection, ClientError, GroupView, KafkaCluster, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::wire::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use crate::wire::messages::delete_groups::DeleteGroupsRequest;
@@ -30,15 +30,15 @@ const MAX_TOPIC_NAME_VERSION: i16 = 9;
 const MAX_DESCRIBE_GROUPS: usize = 1000;
 
 /// A connection to a group or transaction coordinator.
-pub struct Coordinator(pub(super) Connection);
+pub(crate) struct Coordinator(pub(super) BrokerConnection);
 
 /// The `key_type` values of FindCoordinator.
 const GROUP_KEY: i8 = 0;
 const TRANSACTION_KEY: i8 = 1;
 
-impl Cluster {
+impl KafkaCluster {
     /// Runs `operation` on a group's coordinator. Retries if the coordinator has moved or is still loading.
-    pub async fn with_coordinator<T>(
+    pub(crate) async fn with_coordinator<T>(
         &self,
         group: &Text,
         timeout: Duration,
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Like `with_coordinator`, but for the coordinator of a transactional id.
-    pub async fn with_txn_coordinator<T>(
+    pub(crate) async fn with_txn_coordinator<T>(
         &self,
         id: &Text,
         timeout: Duration,
@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Runs `operation` on every broker and concatenates the results, since each broker knows only what it coordinates.
-    pub async fn with_all_coordinators<T>(
+    pub(crate) async fn with_all_coordinators<T>(
         &self,
         timeout: Duration,
         operation: impl AsyncFn(&Coordinator) -> Result<Vec<T>, ClientError>,

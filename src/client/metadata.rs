@@ -31,7 +31,7 @@ impl fmt::Display for TopicPartition {
 
 /// A partition's leader and leader epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Leader {
+pub struct LeaderAndEpoch {
     pub node: NodeId,
     pub epoch: LeaderEpoch,
 }
@@ -69,9 +69,9 @@ impl MetadataCache {
         self.topics.get(name)
     }
 
-    pub(super) fn leader(&self, partition: &TopicPartition) -> Option<Leader> {
+    pub(super) fn leader(&self, partition: &TopicPartition) -> Option<LeaderAndEpoch> {
         let cached = self.topics.get(&partition.topic)?.partitions.get(&partition.index)?;
-        Some(Leader { node: cached.leader?, epoch: cached.epoch })
+        Some(LeaderAndEpoch { node: cached.leader?, epoch: cached.epoch })
     }
 
     pub(super) fn update(&mut self, response: &MetadataResponse) {
@@ -106,7 +106,12 @@ impl MetadataCache {
     }
 
     /// Applies the leader hint from an error response (KIP-951), if it is newer than the cached leader.
-    pub(super) fn apply_hint(&mut self, partition: &TopicPartition, leader: Leader, endpoint: Option<(&str, i32)>) {
+    pub(super) fn apply_hint(
+        &mut self,
+        partition: &TopicPartition,
+        leader: LeaderAndEpoch,
+        endpoint: Option<(&str, i32)>,
+    ) {
         if let Some((host, port)) = endpoint {
             self.brokers.insert(leader.node, address(host, port));
         }
@@ -202,7 +207,7 @@ mod tests {
     #[test]
     fn hint_requires_a_newer_epoch_and_a_known_address() {
         let orders = TopicPartition::new(&ORDERS, PartitionIndex(0));
-        let hinted = |node, epoch| Leader { node: NodeId(node), epoch: LeaderEpoch(epoch) };
+        let hinted = |node, epoch| LeaderAndEpoch { node: NodeId(node), epoch: LeaderEpoch(epoch) };
         let mut cache = MetadataCache::default();
         cache.update(&response(1, 1, 5));
         cache.apply_hint(&orders, hinted(2, 5), None);

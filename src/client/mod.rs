@@ -8,8 +8,9 @@
 //!                     Cluster: caches partition leaders, refreshed from any broker
 //! ```
 //!
-//! A [`Cluster`] caches broker addresses and partition leaders. Each [`Producer`] and [`Consumer`] is one task with its
-//! own connections, so a waiting fetch never blocks a produce request. Both discover a new leader from the hint in an
+//! A [`KafkaCluster`] caches broker addresses and partition leaders. Each [`Producer`] and [`Consumer`] is one task
+//! with its own connections, so a waiting fetch never blocks a produce request. Both discover a new leader from the
+//! hint in an
 //! error response (KIP-951), or by refreshing the metadata when a connection breaks or a broker stops responding.
 //!
 //! The producer writes each partition's records in the order they were sent, and at most once, despite any failures. An
@@ -24,13 +25,13 @@ mod error;
 pub use error::ClientError;
 
 mod connection;
-pub use connection::{Connection, ResponseHandle};
+pub use connection::{BrokerConnection, ResponseHandle};
 
 mod metadata;
-pub use metadata::{Leader, PartitionView, TopicPartition, TopicView};
+pub use metadata::{LeaderAndEpoch, PartitionView, TopicPartition, TopicView};
 
 mod cluster;
-pub use cluster::Cluster;
+pub use cluster::KafkaCluster;
 
 mod pool;
 
@@ -47,13 +48,14 @@ mod admin;
 pub use admin::TopicSpec;
 
 mod coordinator;
-pub use coordinator::Coordinator;
+pub(crate) use coordinator::Coordinator;
 
 mod groups;
 pub use groups::{GroupView, MemberView};
 
 mod transactions;
-pub use transactions::{TransactionView, TxnStartOffsets};
+pub use transactions::TransactionView;
+pub(crate) use transactions::TxnStartOffsets;
 
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::QUERY_TIMEOUT;
 use super::metadata::by_topic;
-use super::{ClientError, Cluster, TopicPartition, backoff};
+use super::{ClientError, KafkaCluster, TopicPartition, backoff};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
 use crate::wire::Text;
@@ -38,7 +38,7 @@ impl OffsetSpec {
 /// The offset or error of each partition.
 type Offsets = BTreeMap<TopicPartition, Result<Offset, ClientError>>;
 
-impl Cluster {
+impl KafkaCluster {
     /// Looks up an offset in each partition. Fails if any lookup fails.
     pub async fn offsets(
         &self,
@@ -51,7 +51,12 @@ impl Cluster {
     }
 
     /// Looks up an offset in each partition, retrying until the timeout. Returns a separate result for each partition.
-    pub async fn try_offsets(&self, partitions: &[TopicPartition], spec: OffsetSpec, timeout: Duration) -> Offsets {
+    pub(crate) async fn try_offsets(
+        &self,
+        partitions: &[TopicPartition],
+        spec: OffsetSpec,
+        timeout: Duration,
+    ) -> Offsets {
         let deadline = Instant::now() + timeout;
         let mut offsets = self.query_leaders(partitions, spec).await;
         for failures in 1.. {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use tokio::time::Instant;
 
-use super::{ClientError, Connection, backoff};
+use super::{BrokerConnection, ClientError, backoff};
 use crate::base::ids::NodeId;
 
 /// A pool with one connection per broker.
@@ -15,7 +15,7 @@ pub(super) struct ConnectionPool(BTreeMap<NodeId, PoolEntry>);
 
 #[derive(Default)]
 struct PoolEntry {
-    connection: Option<Connection>,
+    connection: Option<BrokerConnection>,
     /// The send time of each in-flight request, oldest first.
     sent: VecDeque<Instant>,
     is_connecting: bool,
@@ -25,7 +25,7 @@ struct PoolEntry {
 
 impl ConnectionPool {
     /// Returns the connection to a broker if it is open and has fewer than `max_in_flight` requests in flight.
-    pub(super) fn ready(&self, node: NodeId, max_in_flight: usize) -> Option<Connection> {
+    pub(super) fn ready(&self, node: NodeId, max_in_flight: usize) -> Option<BrokerConnection> {
         let entry = self.0.get(&node)?;
         let connection = entry.connection.as_ref()?;
         (connection.is_open() && entry.sent.len() < max_in_flight).then(|| connection.clone())
@@ -39,7 +39,7 @@ impl ConnectionPool {
     /// Returns whether to connect to the broker now. If so, the caller must connect and then call `on_connected`.
     pub(super) fn should_dial(&mut self, node: NodeId, now: Instant) -> bool {
         let entry = self.0.entry(node).or_default();
-        let is_open = entry.connection.as_ref().is_some_and(Connection::is_open);
+        let is_open = entry.connection.as_ref().is_some_and(BrokerConnection::is_open);
         let is_due = entry.retry_at.is_none_or(|retry_at| retry_at <= now);
         // Wait for the old connection's requests to complete, so that they are not counted against the new one.
         let should_dial = !is_open && !entry.is_connecting && entry.sent.is_empty() && is_due;
@@ -47,7 +47,7 @@ impl ConnectionPool {
         should_dial
     }
 
-    pub(super) fn on_connected(&mut self, node: NodeId, result: Result<Connection, ClientError>, now: Instant) {
+    pub(super) fn on_connected(&mut self, node: NodeId, result: Result<BrokerConnection, ClientError>, now: Instant) {
         let entry = self.0.entry(node).or_default();
         entry.is_connecting = false;
         match result {

@@ -18,7 +18,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{ClientError, Cluster, TopicPartition};
+use super::{ClientError, KafkaCluster, TopicPartition};
 use crate::base::clock::WallMillis;
 use crate::base::executor::Task;
 use crate::base::ids::{Offset, PartitionIndex};
@@ -47,7 +47,7 @@ impl Default for ProducerOptions {
 
 /// An idempotent producer. Dropping it fails all undelivered records.
 pub struct Producer {
-    cluster: Cluster,
+    cluster: KafkaCluster,
     options: ProducerOptions,
     inbox: mpsc::Sender<(TopicPartition, PendingRecord)>,
     capacity: Arc<Semaphore>,
@@ -55,7 +55,7 @@ pub struct Producer {
 }
 
 impl Producer {
-    pub fn new(cluster: &Cluster, options: ProducerOptions) -> Self {
+    pub fn new(cluster: &KafkaCluster, options: ProducerOptions) -> Self {
         let (inbox, records) = mpsc::channel(MAX_PRODUCER_QUEUED_RECORDS);
         let sender = sender::Sender::new(cluster.clone(), options, records);
         Self {

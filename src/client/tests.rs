@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ClientError, Cluster, Consumer, Delivery, Producer, ProducerOptions, TopicPartition};
+use super::{ClientError, Consumer, Delivery, KafkaCluster, Producer, ProducerOptions, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::wire::{ErrorCode, Text};
 use broker::{MockBrokers, ProduceAction, TOPIC};
 
 const FIRST: PartitionIndex = PartitionIndex(0);
 
-fn cluster(brokers: &MockBrokers) -> Cluster {
-    Cluster::new(brokers.runtime(), vec!["b1:9092".to_owned(), "b2:9092".to_owned()], "story")
+fn cluster(brokers: &MockBrokers) -> KafkaCluster {
+    KafkaCluster::new(brokers.runtime(), vec!["b1:9092".to_owned(), "b2:9092".to_owned()], "story")
 }
 
 fn producer(brokers: &MockBrokers) -> Producer {

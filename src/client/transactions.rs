@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use super::cluster::QUERY_TIMEOUT;
 use super::coordinator::{check_code, exists};
 use super::metadata::by_topic;
-use super::{ClientError, Cluster, Coordinator, TopicPartition};
+use super::{ClientError, Coordinator, KafkaCluster, TopicPartition};
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerId};
 use crate::wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
 use crate::wire::messages::describe_transactions::{DescribeTransactionsRequest, TransactionState};
@@ -39,7 +39,7 @@ pub struct TransactionView {
 }
 
 /// A transaction's first offset in each partition, or `None` where the transaction is not open.
-pub type TxnStartOffsets = BTreeMap<TopicPartition, Result<Option<Offset>, ClientError>>;
+pub(crate) type TxnStartOffsets = BTreeMap<TopicPartition, Result<Option<Offset>, ClientError>>;
 
 impl Coordinator {
     /// Lists this coordinator's transactional ids.
@@ -96,9 +96,9 @@ impl TransactionView {
     }
 }
 
-impl Cluster {
+impl KafkaCluster {
     /// Queries the partition leaders for the first offset of a producer's open transaction.
-    pub async fn txn_start_offsets(
+    pub(crate) async fn txn_start_offsets(
         &self,
         producer: ProducerId,
         partitions: &[TopicPartition],

@@ -9,10 +9,11 @@ use super::problem::Origin;
 const DURABILITY: &str = "dohle.durability";
 
 /// The server keys whose values are read only from the cluster metadata.
-pub const CLUSTER_SETTING_KEYS: [&str; 3] = ["min.insync.replicas", "unclean.leader.election.enable", DURABILITY];
+pub(crate) const CLUSTER_SETTING_KEYS: [&str; 3] =
+    ["min.insync.replicas", "unclean.leader.election.enable", DURABILITY];
 
 /// Returns the cluster settings that this node's startup configuration sets, as key-value pairs.
-pub fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {
+pub(crate) fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {
     let value = |key| match key {
         // Flushing after every record is how Kafka configures fsync durability.
         DURABILITY if settings.number(key!("log.flush.interval.messages")) == 1 => Some("fsync".to_owned()),

@@ -4,16 +4,16 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-pub const SECOND: i64 = 1_000;
-pub const MINUTE: i64 = 60 * SECOND;
-pub const HOUR: i64 = 60 * MINUTE;
-pub const DAY: i64 = 24 * HOUR;
-pub const KIB: i64 = 1 << 10;
-pub const MIB: i64 = 1 << 20;
-pub const GIB: i64 = 1 << 30;
+pub(crate) const SECOND: i64 = 1_000;
+pub(crate) const MINUTE: i64 = 60 * SECOND;
+pub(crate) const HOUR: i64 = 60 * MINUTE;
+pub(crate) const DAY: i64 = 24 * HOUR;
+pub(crate) const KIB: i64 = 1 << 10;
+pub(crate) const MIB: i64 = 1 << 20;
+pub(crate) const GIB: i64 = 1 << 30;
 /// The value that Kafka uses for "no limit" in an int key. `LONG_MAX` is the same for a long key.
-pub const INT_MAX: i64 = i32::MAX as i64;
-pub const LONG_MAX: i64 = i64::MAX;
+pub(crate) const INT_MAX: i64 = i32::MAX as i64;
+pub(crate) const LONG_MAX: i64 = i64::MAX;
 
 /// The definition of one configuration key, created by `boolean`, `int` or one of the similar functions below.
 #[derive(Clone, Copy, Debug)]
@@ -121,7 +121,7 @@ pub struct InvalidValue {
 
 impl InvalidValue {
     /// Formats the error in Kafka's wording, for responses to clients.
-    pub fn to_kafka_message(&self) -> String {
+    pub(crate) fn to_kafka_message(&self) -> String {
         format!("Invalid value {} for configuration {}: {}", self.value, self.key, self.kafka_reason)
     }
 }
@@ -138,7 +138,7 @@ impl Key {
     }
 
     /// Parses a stored value. An integer is clamped to the key's range, which may have narrowed since it was set.
-    pub fn parse_stored(&self, text: &str) -> Option<Value> {
+    pub(crate) fn parse_stored(&self, text: &str) -> Option<Value> {
         let (min, max) = self.bounds();
         let is_integer = matches!(self.kind, ValueType::Short | ValueType::Int | ValueType::Long);
         let nearest = || text.trim().parse().ok().map(|number: i64| Value::Integer(number.clamp(min, max)));
@@ -157,7 +157,7 @@ impl Key {
     }
 
     /// Formats a value for display, hiding passwords.
-    pub fn display_value(&self, value: &Value) -> String {
+    pub(crate) fn display_value(&self, value: &Value) -> String {
         match value {
             Value::Text(_) if self.kind == ValueType::Password => HIDDEN.to_owned(),
             value => value.to_string(),
@@ -165,7 +165,7 @@ impl Key {
     }
 
     /// Describes the valid values, as a phrase that follows "expected" in an error message.
-    pub fn describe_expected(&self) -> String {
+    pub(crate) fn describe_expected(&self) -> String {
         let noun = match self.kind {
             ValueType::Boolean => "true or false",
             ValueType::Short | ValueType::Int | ValueType::Long => return self.expected_number(),
@@ -188,7 +188,7 @@ impl Key {
     }
 
     /// Formats a round duration or size in a larger unit, such as "7 days". The key's name determines the base unit.
-    pub fn humanize(&self, value: &Value) -> Option<String> {
+    pub(crate) fn humanize(&self, value: &Value) -> Option<String> {
         let Value::Integer(number) = *value else { return None };
         if number == LONG_MAX || number == INT_MAX {
             return Some("no limit".to_owned());
@@ -209,7 +209,7 @@ impl Key {
         Some(format!("{} {unit}{plural}", number / size))
     }
 
-    pub fn is_dynamic(&self) -> bool {
+    pub(crate) fn is_dynamic(&self) -> bool {
         self.scope != Scope::ReadOnly
     }
 
@@ -352,9 +352,7 @@ impl fmt::Display for ValueType {
     }
 }
 
-impl Scope {
-    pub const ALL: [Self; 5] = [Self::ReadOnly, Self::PerBroker, Self::ClusterWide, Self::Topic, Self::Group];
-}
+impl Scope {}
 
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

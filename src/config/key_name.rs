@@ -48,10 +48,10 @@ const GROUP: u8 = 2;
 pub struct KeyName<T, const NAMESPACE: u8 = SERVER>(&'static str, PhantomData<T>);
 
 /// The name of a declared topic key whose values have the type `T`.
-pub type TopicKeyName<T> = KeyName<T, TOPIC>;
+pub(crate) type TopicKeyName<T> = KeyName<T, TOPIC>;
 
 /// The name of a declared group key whose values have the type `T`.
-pub type GroupKeyName<T> = KeyName<T, GROUP>;
+pub(crate) type GroupKeyName<T> = KeyName<T, GROUP>;
 
 impl<T: KeyType, const NAMESPACE: u8> KeyName<T, NAMESPACE> {
     /// Panics if the key is unknown or has another type. Use `key!`, which calls this function at compile time.
@@ -81,7 +81,7 @@ impl<T, const NAMESPACE: u8> KeyName<T, NAMESPACE> {
     }
 
     /// Drops the value type, so that one variable can hold keys of different types.
-    pub fn untyped(self) -> KeyName<(), NAMESPACE> {
+    pub(crate) fn untyped(self) -> KeyName<(), NAMESPACE> {
         KeyName(self.0, PhantomData)
     }
 }

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use serde::{Serialize, Serializer};
 
-pub const KAFKA_PORT: u16 = 9092;
-pub const PEER_PORT: u16 = 9093;
-pub const ADMIN_PORT: u16 = 9094;
+pub(crate) const KAFKA_PORT: u16 = 9092;
+pub(crate) const PEER_PORT: u16 = 9093;
+pub(crate) const ADMIN_PORT: u16 = 9094;
 
 /// A host and port. An empty host means all interfaces.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -27,7 +27,7 @@ pub enum Protocol {
 
 /// An endpoint that accepts Kafka client connections.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Listener {
+pub struct ListenerConfig {
     pub name: String,
     pub protocol: Protocol,
     pub bind: Address,
@@ -57,17 +57,17 @@ impl Address {
     }
 
     /// Returns whether this is a wildcard address, which can be bound but not connected to.
-    pub fn is_wildcard(&self) -> bool {
+    pub(crate) fn is_wildcard(&self) -> bool {
         matches!(self.host.as_str(), "" | "0.0.0.0" | "::")
     }
 
     /// Returns whether the host is `localhost` or a loopback IP. Does not resolve names.
-    pub fn is_loopback(&self) -> bool {
+    pub(crate) fn is_loopback(&self) -> bool {
         self.host.eq_ignore_ascii_case("localhost") || self.host.parse().is_ok_and(|host: IpAddr| host.is_loopback())
     }
 
     /// Returns whether binding both addresses would conflict. Port 0 never conflicts.
-    pub fn conflicts_with(&self, other: &Self) -> bool {
+    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
         let same_host = self.is_wildcard() || other.is_wildcard() || self.host == other.host;
         self.port == other.port && self.port != 0 && same_host
     }
@@ -76,7 +76,7 @@ impl Address {
 impl Protocol {
     pub(super) const ALL: [Self; 4] = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
 
-    pub fn from_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name))
     }
 
@@ -114,7 +114,7 @@ impl fmt::Display for Protocol {
     }
 }
 
-impl fmt::Display for Listener {
+impl fmt::Display for ListenerConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{} ({})", self.name, self.bind, self.protocol)?;
         match &self.advertised {

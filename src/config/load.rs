@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::ignore_reasons;
 use super::ignore_reasons::IgnoreRule;
 use super::key::{Key, Value};
 use super::key_name::{KeyName, key};
 use super::problem::{Origin, Problem, sort};
 use super::unsupported_security::no_effect_reason;
-use super::{properties, table, toml};
+use super::{ignore_reasons, properties, table, toml};
 
 /// A configuration file. It is parsed as TOML if `name` ends in `.toml`, and as Java properties otherwise.
 #[derive(Clone, Copy, Debug)]
-pub struct File<'a> {
+pub struct ConfigFile<'a> {
     pub name: &'a str,
     pub text: &'a str,
 }
@@ -54,7 +53,7 @@ const CLUSTER_ID_VARIABLES: &[&str] = &["CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"];
 ///
 /// Invalid values are reported and skipped, so use the result only if none of the problems is an error.
 pub fn load(
-    file: Option<File<'_>>,
+    file: Option<ConfigFile<'_>>,
     environment: impl IntoIterator<Item = (String, String)>,
     flags: &[RawSetting],
 ) -> (ResolvedConfig, Vec<Problem>) {
@@ -121,7 +120,7 @@ struct Loader {
 }
 
 impl Loader {
-    fn file(&mut self, file: File<'_>) {
+    fn file(&mut self, file: ConfigFile<'_>) {
         let is_toml = file.name.to_ascii_lowercase().ends_with(".toml");
         let (entries, malformed) = if is_toml { toml::parse(file.text) } else { properties::parse(file.text) };
         let name: Arc<str> = file.name.into();
@@ -276,7 +275,7 @@ impl ResolvedConfig {
     }
 
     /// Returns a setting by its full name, or `None` for an unknown key or an unset per-listener key.
-    pub fn setting(&self, name: &str) -> Option<&Setting> {
+    pub(crate) fn setting(&self, name: &str) -> Option<&Setting> {
         self.settings.get(name)
     }
 
@@ -294,7 +293,7 @@ impl ResolvedConfig {
         self.optional_number(name).unwrap_or_else(|| panic!("{name} has no default"))
     }
 
-    pub fn optional_number(&self, name: KeyName<i64>) -> Option<i64> {
+    pub(crate) fn optional_number(&self, name: KeyName<i64>) -> Option<i64> {
         match self.declared(name.name()).value {
             Value::Unset => None,
             Value::Integer(number) => Some(number),
@@ -302,7 +301,7 @@ impl ResolvedConfig {
         }
     }
 
-    pub fn double(&self, name: KeyName<f64>) -> f64 {
+    pub(crate) fn double(&self, name: KeyName<f64>) -> f64 {
         let Value::Double(number) = self.declared(name.name()).value else { panic!("{name} is not a double") };
         number
     }
@@ -312,7 +311,7 @@ impl ResolvedConfig {
         self.optional_text(name).unwrap_or_else(|| panic!("{name} has no default"))
     }
 
-    pub fn optional_text(&self, name: KeyName<String>) -> Option<&str> {
+    pub(crate) fn optional_text(&self, name: KeyName<String>) -> Option<&str> {
         match &self.declared(name.name()).value {
             Value::Unset => None,
             Value::Text(text) => Some(text),
@@ -326,7 +325,7 @@ impl ResolvedConfig {
     }
 
     /// Returns the value that a topic or group key inherits from the server configuration, and its origin.
-    pub fn inherited(&self, key: &Key) -> (Value, &Origin) {
+    pub(crate) fn inherited(&self, key: &Key) -> (Value, &Origin) {
         let set = key.synonyms.iter().find_map(|synonym| {
             let setting = self.declared(synonym.name);
             let is_set = setting.origin != Origin::Default && setting.value != Value::Unset;
@@ -336,7 +335,7 @@ impl ResolvedConfig {
     }
 
     /// Returns the name and value of the server keys that give a group key its lower and upper bound.
-    pub fn bounds(&self, key: &Key) -> [Option<(&'static str, i64)>; 2] {
+    pub(crate) fn bounds(&self, key: &Key) -> [Option<(&'static str, i64)>; 2] {
         key.bounded_by.map(|name| match self.declared(name?).value {
             Value::Integer(bound) => Some((name?, bound)),
             _ => panic!("a bound of {} is not an integer", key.name),

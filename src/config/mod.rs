@@ -47,14 +47,17 @@ pub mod node_config;
 
 pub mod report;
 
-pub use cluster_settings::{CLUSTER_SETTING_KEYS, cluster_settings};
+pub(crate) use cluster_settings::{CLUSTER_SETTING_KEYS, cluster_settings};
 pub use ignore_reasons::ignore_reason;
 pub use key::{Key, Scope, Value, ValueType};
-pub use key_name::{GroupKeyName, KeyName, KeyType, TopicKeyName, key};
-pub use load::{File, RawSetting, ResolvedConfig, Setting, load};
-pub use node_config::{LOG_SUBDIR, NodeConfig, Roles, Seeds};
+pub(crate) use key_name::{GroupKeyName, TopicKeyName};
+pub use key_name::{KeyName, KeyType, key};
+pub use load::{ConfigFile, RawSetting, ResolvedConfig, Setting, load};
+pub(crate) use node_config::LOG_SUBDIR;
+pub use node_config::{NodeConfig, Roles, SeedConfig};
 pub use problem::{Level, Origin, Problem};
-pub use unsupported_security::{rejection_reason, unsupported_reason};
+pub(crate) use unsupported_security::rejection_reason;
+pub use unsupported_security::unsupported_reason;
 
 #[cfg(test)]
 mod tests;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use crate::base::ids::{ClusterId, NodeId};
 
 use super::key_name::{KeyName, key};
-use super::listener::{ADMIN_PORT, Address, Listener, PEER_PORT, Protocol, parse_listener};
-use super::load::{File, RawSetting, ResolvedConfig, load};
+use super::listener::{ADMIN_PORT, Address, ListenerConfig, PEER_PORT, Protocol, parse_listener};
+use super::load::{ConfigFile, RawSetting, ResolvedConfig, load};
 use super::problem::{Origin, Problem, has_errors, sort};
 use super::unsupported_security;
 
@@ -30,7 +30,7 @@ const INTER_BROKER_LISTENER: KeyName<String> = key!("inter.broker.listener.name"
 /// The data directory that is used if no key sets one.
 const DEFAULT_DATA_DIR: &str = "./dohle-data";
 /// The subdirectory of the data directory that stores partitions if `log.dirs` is empty.
-pub const LOG_SUBDIR: &str = "log";
+pub(crate) const LOG_SUBDIR: &str = "log";
 
 /// The configuration of one node.
 #[derive(Clone, Debug)]
@@ -39,12 +39,12 @@ pub struct NodeConfig {
     pub node_id: Option<NodeId>,
     pub roles: Roles,
     /// The listeners for Kafka clients. Empty on a controller-only node.
-    pub listeners: Vec<Listener>,
+    pub listeners: Vec<ListenerConfig>,
     pub peer_listen: Address,
     /// The address advertised to other nodes, if configured.
     pub peer_advertised: Option<Address>,
     pub admin_listen: Address,
-    pub seeds: Seeds,
+    pub seeds: SeedConfig,
     /// The directory for the node's identity and the cluster metadata.
     pub data_dir: PathBuf,
     /// The old default data directory, which may still hold the data. Set if `data_dir` was derived from Kafka's keys.
@@ -66,7 +66,7 @@ pub struct Roles {
 
 /// The peers through which a node bootstraps or joins its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seeds {
+pub enum SeedConfig {
     /// The node forms a single-node cluster.
     Alone,
     /// The node bootstraps a cluster with these peers, or joins their existing cluster.
@@ -76,7 +76,7 @@ pub enum Seeds {
 impl NodeConfig {
     /// Loads and validates the configuration from all sources. The node must not start if any problem is an error.
     pub fn load(
-        file: Option<File<'_>>,
+        file: Option<ConfigFile<'_>>,
         environment: impl IntoIterator<Item = (String, String)>,
         flags: &[RawSetting],
     ) -> (Self, Vec<Problem>) {
@@ -88,7 +88,7 @@ impl NodeConfig {
     }
 
     /// Builds the configuration from resolved settings and checks them for conflicts. Errors must prevent startup.
-    pub fn from_settings(settings: ResolvedConfig) -> (Self, Vec<Problem>) {
+    pub(crate) fn from_settings(settings: ResolvedConfig) -> (Self, Vec<Problem>) {
         let mut validator = Validator { settings: &settings, problems: Vec::new() };
         let roles = validator.roles();
         let listeners = validator.listeners(roles);
@@ -125,28 +125,28 @@ impl NodeConfig {
     }
 
     /// Returns a copy of the configuration with another data directory.
-    pub fn with_data_dir(&self, data_dir: &Path) -> Self {
+    pub(crate) fn with_data_dir(&self, data_dir: &Path) -> Self {
         let is_log_dir_inside = self.settings.list(LOG_DIRS).is_empty();
         let log_dirs = if is_log_dir_inside { vec![data_dir.join(LOG_SUBDIR)] } else { self.log_dirs.clone() };
         Self { data_dir: data_dir.to_owned(), log_dirs, ..self.clone() }
     }
 
     /// Converts all directory paths to absolute paths.
-    pub fn make_paths_absolute(&mut self, absolute: impl Fn(&Path) -> PathBuf) {
+    pub(crate) fn make_paths_absolute(&mut self, absolute: impl Fn(&Path) -> PathBuf) {
         let paths = self.log_dirs.iter_mut().chain(&mut self.legacy_data_dir).chain([&mut self.data_dir]);
         paths.for_each(|path| *path = absolute(path));
     }
 
     /// Returns the configured id for a new cluster, if any.
-    pub fn cluster_id(&self) -> Option<ClusterId> {
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         self.settings.optional_text(CLUSTER_ID)?.parse().ok()
     }
 
     /// Returns the first advertised host that is not a loopback address, preferring the inter-broker listener.
-    pub fn advertised_host(&self) -> Option<&str> {
+    pub(crate) fn advertised_host(&self) -> Option<&str> {
         let inter_broker = self.settings.optional_text(INTER_BROKER_LISTENER);
         let is_for_brokers =
-            |listener: &&Listener| inter_broker.is_some_and(|name| name.eq_ignore_ascii_case(&listener.name));
+            |listener: &&ListenerConfig| inter_broker.is_some_and(|name| name.eq_ignore_ascii_case(&listener.name));
         let mut listeners = self.listeners.iter().filter(is_for_brokers).chain(&self.listeners);
         // Other nodes cannot reach a loopback address.
         let is_external = |address: &&Address| !address.is_loopback();
@@ -180,13 +180,13 @@ impl<'a> Validator<'a> {
     }
 
     /// Returns the peer listen address. By default it is no more exposed than the client listeners.
-    fn peer_listen(&self, roles: Roles, listeners: &[Listener], seeds: &Seeds) -> Address {
+    fn peer_listen(&self, roles: Roles, listeners: &[ListenerConfig], seeds: &SeedConfig) -> Address {
         if let Some(named) = self.explicit_peer_listen() {
             return named;
         }
         let preferred = Address { host: self.listener_host(), port: PEER_PORT };
         // The other initial voters connect to the port in their seed list, so it must not move to a free port.
-        let is_fixed = roles.controller && matches!(seeds, Seeds::Peers(_));
+        let is_fixed = roles.controller && matches!(seeds, SeedConfig::Peers(_));
         let taken: Vec<&Address> = listeners.iter().map(|listener| &listener.bind).collect();
         if is_fixed { preferred } else { next_free_address(preferred, &taken) }
     }
@@ -214,7 +214,7 @@ impl<'a> Validator<'a> {
     }
 
     /// Returns the admin listen address. If a listener uses the default admin port, the next free port is chosen.
-    fn admin_listen(&mut self, listeners: &[Listener], peer: &Address) -> Address {
+    fn admin_listen(&mut self, listeners: &[ListenerConfig], peer: &Address) -> Address {
         if let Some(text) = self.settings.optional_text(ADMIN_LISTEN) {
             return Address::parse(text, ADMIN_PORT).expect("the address was validated on load");
         }
@@ -246,14 +246,14 @@ impl<'a> Validator<'a> {
     }
 
     /// Returns the client listeners with their advertised addresses.
-    fn listeners(&mut self, roles: Roles) -> Vec<Listener> {
+    fn listeners(&mut self, roles: Roles) -> Vec<ListenerConfig> {
         let mut listeners = Vec::new();
         let (for_clients, for_controllers) = self.client_addresses();
         for (name, bind) in for_clients {
-            if listeners.iter().any(|known: &Listener| known.name == name) {
+            if listeners.iter().any(|known: &ListenerConfig| known.name == name) {
                 self.error(LISTENERS, format!("listeners contains {name} twice: listener names must be unique"));
             } else if let Some(protocol) = self.protocol(&name) {
-                listeners.push(Listener { name, protocol, bind, advertised: None });
+                listeners.push(ListenerConfig { name, protocol, bind, advertised: None });
             }
         }
         self.set_advertised(&mut listeners, &for_controllers);
@@ -269,7 +269,7 @@ impl<'a> Validator<'a> {
         if listeners.is_empty() && !has_errors(&self.problems) {
             self.error(LISTENERS, "listeners has no client listener: add one, such as PLAINTEXT://:9092");
         }
-        for Listener { name, protocol, .. } in &listeners {
+        for ListenerConfig { name, protocol, .. } in &listeners {
             self.check_supported(name, *protocol);
         }
         listeners
@@ -363,7 +363,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    fn set_advertised(&mut self, listeners: &mut [Listener], for_controllers: &[String]) {
+    fn set_advertised(&mut self, listeners: &mut [ListenerConfig], for_controllers: &[String]) {
         const KEY: KeyName<Vec<String>> = ADVERTISED_LISTENERS;
         let first = listeners.first().map_or("PLAINTEXT", |listener| &listener.name).to_owned();
         for (name, address) in self.parse_listeners(KEY, &first) {
@@ -391,7 +391,7 @@ impl<'a> Validator<'a> {
         }
     }
 
-    fn check_port_conflicts(&mut self, listeners: &[Listener], peer: &Address, admin: &Address) {
+    fn check_port_conflicts(&mut self, listeners: &[ListenerConfig], peer: &Address, admin: &Address) {
         let mut taken: Vec<(&str, &Address)> = vec![(PEER_LISTEN.name(), peer), (ADMIN_LISTEN.name(), admin)];
         taken.extend(listeners.iter().map(|listener| (listener.name.as_str(), &listener.bind)));
         for (index, (name, address)) in taken.iter().enumerate() {
@@ -404,17 +404,17 @@ impl<'a> Validator<'a> {
         }
     }
 
-    fn seeds(&mut self, roles: Roles) -> Seeds {
+    fn seeds(&mut self, roles: Roles) -> SeedConfig {
         let entries = self.settings.list(SEEDS);
         if entries.is_empty() {
             return self.quorum_seeds(roles);
         }
-        Seeds::Peers(self.parse_peers(SEEDS, entries.iter().map(String::as_str)))
+        SeedConfig::Peers(self.parse_peers(SEEDS, entries.iter().map(String::as_str)))
     }
 
     /// Rejects a multi-broker ZooKeeper config without seeds. Each broker would silently form its own cluster.
-    fn check_zookeeper_config(&mut self, seeds: &Seeds) {
-        let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == Seeds::Alone) else { return };
+    fn check_zookeeper_config(&mut self, seeds: &SeedConfig) {
+        let Some(origin) = self.settings.zookeeper.clone().filter(|_| *seeds == SeedConfig::Alone) else { return };
         let implies_cluster = |key: &KeyName<i64>| {
             *self.settings.origin(*key) != Origin::Default && self.settings.optional_number(*key) > Some(1)
         };
@@ -435,7 +435,7 @@ impl<'a> Validator<'a> {
     }
 
     /// Derives the seeds from Kafka's `controller.quorum.*` keys. A controller that lists only itself runs alone.
-    fn quorum_seeds(&mut self, roles: Roles) -> Seeds {
+    fn quorum_seeds(&mut self, roles: Roles) -> SeedConfig {
         let (voters, servers) = (self.settings.list(QUORUM_VOTERS), self.settings.list(QUORUM_SERVERS));
         let peers = if voters.is_empty() {
             self.parse_peers(QUORUM_SERVERS, servers.iter().map(String::as_str))
@@ -446,9 +446,9 @@ impl<'a> Validator<'a> {
         let own_port = self.explicit_peer_listen().map_or(PEER_PORT, |peer| peer.port);
         let is_itself = |only: &Address| !voters.is_empty() || only.is_loopback() && only.port == own_port;
         match peers.as_slice() {
-            [] => Seeds::Alone,
-            [only] if roles.controller && is_itself(only) => Seeds::Alone,
-            _ => Seeds::Peers(peers),
+            [] => SeedConfig::Alone,
+            [only] if roles.controller && is_itself(only) => SeedConfig::Alone,
+            _ => SeedConfig::Peers(peers),
         }
     }
 
@@ -464,8 +464,8 @@ impl<'a> Validator<'a> {
     }
 
     /// Rejects a default loopback peer address if a seed is remote, because the nodes would wait for each other.
-    fn check_peer_reachable(&mut self, peer: &Address, seeds: &Seeds) {
-        let Seeds::Peers(seeds) = seeds else { return };
+    fn check_peer_reachable(&mut self, peer: &Address, seeds: &SeedConfig) {
+        let SeedConfig::Peers(seeds) = seeds else { return };
         let is_set = self.settings.optional_text(PEER_LISTEN).is_some();
         let remote = seeds.iter().find(|seed| !seed.is_loopback()).filter(|_| !is_set && peer.is_loopback());
         if let Some(seed) = remote {
@@ -480,8 +480,8 @@ impl<'a> Validator<'a> {
     }
 
     /// Warns if a seed uses one of this node's client ports, since most clusters use the same ports on all nodes.
-    fn check_seed_ports(&mut self, peer: &Address, listeners: &[Listener], seeds: &Seeds) {
-        let Seeds::Peers(seeds) = seeds else { return };
+    fn check_seed_ports(&mut self, peer: &Address, listeners: &[ListenerConfig], seeds: &SeedConfig) {
+        let SeedConfig::Peers(seeds) = seeds else { return };
         let is_for_clients = |port: u16| port != peer.port && listeners.iter().any(|it| it.bind.port == port);
         if let Some(seed) = seeds.iter().find(|seed| is_for_clients(seed.port)) {
             let (suggested, port) = (Address { host: seed.host.clone(), port: peer.port }, seed.port);

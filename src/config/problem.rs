@@ -36,7 +36,7 @@ pub struct Problem {
 
 impl Origin {
     /// Returns whether both origins are of the same kind, and so have the same precedence.
-    pub fn has_same_precedence(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_precedence(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 }
@@ -46,11 +46,11 @@ impl Problem {
         Self { level: Level::Error, origin, text: text.into() }
     }
 
-    pub fn warning(origin: Origin, text: impl Into<String>) -> Self {
+    pub(crate) fn warning(origin: Origin, text: impl Into<String>) -> Self {
         Self { level: Level::Warning, origin, text: text.into() }
     }
 
-    pub fn note(origin: Origin, text: impl Into<String>) -> Self {
+    pub(crate) fn note(origin: Origin, text: impl Into<String>) -> Self {
         Self { level: Level::Note, origin, text: text.into() }
     }
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::key::{Key, Scope};
-use super::load::{File, ResolvedConfig, unknown_key_message, variable_names};
+use super::load::{ConfigFile, ResolvedConfig, unknown_key_message, variable_names};
 use super::node_config::NodeConfig;
 use super::problem::{Level, Origin, Problem, has_errors};
 use super::{ignore_reason, ignore_reasons, table, unsupported_reason};
@@ -118,7 +118,7 @@ pub fn explain(name: &str, settings: &ResolvedConfig, format: Format) -> Report 
 }
 
 /// Reports the problems that a node would find if it were started with only this file.
-pub fn check(file: File<'_>, format: Format) -> Report {
+pub fn check(file: ConfigFile<'_>, format: Format) -> Report {
     let (_, problems) = NodeConfig::load(Some(file), [], &[]);
     let count = |level| problems.iter().filter(|problem| problem.level == level).count();
     let (errors, warnings, notes) = (count(Level::Error), count(Level::Warning), count(Level::Note));

@@ -44,11 +44,11 @@ pub fn all() -> impl Iterator<Item = &'static Key> {
     server().chain(topic()).chain(group())
 }
 
-pub fn topic_key(name: &str) -> Option<&'static Key> {
+pub(crate) fn topic_key(name: &str) -> Option<&'static Key> {
     topic().iter().find(|key| key.name == name)
 }
 
-pub fn group_key(name: &str) -> Option<&'static Key> {
+pub(crate) fn group_key(name: &str) -> Option<&'static Key> {
     group().iter().find(|key| key.name == name)
 }
 
@@ -71,6 +71,6 @@ fn is_per_listener(key: &Key) -> bool {
 }
 
 /// Returns the key name or alias that is closest to a misspelled `name`.
-pub fn nearest(name: &str, keys: impl Iterator<Item = &'static Key>) -> Option<&'static str> {
+pub(crate) fn nearest(name: &str, keys: impl Iterator<Item = &'static Key>) -> Option<&'static str> {
     spelling::nearest(name, keys.flat_map(|key| key.aliases.iter().chain([&key.name])).copied())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::key::{DefaultValue, Scope, Value, ValueType};
-use super::load::{File, RawSetting, ResolvedConfig, load};
+use super::load::{ConfigFile, RawSetting, ResolvedConfig, load};
 use super::node_config::NodeConfig;
 use super::problem::Problem;
 use super::report::{Format, check, explain, list};
@@ -12,14 +12,14 @@ use super::{ignore_reason, key, table};
 mod images;
 
 /// Kafka's sample configuration files, reduced to their settings.
-const KAFKA_FILES: [File<'static>; 3] = [
-    File { name: "server.properties", text: include_str!("tests/server.properties") },
-    File { name: "broker.properties", text: include_str!("tests/broker.properties") },
-    File { name: "controller.properties", text: include_str!("tests/controller.properties") },
+const KAFKA_FILES: [ConfigFile<'static>; 3] = [
+    ConfigFile { name: "server.properties", text: include_str!("tests/server.properties") },
+    ConfigFile { name: "broker.properties", text: include_str!("tests/broker.properties") },
+    ConfigFile { name: "controller.properties", text: include_str!("tests/controller.properties") },
 ];
 
-fn properties(text: &str) -> File<'_> {
-    File { name: "server.properties", text }
+fn properties(text: &str) -> ConfigFile<'_> {
+    ConfigFile { name: "server.properties", text }
 }
 
 fn check_text(text: &str) -> String {
@@ -263,7 +263,7 @@ enable = false
 [log.segment]
 bytes = 0x100_000
 ";
-    let (settings, problems) = load(Some(File { name: "node.toml", text }), [], &[]);
+    let (settings, problems) = load(Some(ConfigFile { name: "node.toml", text }), [], &[]);
     assert_eq!(lines(&problems), "");
     assert_eq!(settings.number(key!("num.partitions")), 6);
     assert_eq!(settings.number(key!("log.retention.hours")), 24);
@@ -279,13 +279,13 @@ bytes = 0x100_000
 fn toml_problems_have_line_numbers() {
     let text = "num.partitions = 0\nbroker.rack = 2020-01-01\n[log]\nretension.hours = 3\n[listeners]\na = 1\n";
     assert_eq!(
-        check(File { name: "node.toml", text }, Format::Text).output,
+        check(ConfigFile { name: "node.toml", text }, Format::Text).output,
         "node.toml:1: num.partitions = \"0\": expected a whole number, at least 1\nnode.toml:2: broker.rack is a \
          datetime: expected a string, number, boolean or list of these\nnode.toml:4: unknown key \
          \"log.retension.hours\": did you mean log.retention.hours?\nnode.toml:6: unknown key \"listeners.a\": did you \
          mean listeners?\nnode.toml: invalid (4 errors, 0 warnings, 0 notes)\n"
     );
-    let report = check(File { name: "node.TOML", text: "a = = 1\nnum.partitions = 3\n" }, Format::Text);
+    let report = check(ConfigFile { name: "node.TOML", text: "a = = 1\nnum.partitions = 3\n" }, Format::Text);
     assert!(report.has_errors && report.output.starts_with("node.TOML:1: "), "{}", report.output);
 }
 

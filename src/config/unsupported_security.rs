@@ -46,7 +46,7 @@ pub(super) fn no_effect_reason(key: &Key) -> Option<&'static str> {
 }
 
 /// Returns the reason for rejecting `value`, if it would enable an unsupported security feature.
-pub fn rejection_reason(key: &Key, value: &Value) -> Option<&'static str> {
+pub(crate) fn rejection_reason(key: &Key, value: &Value) -> Option<&'static str> {
     let (off, reason) = find_unsupported(key)?;
     let value = value.to_string();
     let is_off = value.is_empty() || off.iter().any(|off| off.eq_ignore_ascii_case(&value));

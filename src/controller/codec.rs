@@ -8,7 +8,7 @@ use super::{
     Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, CreatedTopic,
     DeleteTopics, DeletedTopic, ElectLeaders, ElectionKind, ExpandedTopic, FeatureUpdate, IsrMember, NewPartitions,
     NewTopic, PartitionOutcome, ProducerIdBlock, Reassignment, Register, Rejection, RejectionCode, Reply, ReportFull,
-    TakeOffline, TopicRef, TopicSummary, Unfence, UpdateFeatures,
+    TakeOffline, TopicNameOrId, TopicSummary, Unfence, UpdateFeatures,
 };
 use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch, PartitionIndex,
@@ -26,7 +26,7 @@ use proto::submit_reply::Result as Kind;
 use proto::submit_request::Command as Request;
 
 /// Encodes a command for the active controller. Returns `None` for commands that are internal to the controller.
-pub fn encode_command(command: &Command) -> Option<Request> {
+pub(crate) fn encode_command(command: &Command) -> Option<Request> {
     Some(match command {
         Command::CreateCluster(_) | Command::Activate { .. } | Command::ReserveNodeId { .. } | Command::Fence(_) => {
             return None;
@@ -209,7 +209,7 @@ pub fn encode_reply(reply: &Reply) -> Kind {
 
 /// Decodes a reply or a rejection. The caller must already have handled `NotActive` and `UnknownOutcome`, which carry
 /// no decision.
-pub fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejection>, MalformedRecord> {
+pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejection>, MalformedRecord> {
     Ok(Ok(match reply.ok_or(MalformedRecord::UnknownKind)? {
         Kind::Rejection(error) => return decode_rejection(error).map(Err),
         Kind::NotActive(_) | Kind::UnknownOutcome(_) => return Err(MalformedRecord::UnknownKind),
@@ -370,20 +370,20 @@ fn decode_created_topic(it: proto::CreatedTopic) -> Result<CreatedTopic, Malform
     Ok(CreatedTopic { name: it.name, outcome })
 }
 
-fn encode_topic_ref(it: &TopicRef) -> proto::TopicName {
+fn encode_topic_ref(it: &TopicNameOrId) -> proto::TopicName {
     use proto::topic_name::Name;
     let name = match it {
-        TopicRef::Name(name) => Name::Text(name.clone()),
-        TopicRef::Id(topic) => Name::TopicId(id(topic.0)),
+        TopicNameOrId::Name(name) => Name::Text(name.clone()),
+        TopicNameOrId::Id(topic) => Name::TopicId(id(topic.0)),
     };
     proto::TopicName { name: Some(name) }
 }
 
-fn decode_topic_ref(it: proto::TopicName) -> Result<TopicRef, MalformedRecord> {
+fn decode_topic_ref(it: proto::TopicName) -> Result<TopicNameOrId, MalformedRecord> {
     use proto::topic_name::Name;
     Ok(match it.name.ok_or(MalformedRecord::Missing("name"))? {
-        Name::Text(name) => TopicRef::Name(name),
-        Name::TopicId(bytes) => TopicRef::Id(topic(&bytes)?),
+        Name::Text(name) => TopicNameOrId::Name(name),
+        Name::TopicId(bytes) => TopicNameOrId::Id(topic(&bytes)?),
     })
 }
 

@@ -37,7 +37,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Records the partition changes, using at most one metadata record of each kind per topic.
-    pub fn record_changes(&mut self, changes: Changes) {
+    pub(crate) fn record_changes(&mut self, changes: Changes) {
         for (topic, changes) in changes.states {
             self.record(MetadataRecord::PartitionsChanged { topic, changes });
         }
@@ -47,16 +47,20 @@ impl<'a> Draft<'a> {
     }
 
     /// Drops the collected records. Used for `validate_only` requests.
-    pub fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.records.clear();
     }
 
-    pub fn into_records(self) -> Vec<MetadataRecord> {
+    pub(crate) fn into_records(self) -> Vec<MetadataRecord> {
         self.records
     }
 
     /// Looks up a partition by topic name and index.
-    pub fn find_partition(&self, topic: &str, index: PartitionIndex) -> Result<(TopicId, &Partition), Rejection> {
+    pub(crate) fn find_partition(
+        &self,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Result<(TopicId, &Partition), Rejection> {
         let unknown = |what: String| RejectionCode::UnknownTopicOrPartition.because(format!("No such {what}"));
         let topic = self.image.topics().named(topic).ok_or_else(|| unknown(format!("topic as {topic}")))?;
         let partition =
@@ -65,7 +69,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Looks up a registered node. Fails unless `epoch` is its current broker epoch.
-    pub fn node(&self, node: NodeId, epoch: BrokerEpoch) -> Result<&Node, Rejection> {
+    pub(crate) fn node(&self, node: NodeId, epoch: BrokerEpoch) -> Result<&Node, Rejection> {
         let registered = self.registered(node)?;
         if registered.epoch == epoch {
             return Ok(registered);
@@ -75,14 +79,14 @@ impl<'a> Draft<'a> {
             .because(format!("node {node} is registered with epoch {current}, not {epoch}")))
     }
 
-    pub fn registered(&self, node: NodeId) -> Result<&Node, Rejection> {
+    pub(crate) fn registered(&self, node: NodeId) -> Result<&Node, Rejection> {
         let unknown =
             || RejectionCode::BrokerIdNotRegistered.because(format!("Broker ID {node} is not currently registered"));
         self.image.nodes().get(node).ok_or_else(unknown)
     }
 
     /// Generates an unused topic id. As in Kafka, the id is a version 4 UUID.
-    pub fn generate_topic_id(&mut self) -> TopicId {
+    pub(crate) fn generate_topic_id(&mut self) -> TopicId {
         loop {
             let [high, low] = self.id_rngs.each_mut().map(Rng::next_u64);
             let mut bytes = (u128::from(high) << 64 | u128::from(low)).to_be_bytes();

@@ -490,7 +490,7 @@ fn elect_one(draft: &mut Draft<'_>, name: &str, index: PartitionIndex, kind: Ele
 ///
 /// Each leader change briefly interrupts clients, and another restart may follow soon. Leadership therefore moves only
 /// when the preferred replica is in sync and none of the partition's brokers has registered recently.
-pub fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, PartitionIndex)> {
+pub(crate) fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, PartitionIndex)> {
     let nodes = |filter: &dyn Fn(&Node) -> bool| -> BTreeSet<NodeId> {
         image.nodes().iter().filter(|node| filter(node)).map(|node| node.id).collect()
     };
@@ -510,7 +510,7 @@ pub fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, Partition
 }
 
 /// Returns the inactive brokers, which must be started or removed before partitions can resume after a recovery.
-pub fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
+pub(crate) fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
     image.nodes().iter().filter(|node| node.is_broker() && !node.is_active()).map(|node| node.id)
 }
 

@@ -76,7 +76,7 @@ fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), Strin
 
 /// Returns the highest feature level that each node supports. Assumes the current level for nodes that have not
 /// reported one.
-pub fn supported_levels(image: &Image, controllers: &[ControllerLevel]) -> BTreeMap<NodeId, FeatureLevel> {
+pub(crate) fn supported_levels(image: &Image, controllers: &[ControllerLevel]) -> BTreeMap<NodeId, FeatureLevel> {
     let current = image.cluster().feature_level.max(FeatureLevel::FIRST);
     let mut levels: BTreeMap<_, _> =
         image.nodes().iter().map(|node| (node.id, node.registration.max_feature_level)).collect();

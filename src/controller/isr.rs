@@ -16,8 +16,7 @@ use std::collections::BTreeSet;
 
 use super::draft::{Changes, Draft};
 use super::elections::{ChangePlan, Election, Elector, update_hosted};
-use super::reassignments;
-use super::{Rejection, RejectionCode};
+use super::{Rejection, RejectionCode, reassignments};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::metadata::nodes::NodeState;

@@ -96,7 +96,7 @@ pub enum FenceReason {
 }
 
 impl FenceReason {
-    pub const ALL: [Self; 5] =
+    pub(crate) const ALL: [Self; 5] =
         [Self::Goodbye, Self::ConnectionRefused, Self::StreamBroken, Self::SilenceCorroborated, Self::SessionTimeout];
 
     /// Returns a stable, machine-readable name.
@@ -125,7 +125,7 @@ impl fmt::Display for FenceReason {
 
 /// The failure detector of one controller, which tracks a session for each node.
 #[derive(Clone, Debug)]
-pub struct Liveness {
+pub(crate) struct Liveness {
     config: FailureDetectorConfig,
     sessions: BTreeMap<NodeId, NodeSession>,
     last_tick: Option<Millis>,

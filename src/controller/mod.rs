@@ -50,21 +50,22 @@ mod tests;
 pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
 pub use draft::{ConfigValues, ControllerLevel, Defaults, Env};
-pub use elections::{ElectLeaders, ElectionKind, awaited_brokers, find_imbalanced};
-pub use features::{FeatureUpdate, UpdateFeatures, supported_levels};
+pub use elections::{ElectLeaders, ElectionKind};
+pub(crate) use elections::{awaited_brokers, find_imbalanced};
+pub(crate) use features::supported_levels;
+pub use features::{FeatureUpdate, UpdateFeatures};
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, TakeOffline};
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportFull, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
-pub use planner::{plan, plan_replication, plan_with_sizes};
+pub(crate) use planner::{plan, plan_replication, plan_with_sizes};
 pub use reassignments::{AlterReassignments, Reassignment};
 pub use rejection::{PartitionOutcome, Rejection, RejectionCode};
 pub use strays::AdoptStrays;
-pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicRef, TopicSummary};
+pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicNameOrId, TopicSummary};
 
 use std::sync::Arc;
 
-use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, TopicId};
-use crate::base::machine::{Decision, Machine};
+use crate::base::ids::{BrokerEpoch, DirectoryId, NodeId, TopicId};
 use crate::metadata::nodes::{LogEnds, Strays};
 use crate::metadata::{Image, MetadataRecord};
 use draft::Draft;
@@ -168,24 +169,15 @@ pub enum Reply {
     ProducerIds(ProducerIdBlock),
 }
 
-impl Machine for Image {
-    type Request = Command;
-    type Env<'a> = Env<'a>;
-    type Record = MetadataRecord;
-    type Reply = Result<Reply, Rejection>;
-    type Position = MetadataIndex;
-
-    fn decide(&self, request: &Command, env: &Env<'_>) -> Decision<MetadataRecord, Result<Reply, Rejection>> {
-        decide(self, request, env)
-    }
-
-    fn apply(&mut self, at: MetadataIndex, record: &MetadataRecord) {
-        Self::apply(self, at, record);
-    }
+/// The result of a command: the records to write, and the reply to send once they are committed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Decision {
+    pub records: Vec<MetadataRecord>,
+    pub reply: Result<Reply, Rejection>,
 }
 
 /// Validates a command and returns its metadata records and its reply. A rejected command produces no records.
-pub fn decide(image: &Image, command: &Command, env: &Env<'_>) -> Decision<MetadataRecord, Result<Reply, Rejection>> {
+pub(crate) fn decide(image: &Image, command: &Command, env: &Env<'_>) -> Decision {
     let mut draft = Draft::new(image, env);
     match dispatch(&mut draft, command) {
         Ok(reply) => Decision { records: draft.into_records(), reply: Ok(reply) },

@@ -30,12 +30,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Plans moving all replicas off the `evacuated` brokers, or a rebalance if that set is empty. Skips partitions that
 /// are already being reassigned, unless they are waiting for an unavailable broker.
-pub fn plan(image: &Image, evacuated: &BTreeSet<NodeId>) -> Vec<Reassignment> {
+pub(crate) fn plan(image: &Image, evacuated: &BTreeSet<NodeId>) -> Vec<Reassignment> {
     plan_with_sizes(image, evacuated, &BTreeMap::new())
 }
 
 /// Plans reassignments like [`plan`], and also balances bytes using the `sizes` of the largest partitions.
-pub fn plan_with_sizes(
+pub(crate) fn plan_with_sizes(
     image: &Image,
     evacuated: &BTreeSet<NodeId>,
     sizes: &BTreeMap<PartitionKey, u64>,
@@ -52,7 +52,7 @@ pub fn plan_with_sizes(
 }
 
 /// Plans raising a topic's replication factor to `replicas`, limited by the number of available brokers.
-pub fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -> Vec<Reassignment> {
+pub(crate) fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -> Vec<Reassignment> {
     let replicas = replicas.min(eligible_brokers(image).count());
     let mut partitions = image.topics().get(topic).into_iter().flat_map(Topic::partitions);
     if partitions.all(|(_, partition)| partition.original_replicas().count() >= replicas) {

@@ -19,8 +19,7 @@
 
 use super::draft::{Changes, Draft};
 use super::elections::{ChangePlan, Election, Elector};
-use super::placement;
-use super::{PartitionOutcome, Rejection, RejectionCode};
+use super::{PartitionOutcome, Rejection, RejectionCode, placement};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::mutants::Mutant;
 use crate::metadata::partitions::{Partition, PartitionState};

@@ -80,7 +80,7 @@ rejection_codes! {
 
 impl RejectionCode {
     /// Returns whether the same command should succeed shortly without any intervention.
-    pub fn is_transient(self) -> bool {
+    pub(crate) fn is_transient(self) -> bool {
         self == Self::BrokerNotAvailable
     }
 

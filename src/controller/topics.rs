@@ -52,14 +52,14 @@ pub struct TopicSummary {
 /// A request to delete topics.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeleteTopics {
-    pub topics: Vec<TopicRef>,
+    pub topics: Vec<TopicNameOrId>,
     /// Whether to only validate the request, without changing anything.
     pub validate_only: bool,
 }
 
 /// A reference to a topic by name or by id.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TopicRef {
+pub enum TopicNameOrId {
     Name(String),
     Id(TopicId),
 }
@@ -174,11 +174,11 @@ pub(super) fn delete(draft: &mut Draft<'_>, request: &DeleteTopics) -> Vec<Delet
     results
 }
 
-fn delete_one(draft: &mut Draft<'_>, target: &TopicRef) -> DeletedTopic {
+fn delete_one(draft: &mut Draft<'_>, target: &TopicNameOrId) -> DeletedTopic {
     let topics = draft.image().topics();
     let found = match target {
-        TopicRef::Name(name) => topics.named(name),
-        TopicRef::Id(id) => topics.get(*id),
+        TopicNameOrId::Name(name) => topics.named(name),
+        TopicNameOrId::Id(id) => topics.get(*id),
     };
     let Some(topic) = found else { return unknown_topic(target) };
     let (name, id) = (topic.name.to_string(), topic.id);
@@ -191,14 +191,14 @@ fn delete_one(draft: &mut Draft<'_>, target: &TopicRef) -> DeletedTopic {
     DeletedTopic { name: Some(name), id: Some(id), outcome }
 }
 
-fn unknown_topic(target: &TopicRef) -> DeletedTopic {
+fn unknown_topic(target: &TopicNameOrId) -> DeletedTopic {
     match target {
-        TopicRef::Name(name) => DeletedTopic {
+        TopicNameOrId::Name(name) => DeletedTopic {
             name: Some(name.clone()),
             id: None,
             outcome: Err(RejectionCode::UnknownTopicOrPartition.with_detail(format!("there is no topic {name}"))),
         },
-        TopicRef::Id(id) => DeletedTopic {
+        TopicNameOrId::Id(id) => DeletedTopic {
             name: None,
             id: Some(*id),
             outcome: Err(RejectionCode::UnknownTopicId.with_detail(format!("there is no topic with id {id}"))),

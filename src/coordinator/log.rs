@@ -19,7 +19,7 @@ pub struct LogRecord {
 
 impl LogRecord {
     /// Converts the result of encoding a record. Encoding fails only if the record or one of its strings is too long.
-    pub fn from_encoded(encoded: Result<(Bytes, Option<Bytes>), EncodeError>) -> Result<Self, AppendError> {
+    pub(crate) fn from_encoded(encoded: Result<(Bytes, Option<Bytes>), EncodeError>) -> Result<Self, AppendError> {
         encoded.map(|(key, value)| Self { key, value }).map_err(|_| AppendError::TooLarge)
     }
 }
@@ -81,7 +81,7 @@ impl AppendError {
 
 /// Collects encoded records into a batch. Fails if a string was too long to encode. Also fails as soon as the records
 /// exceed the maximum batch size, because a small request can expand to many copies of a long key.
-pub fn collect_batch(
+pub(crate) fn collect_batch(
     encoded: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
 ) -> Result<Vec<LogRecord>, AppendError> {
     let (mut records, mut bytes) = (Vec::with_capacity(encoded.size_hint().0), 0);
@@ -100,7 +100,7 @@ pub fn collect_batch(
 ///
 /// # Errors
 /// Fails at the first chunk that cannot be written. All earlier items have been written.
-pub fn write_in_chunks<T>(
+pub(crate) fn write_in_chunks<T>(
     items: &[T],
     mut write: impl FnMut(&[T]) -> Result<(), AppendError>,
 ) -> Result<(), AppendError> {

@@ -56,7 +56,7 @@ pub struct DelayedReply<T> {
 
 /// Returns the absolute value of Java's `hashCode` of the ID, modulo the partition count. This matches Kafka, so
 /// offsets and transactions copied from a Kafka cluster are found in the same partitions.
-pub fn partition_for(id: &str, partitions: usize) -> PartitionIndex {
+pub(crate) fn partition_for(id: &str, partitions: usize) -> PartitionIndex {
     let hash = id.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
     let positive = hash.checked_abs().unwrap_or(0);
     PartitionIndex(positive % i32::try_from(partitions.max(1)).unwrap_or(i32::MAX))

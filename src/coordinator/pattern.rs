@@ -17,7 +17,7 @@ const COMPILED_BYTES_PER_CHARACTER: usize = 64;
 ///
 /// # Errors
 /// Returns a human-readable message if the pattern is invalid or too large.
-pub fn compile(pattern: &str) -> Result<Regex, String> {
+pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
     if pattern.len() > MAX_PATTERN_BYTES {
         return Err(format!("pattern is longer than {MAX_PATTERN_BYTES} bytes"));
     }

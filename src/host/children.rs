@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_dea
 use tokio::process::Command;
 
 /// A running child process.
-pub struct Child(tokio::process::Child);
+pub(crate) struct Child(tokio::process::Child);
 
 impl Child {
     /// Starts another instance of this program and appends its output to `log`. The child gets its own process group,
@@ -81,14 +81,14 @@ impl Child {
 }
 
 /// The exit status of a child process.
-pub struct ChildExit {
+pub(crate) struct ChildExit {
     /// Whether the child exited successfully.
     pub success: bool,
     pub description: String,
 }
 
 /// Asks the kernel to kill this process when its parent dies. Fails if `parent` is not the parent's pid.
-pub fn die_with_parent(parent: u32) -> io::Result<()> {
+pub(crate) fn die_with_parent(parent: u32) -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // If the parent died before the call above, this process has already been reparented.
     if getppid().map(Pid::as_raw_pid) == i32::try_from(parent).ok() {

@@ -1,8 +1,7 @@
 //! Implements [`Executor`] with tokio tasks, a thread per worker, and a single-threaded runtime per reactor.
 
-use std::io;
 use std::sync::Arc;
-use std::thread;
+use std::{io, thread};
 
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
@@ -91,7 +90,7 @@ impl Worker for WorkerHandle {
 /// Builds the runtime of the control plane: Raft, sessions, the metadata feed and the admin API. It is separate from
 /// the reactors, so that neither plane starves the other. It is single-threaded, because two threads would wake each
 /// other hundreds of times per second just to hand over the I/O driver.
-pub fn control_runtime() -> io::Result<Runtime> {
+pub(crate) fn control_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 

@@ -19,13 +19,14 @@ use crate::base::World;
 use crate::base::clock::{WallClock, WallMillis};
 use crate::base::entropy::Entropy;
 
-pub use children::{Child, ChildExit, die_with_parent};
-pub use executor::control_runtime;
-pub use process::{
-    absolute, arguments, cpu_count, cpu_time, environment, handle_sighup, hostname, id, is_interactive, is_running,
-    is_terminal, notify_supervisor, raise_open_files_limit, resident_bytes, stdin_lines, temp_dir, terminate,
-    wait_for_stop_signal, write_back_times,
+pub(crate) use children::{Child, ChildExit, die_with_parent};
+pub(crate) use executor::control_runtime;
+pub(crate) use process::{
+    absolute, arguments, cpu_count, environment, handle_sighup, hostname, is_interactive, is_running, is_terminal,
+    notify_supervisor, raise_open_files_limit, resident_bytes, stdin_lines, temp_dir, terminate, wait_for_stop_signal,
+    write_back_times,
 };
+pub use process::{cpu_time, id};
 
 /// Returns a [`World`] backed by this machine's network, disk, threads, clock and randomness.
 pub fn world() -> World {

@@ -18,38 +18,38 @@ use tokio::sync::mpsc;
 const MAX_STDIN_LINES: usize = 16;
 
 /// Returns the command-line arguments, starting with the program name.
-pub fn arguments() -> impl Iterator<Item = String> {
+pub(crate) fn arguments() -> impl Iterator<Item = String> {
     std::env::args_os().map(|argument| argument.to_string_lossy().into_owned())
 }
 
 /// Returns the environment variables. Invalid UTF-8 is replaced with U+FFFD, which no valid setting contains.
-pub fn environment() -> impl Iterator<Item = (String, String)> {
+pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
     let text = |part: std::ffi::OsString| part.to_string_lossy().into_owned();
     std::env::vars_os().map(move |(name, value)| (text(name), text(value)))
 }
 
 /// Resolves `path` against the working directory. Returns it unchanged if that directory is unknown.
-pub fn absolute(path: &Path) -> PathBuf {
+pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Returns whether standard error is a terminal.
-pub fn is_terminal() -> bool {
+pub(crate) fn is_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
 /// Returns whether both standard input and standard output are terminals.
-pub fn is_interactive() -> bool {
+pub(crate) fn is_interactive() -> bool {
     io::stdout().is_terminal() && io::stdin().is_terminal()
 }
 
 /// Returns the number of available CPUs.
-pub fn cpu_count() -> usize {
+pub(crate) fn cpu_count() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Returns the host name, if one is set.
-pub fn hostname() -> Option<String> {
+pub(crate) fn hostname() -> Option<String> {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     Some(name).filter(|name| !name.is_empty() && name != "(none)")
 }
@@ -61,18 +61,18 @@ pub fn id() -> u32 {
 
 /// Raises the soft limit on open files to the hard limit. The default is often far lower, for the sake of programs that
 /// cannot handle large descriptor numbers.
-pub fn raise_open_files_limit() -> io::Result<()> {
+pub(crate) fn raise_open_files_limit() -> io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     Ok(setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?)
 }
 
 /// Returns whether a local process with this id exists.
-pub fn is_running(pid: u32) -> bool {
+pub(crate) fn is_running(pid: u32) -> bool {
     Pid::from_raw(pid.cast_signed()).is_some_and(|id| test_kill_process(id).is_ok())
 }
 
 /// Sends SIGTERM to a local process.
-pub fn terminate(pid: u32) -> io::Result<()> {
+pub(crate) fn terminate(pid: u32) -> io::Result<()> {
     let id = Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::NotFound)?;
     Ok(kill_process(id, Signal::TERM)?)
 }
@@ -87,7 +87,7 @@ pub fn cpu_time(pid: u32) -> io::Result<Duration> {
 
 /// Returns the CPU time of each kernel thread that does writeback or memory reclaim. This time is not charged to any
 /// process, and includes unrelated work on the machine.
-pub fn write_back_times() -> io::Result<BTreeMap<u32, Duration>> {
+pub(crate) fn write_back_times() -> io::Result<BTreeMap<u32, Duration>> {
     const PARENT_OF_KERNEL_THREADS: u32 = 2;
     const NAMES: [&str; 3] = ["kworker", "jbd2", "kswapd"];
     let mut times = BTreeMap::new();
@@ -128,7 +128,7 @@ impl<'a> ProcStat<'a> {
 }
 
 /// Returns the resident memory of a local process, in bytes.
-pub fn resident_bytes(pid: u32) -> io::Result<u64> {
+pub(crate) fn resident_bytes(pid: u32) -> io::Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kibibytes = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
@@ -137,12 +137,12 @@ pub fn resident_bytes(pid: u32) -> io::Result<u64> {
 }
 
 /// Returns the system's directory for temporary files.
-pub fn temp_dir() -> PathBuf {
+pub(crate) fn temp_dir() -> PathBuf {
     std::env::temp_dir()
 }
 
 /// Returns a channel of the lines on standard input. The reader thread may block until the program exits.
-pub fn stdin_lines() -> io::Result<mpsc::Receiver<String>> {
+pub(crate) fn stdin_lines() -> io::Result<mpsc::Receiver<String>> {
     let (sender, lines) = mpsc::channel(MAX_STDIN_LINES);
     let read = move || {
         for line in io::stdin().lock().lines() {
@@ -157,7 +157,7 @@ pub fn stdin_lines() -> io::Result<mpsc::Receiver<String>> {
 }
 
 /// Waits for SIGTERM or SIGINT, and returns the name of the signal.
-pub async fn wait_for_stop_signal() -> io::Result<&'static str> {
+pub(crate) async fn wait_for_stop_signal() -> io::Result<&'static str> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
@@ -168,7 +168,7 @@ pub async fn wait_for_stop_signal() -> io::Result<&'static str> {
 }
 
 /// Calls `on_signal` for each SIGHUP, which then no longer ends the process. Returns only if that cannot be set up.
-pub async fn handle_sighup(on_signal: impl Fn()) -> io::Error {
+pub(crate) async fn handle_sighup(on_signal: impl Fn()) -> io::Error {
     let mut hangup = match signal(SignalKind::hangup()) {
         Ok(hangup) => hangup,
         Err(error) => return error,
@@ -180,7 +180,7 @@ pub async fn handle_sighup(on_signal: impl Fn()) -> io::Error {
 }
 
 /// Sends a state such as `READY=1` to the service manager, if `NOTIFY_SOCKET` is set.
-pub fn notify_supervisor(state: &str) -> io::Result<()> {
+pub(crate) fn notify_supervisor(state: &str) -> io::Result<()> {
     match std::env::var_os("NOTIFY_SOCKET") {
         Some(socket) => send_notification(&socket, state),
         None => Ok(()),

@@ -17,7 +17,7 @@ use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 
 /// One offset for each partition in a log directory, keyed by topic name and partition index.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct PartitionOffsets(pub BTreeMap<(String, PartitionIndex), Offset>);
+pub(crate) struct PartitionOffsets(pub BTreeMap<(String, PartitionIndex), Offset>);
 
 impl PartitionOffsets {
     pub(super) fn encode(&self) -> String {

@@ -23,7 +23,7 @@ pub struct EpochStart {
 
 /// The largest known epoch that is at most the requested one, and the offset after its last record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EpochEnd {
+pub struct LogEpochEnd {
     pub epoch: LeaderEpoch,
     pub end: Offset,
 }
@@ -89,7 +89,7 @@ impl EpochCache {
     }
 
     /// See [`super::Log::epoch_end`].
-    pub(super) fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<EpochEnd> {
+    pub(super) fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<LogEpochEnd> {
         let later = self.entries.partition_point(|entry| entry.epoch <= epoch);
         let end = match self.entries.get(later) {
             Some(next) => next.start,
@@ -98,7 +98,7 @@ impl EpochCache {
         };
         // An epoch older than every entry has had its records deleted. It ended no later than the first entry's start.
         let floor = later.checked_sub(1).and_then(|index| self.entries.get(index));
-        Some(EpochEnd { epoch: floor.map_or(epoch, |floor| floor.epoch), end })
+        Some(LogEpochEnd { epoch: floor.map_or(epoch, |floor| floor.epoch), end })
     }
 
     /// Returns the epoch of the record at `offset`.

@@ -66,13 +66,13 @@ impl Flush {
 
 impl Log {
     /// Prepares a flush that makes the log durable up to its current end offset.
-    pub fn begin_flush(&mut self) -> Result<Flush, LogError> {
+    pub(crate) fn begin_flush(&mut self) -> Result<Flush, LogError> {
         self.check_usable()?;
         self.guard_write(|log| log.prepare_flush(false))
     }
 
     /// Records a successful flush. Advances the recovery point unless the log was truncated during the flush.
-    pub fn finish_flush(&mut self, flush: &Flush) {
+    pub(crate) fn finish_flush(&mut self, flush: &Flush) {
         self.dir_changes_synced = self.dir_changes_synced.max(flush.dir_changes);
         self.is_dir_durable |= flush.sync_parent;
         if let Some(file) = &flush.epochs {
@@ -130,13 +130,13 @@ impl Log {
     }
 
     /// Returns whether all writes are known to be durable.
-    pub fn is_flushed(&self) -> bool {
+    pub(crate) fn is_flushed(&self) -> bool {
         self.recovery_point >= self.log_end && self.epochs.unsynced().is_none()
     }
 
     /// Frees the memory and file descriptors of an idle partition. Flush the log first: files with unsynced data stay
     /// open, because closing them could hide a disk error.
-    pub fn release(&mut self) -> Result<(), LogError> {
+    pub(crate) fn release(&mut self) -> Result<(), LogError> {
         self.check_usable()?;
         self.tail.clear();
         self.guard_write(|log| {

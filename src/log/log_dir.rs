@@ -35,7 +35,7 @@ pub struct DirMeta {
 
 /// The kinds of checkpoint file in a log directory. Each file stores one offset per partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CheckpointKind {
+pub(crate) enum CheckpointKind {
     RecoveryPoint,
     HighWatermark,
     LogStart,
@@ -66,7 +66,7 @@ pub struct PartitionDirEntry {
 
 /// One of the directories listed in `log.dirs`.
 #[derive(Clone)]
-pub struct LogDir {
+pub(crate) struct LogDir {
     pub(super) disk: Arc<dyn Disk>,
     path: PathBuf,
 }

@@ -47,7 +47,8 @@ mod partition_log;
 pub use partition_log::{AppendInfo, Log, LogOptions};
 
 mod reader;
-pub use reader::{ColdRead, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest};
+pub(crate) use reader::ReadOutcome;
+pub use reader::{ColdRead, LogRead, LogSlice, ReadLocation, ReadRequest};
 
 mod flush;
 pub use flush::Flush;
@@ -59,13 +60,14 @@ mod retention;
 pub use retention::Retention;
 
 mod compaction;
-pub use compaction::{CleanedSegment, CleanerConfig, CleanerInput, Compaction, CompactionStep, DirtyRange, LastBatch};
+pub use compaction::{CleanedSegment, CleanerConfig, Compaction, CompactionStep, DirtyRange};
+pub(crate) use compaction::{CleanerInput, LastBatch};
 
 mod timestamp_search;
 pub use timestamp_search::{TimestampMatch, TimestampSearch};
 
 mod epochs;
-pub use epochs::{EpochEnd, EpochStart};
+pub use epochs::{EpochStart, LogEpochEnd};
 
 mod txn_index;
 pub use txn_index::AbortedSearch;
@@ -80,9 +82,10 @@ pub use recovery::{LastShutdown, ProducerVisitor, RecoveredLog, RecoveryParams, 
 pub use recovery::snapshot::ProducerEntry;
 
 mod checkpoint;
-pub use checkpoint::PartitionOffsets;
+pub(crate) use checkpoint::PartitionOffsets;
 
 mod log_dir;
-pub use log_dir::{CheckpointKind, DirMeta, LogDir, PartitionDirEntry};
+pub(crate) use log_dir::{CheckpointKind, LogDir};
+pub use log_dir::{DirMeta, PartitionDirEntry};
 mod strays;
-pub use strays::{StrayOffsets, StrayOrigin};
+pub(crate) use strays::{StrayOffsets, StrayOrigin};

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::LogError;
-use super::epochs::{EpochCache, EpochEnd, EpochStart};
+use super::epochs::{EpochCache, EpochStart, LogEpochEnd};
 use super::reader::{ColdRead, LogRead, LogSlice, MAX_COPY_BYTES, ReadRequest, SegmentView};
 use super::segment::dir::{self, SegmentDir};
 use super::segment::{AppendSummary, Segment};
@@ -110,7 +110,7 @@ impl Log {
     }
 
     /// Returns the last leader epoch and the end offset, which elections use to compare replicas.
-    pub fn end_with_epoch(&self) -> LogEnd {
+    pub(crate) fn end_with_epoch(&self) -> LogEnd {
         let offset = self.log_end();
         let last_epoch = self.epochs().iter().rfind(|epoch| epoch.start <= offset);
         LogEnd { epoch: last_epoch.map_or(LogEnd::EMPTY.epoch, |entry| entry.epoch), offset }
@@ -127,7 +127,7 @@ impl Log {
     }
 
     /// Returns the base offset of the active segment. All earlier segments are sealed.
-    pub fn active_base(&self) -> Offset {
+    pub(crate) fn active_base(&self) -> Offset {
         self.segments.last().map_or(self.log_end, Segment::base)
     }
 
@@ -160,13 +160,13 @@ impl Log {
     }
 
     /// Updates the topic settings, which take effect with the next append.
-    pub fn set_options(&mut self, options: LogOptions) {
+    pub(crate) fn set_options(&mut self, options: LogOptions) {
         self.tail.set_budget(options.tail_bytes);
         self.options = options;
     }
 
     /// Limits the tail cache to `max_bytes` or the configured size, whichever is smaller.
-    pub fn limit_tail_cache(&mut self, max_bytes: usize) {
+    pub(crate) fn limit_tail_cache(&mut self, max_bytes: usize) {
         self.tail.set_budget(max_bytes.min(self.options.tail_bytes));
     }
 
@@ -194,7 +194,7 @@ impl Log {
     ///
     /// As an exception, an empty log may start in the middle of the first batch, which is then stored in full. This
     /// happens when records were deleted up to that offset on the leader.
-    pub fn append_as_follower(&mut self, batches: &[Batch], now: WallMillis) -> Result<AppendInfo, LogError> {
+    pub(crate) fn append_as_follower(&mut self, batches: &[Batch], now: WallMillis) -> Result<AppendInfo, LogError> {
         self.check_usable()?;
         let first = batches.first().map(Batch::header).filter(|first| self.starts_inside(first));
         let mut next = first.map_or(self.log_end, |first| first.base_offset);
@@ -275,7 +275,7 @@ impl Log {
     }
 
     /// Starts a new segment unless the active one is empty, so that retention can delete the previous one.
-    pub fn roll(&mut self, now: WallMillis) -> Result<(), LogError> {
+    pub(crate) fn roll(&mut self, now: WallMillis) -> Result<(), LogError> {
         self.check_usable()?;
         if self.active().0.size() == 0 {
             return Ok(());
@@ -300,20 +300,20 @@ impl Log {
 
     /// Returns the leader epochs from `offset` onwards, for a follower that is about to replicate from there. The
     /// follower cannot derive them from the batches, because compaction may have removed all records of an epoch.
-    pub fn epochs_from(&self, offset: Offset) -> Vec<EpochStart> {
+    pub(crate) fn epochs_from(&self, offset: Offset) -> Vec<EpochStart> {
         self.epochs.entries_from(offset).to_vec()
     }
 
     /// Prepares to replicate from a leader whose epochs, from this log's end offset onwards, are `epochs`. They replace
     /// any empty epochs at the end of this log, because the next record may belong to an earlier epoch.
-    pub fn expect_epochs(&mut self, epochs: Vec<EpochStart>) {
+    pub(crate) fn expect_epochs(&mut self, epochs: Vec<EpochStart>) {
         self.epochs.truncate_end(self.log_end);
         self.epochs.set_expected(epochs);
         self.epochs.advance_to_end(self.log_end);
     }
 
     /// Starts a leader epoch at the log end, in memory only. It replaces earlier epochs that have no records.
-    pub fn begin_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), LogError> {
+    pub(crate) fn begin_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), LogError> {
         self.check_usable()?;
         self.check_epoch(epoch)?;
         self.expect_epochs(Vec::new());
@@ -324,7 +324,7 @@ impl Log {
     /// Writes a new epoch to disk if an election after a power loss may need it: if it can commit the records above
     /// `high_watermark`, or if a truncation may have removed the epoch that committed the last record. Idle partitions
     /// therefore write nothing in a failover.
-    pub fn store_epochs_if_needed(&mut self, high_watermark: Offset) {
+    pub(crate) fn store_epochs_if_needed(&mut self, high_watermark: Offset) {
         if high_watermark < self.log_end || self.generation > 0 {
             self.store_epochs();
         }
@@ -339,7 +339,7 @@ impl Log {
     }
 
     /// Returns the largest epoch up to `epoch` and its end offset, or `None` if `epoch` is newer than all known ones.
-    pub fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
+    pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<LogEpochEnd> {
         self.epochs.end_of(epoch, self.log_end)
     }
 
@@ -354,19 +354,19 @@ impl Log {
     }
 
     /// Returns the reason why the log rejects calls, if it has failed.
-    pub fn failure_reason(&self) -> Option<&Arc<str>> {
+    pub(crate) fn failure_reason(&self) -> Option<&Arc<str>> {
         self.failed.as_ref()
     }
 
     /// Marks the partition as deleted, before its directory is removed. From now on, neither the log nor its tasks can
     /// access files by path, because a new partition may reuse the same paths.
-    pub fn mark_removed(&self) {
+    pub(crate) fn mark_removed(&self) {
         if !Mutant::RemovedLogGoesOn.is_enabled() {
             self.dir.disk.revoke();
         }
     }
 
-    pub fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.dir.disk.is_revoked()
     }
 
@@ -450,7 +450,7 @@ impl Log {
 
     /// Starts a read for a caller that only forwards the batches. Uses the tail cache only if the result is small and
     /// complete.
-    pub fn locate(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
+    pub(crate) fn locate(&mut self, request: &ReadRequest) -> Result<LogRead, LogError> {
         let capped = ReadRequest { max_bytes: request.max_bytes.min(MAX_COPY_BYTES), ..*request };
         match self.read(&capped)? {
             LogRead::Memory(slice) if capped == *request || slice.next >= request.until.min(self.log_end) => {

@@ -59,7 +59,7 @@ impl LogSlice {
     }
 
     /// Returns whether this read is empty only because of a compaction gap, so that more records may follow.
-    pub fn is_compaction_gap(&self, request: &ReadRequest) -> bool {
+    pub(crate) fn is_compaction_gap(&self, request: &ReadRequest) -> bool {
         self.size == 0 && self.next > request.from && self.next < request.until
     }
 }
@@ -73,7 +73,7 @@ pub enum LogRead {
 }
 
 /// The result of a non-blocking read.
-pub enum ReadOutcome {
+pub(crate) enum ReadOutcome {
     Ready(LogSlice),
     /// The data is not in the page cache, so a worker must run the read.
     Cold(ColdRead),
@@ -110,7 +110,7 @@ impl LogRead {
     }
 
     /// Locates the batches without blocking on the disk. Call this without holding the partition mutex.
-    pub fn try_locate(self) -> Result<ReadLocation, LogError> {
+    pub(crate) fn try_locate(self) -> Result<ReadLocation, LogError> {
         match self {
             Self::Memory(slice) => Ok(ReadLocation::Memory(slice)),
             Self::File(read) => match read.view.locate_range(&read.request, Wait::No)? {
@@ -122,7 +122,7 @@ impl LogRead {
     }
 
     /// Reads the batches without blocking on the disk. Call this without holding the partition mutex.
-    pub fn try_read(self) -> Result<ReadOutcome, LogError> {
+    pub(crate) fn try_read(self) -> Result<ReadOutcome, LogError> {
         match self {
             Self::Memory(slice) => Ok(ReadOutcome::Ready(slice)),
             Self::File(read) => match read.view.read(&read.request, Wait::No)? {
@@ -148,7 +148,7 @@ impl ColdRead {
     }
 
     /// Locates the batches, blocking on the disk if necessary.
-    pub fn locate(self) -> Result<ReadLocation, LogError> {
+    pub(crate) fn locate(self) -> Result<ReadLocation, LogError> {
         self.view.locate_range(&self.request, Wait::Yes)?.map_err(LogError::io(&self.view.path))
     }
 }

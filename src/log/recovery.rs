@@ -103,7 +103,7 @@ impl Log {
     }
 
     /// Replays the latest producer snapshot and all later batches into `visitor`, on open or after a truncation.
-    pub fn visit_producers(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
+    pub(crate) fn visit_producers(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
         let (from, producers) = self.latest_snapshot()?.unwrap_or((self.log_start, Vec::new()));
         visitor.visit_snapshot(from, producers);
         self.since_snapshot = 0;

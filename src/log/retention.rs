@@ -19,7 +19,12 @@ impl Log {
     /// Returns the log start offset after deleting the segments below `bound` that exceed the retention limits.
     ///
     /// If the result is the log end, the active segment must be rolled and then deleted too.
-    pub fn retention_start(&self, retention: &Retention, bound: Offset, now: WallMillis) -> Result<Offset, LogError> {
+    pub(crate) fn retention_start(
+        &self,
+        retention: &Retention,
+        bound: Offset,
+        now: WallMillis,
+    ) -> Result<Offset, LogError> {
         self.check_usable()?;
         let mut excess = retention.bytes.map_or(0, |limit| self.size().saturating_sub(limit));
         let mut start = self.log_start;
@@ -36,18 +41,18 @@ impl Log {
     }
 
     /// Returns when the oldest segment will exceed `retention.ms`, or `None` if it never will.
-    pub fn expires_at(&self, retention: &Retention) -> Option<WallMillis> {
+    pub(crate) fn expires_at(&self, retention: &Retention) -> Option<WallMillis> {
         let oldest = self.segments.first().filter(|segment| segment.size() > 0)?;
         Some(WallMillis(oldest.newest_timestamp().0.saturating_add(retention.ms?).saturating_add(1)))
     }
 
     /// Returns whether any segment is entirely below the log start offset, so that `delete_segments` can delete it.
-    pub fn has_deletable_segments(&self) -> bool {
+    pub(crate) fn has_deletable_segments(&self) -> bool {
         self.segments.get(1).is_some_and(|second| second.base() <= self.log_start)
     }
 
     /// Returns whether the active segment holds only deleted records, so that it can be rolled and deleted.
-    pub fn is_all_deleted(&self) -> bool {
+    pub(crate) fn is_all_deleted(&self) -> bool {
         self.log_start == self.log_end && self.segments.last().is_some_and(|active| active.size() > 0)
     }
 

@@ -26,14 +26,14 @@ const ORIGIN_FILE: &str = "aside-origin";
 
 /// The checkpointed offsets that are needed to recover a stray replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StrayOffsets {
+pub(crate) struct StrayOffsets {
     pub log_start: Offset,
     pub recovery_point: Offset,
 }
 
 /// The cluster that a replica belonged to before its log directory joined a separately bootstrapped cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StrayOrigin {
+pub(crate) struct StrayOrigin {
     pub bootstrap: BootstrapId,
     /// The replica's high watermark in its original cluster.
     pub high_watermark: Offset,

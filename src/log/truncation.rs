@@ -1,8 +1,7 @@
 //! Truncates the end of a log to match the leader, and deletes old segments from its start.
 
-use std::io;
 use std::path::PathBuf;
-use std::slice;
+use std::{io, slice};
 
 use super::reader::{ReadRequest, Wait};
 use super::segment::Segment;
@@ -49,7 +48,7 @@ impl DeletedFiles {
 impl Log {
     /// Lowers the recovery point to an offset that survives a crash during a truncation to `offset`, and returns that
     /// offset. Blocks on the disk.
-    pub fn prepare_truncation(&mut self, offset: Offset) -> Result<Offset, LogError> {
+    pub(crate) fn prepare_truncation(&mut self, offset: Offset) -> Result<Offset, LogError> {
         self.check_usable()?;
         if offset < self.log_start {
             return Err(self.out_of_range(offset));
@@ -64,7 +63,7 @@ impl Log {
     }
 
     /// Lowers the recovery point to `offset`. Only a flush that starts afterwards can raise it again.
-    pub fn lower_recovery_point(&mut self, offset: Offset) {
+    pub(crate) fn lower_recovery_point(&mut self, offset: Offset) {
         self.generation += 1;
         self.recovery_point = self.recovery_point.min(offset);
     }
@@ -93,7 +92,7 @@ impl Log {
     ///
     /// First call `prepare_truncation` and durably checkpoint a recovery point no higher than its result, with no flush
     /// in between. Otherwise, recovery after a machine crash would report the truncated data as lost.
-    pub fn truncate_to(&mut self, offset: Offset) -> Result<(), LogError> {
+    pub(crate) fn truncate_to(&mut self, offset: Offset) -> Result<(), LogError> {
         self.check_usable()?;
         if offset < self.log_start {
             return Err(self.out_of_range(offset));
@@ -165,7 +164,7 @@ impl Log {
     ///
     /// First call `lower_recovery_point` with the very start of the log. Then durably checkpoint `offset` as the log
     /// start offset, with no recovery point.
-    pub fn truncate_fully_and_start_at(&mut self, offset: Offset, now: WallMillis) -> Result<(), LogError> {
+    pub(crate) fn truncate_fully_and_start_at(&mut self, offset: Offset, now: WallMillis) -> Result<(), LogError> {
         self.check_usable()?;
         self.guard_removal(|log| log.reset_to(offset, now))
     }
@@ -198,7 +197,7 @@ impl Log {
     }
 
     /// Advances the log start offset. The caller must checkpoint it, and delete old files with `delete_segments`.
-    pub fn advance_log_start(&mut self, offset: Offset) -> Result<(), LogError> {
+    pub(crate) fn advance_log_start(&mut self, offset: Offset) -> Result<(), LogError> {
         self.check_usable()?;
         if offset > self.log_end {
             return Err(self.out_of_range(offset));
@@ -213,7 +212,7 @@ impl Log {
     /// Removes the segments that end at or before `below`, except the active one, and returns their files for deletion.
     ///
     /// The caller should first durably checkpoint a log start offset past these segments.
-    pub fn delete_segments(&mut self, below: Offset) -> Result<DeletedFiles, LogError> {
+    pub(crate) fn delete_segments(&mut self, below: Offset) -> Result<DeletedFiles, LogError> {
         self.check_usable()?;
         self.guard_write(|log| {
             let mut deleted = DeletedFiles::new(&log.dir);

@@ -71,7 +71,7 @@ struct TxnIndexView {
 
 impl Log {
     /// Indexes an aborted transaction after its marker was appended. Does nothing if it is already indexed.
-    pub fn add_aborted(&mut self, transaction: AbortedTransaction) -> Result<(), LogError> {
+    pub(crate) fn add_aborted(&mut self, transaction: AbortedTransaction) -> Result<(), LogError> {
         self.check_usable()?;
         let index = self.segment_index(transaction.last);
         let segment = &mut self.segments[index];

@@ -7,12 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use super::StateHash;
-use super::columns;
 use super::configs::ConfigScope;
 use super::features::Feature;
 use super::nodes::{BootKind, BrokerEndpoint, LogEnds, Registration, StrayTopic, Strays};
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
+use super::{StateHash, columns};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId,
@@ -300,7 +299,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
 }
 
 /// Encodes a registration, either for the metadata log or for a node's registration request.
-pub fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registration) -> proto::NodeRegistered {
+pub(crate) fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registration) -> proto::NodeRegistered {
     let boot = match it.boot {
         BootKind::Clean => proto::LastShutdown::Clean,
         BootKind::ProcessCrash => proto::LastShutdown::ProcessCrash,
@@ -326,7 +325,7 @@ pub fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registration) 
 }
 
 /// Decodes the output of [`encode_registration`].
-pub fn decode_registration(it: proto::NodeRegistered) -> Result<Registration, MalformedRecord> {
+pub(crate) fn decode_registration(it: proto::NodeRegistered) -> Result<Registration, MalformedRecord> {
     let boot = match it.last_shutdown() {
         proto::LastShutdown::Unspecified => return Err(MalformedRecord::UnknownValue("boot")),
         proto::LastShutdown::Clean => BootKind::Clean,
@@ -416,7 +415,7 @@ fn uuid(bytes: &Bytes, field: &'static str) -> Result<Uuid, MalformedRecord> {
     bytes.as_ref().try_into().map(Uuid).map_err(|_| MalformedRecord::InvalidId(field))
 }
 
-pub fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
+pub(crate) fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
     let encode = |(key, topic): (&TopicId, &StrayTopic)| proto::TopicLogs {
         topic_id: id(key.0),
         name: topic.name.clone(),
@@ -426,7 +425,7 @@ pub fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
     strays.iter().map(encode).collect()
 }
 
-pub fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, MalformedRecord> {
+pub(crate) fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, MalformedRecord> {
     let decode = |topic: proto::TopicLogs| {
         let partitions = topic.logs.iter().map(decode_log).collect();
         Ok((topic_id(&topic)?, StrayTopic { name: topic.name, bytes: topic.bytes, partitions }))
@@ -434,7 +433,7 @@ pub fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, MalformedR
     topics.into_iter().map(decode).collect()
 }
 
-pub fn encode_log_ends(log_ends: &LogEnds) -> Vec<proto::TopicLogs> {
+pub(crate) fn encode_log_ends(log_ends: &LogEnds) -> Vec<proto::TopicLogs> {
     let mut topics: BTreeMap<TopicId, Vec<proto::PartitionLog>> = BTreeMap::new();
     for ((id, index), (leader_epoch, end)) in log_ends {
         topics.entry(*id).or_default().push(encode_log(*index, *leader_epoch, *end));
@@ -443,7 +442,7 @@ pub fn encode_log_ends(log_ends: &LogEnds) -> Vec<proto::TopicLogs> {
     topics.into_iter().map(encode).collect()
 }
 
-pub fn decode_log_ends(topics: &[proto::TopicLogs]) -> Result<LogEnds, MalformedRecord> {
+pub(crate) fn decode_log_ends(topics: &[proto::TopicLogs]) -> Result<LogEnds, MalformedRecord> {
     let mut log_ends = LogEnds::new();
     for topic in topics {
         let id = topic_id(topic)?;

@@ -12,23 +12,23 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 /// The key for the minimum ISR size that is required to commit records.
-pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 /// The key that allows a replica that may lack committed records to lead when no other replica can.
-pub const UNCLEAN_LEADER_ELECTION: &str = "unclean.leader.election.enable";
+pub(crate) const UNCLEAN_LEADER_ELECTION: &str = "unclean.leader.election.enable";
 /// The topic key for the durability of acknowledged records. `CLUSTER_DURABILITY` sets the default.
-pub const DURABILITY: &str = "durability";
-pub const CLUSTER_DURABILITY: &str = "dohle.durability";
+pub(crate) const DURABILITY: &str = "durability";
+pub(crate) const CLUSTER_DURABILITY: &str = "dohle.durability";
 /// The durability value that requires records to be flushed before they are committed.
-pub const FSYNC: &str = "fsync";
+pub(crate) const FSYNC: &str = "fsync";
 
 /// The key for the number of voters in the controller quorum.
-pub const QUORUM_VOTERS: &str = "dohle.quorum.voters";
+pub(crate) const QUORUM_VOTERS: &str = "dohle.quorum.voters";
 /// The key that controls whether a node is a voter: always, never, or when the quorum has a vacancy.
 pub const QUORUM_MEMBER: &str = "dohle.quorum.member";
 
 /// The keys that limit how fast a node sends and receives the data of reassigned partitions.
-pub const LEADER_THROTTLED_RATE: &str = "leader.replication.throttled.rate";
-pub const FOLLOWER_THROTTLED_RATE: &str = "follower.replication.throttled.rate";
+pub(crate) const LEADER_THROTTLED_RATE: &str = "leader.replication.throttled.rate";
+pub(crate) const FOLLOWER_THROTTLED_RATE: &str = "follower.replication.throttled.rate";
 
 /// The resource that a dynamic configuration applies to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -59,26 +59,26 @@ impl Configs {
     }
 
     /// Returns the scopes that have at least one key set.
-    pub fn scopes(&self) -> impl Iterator<Item = ConfigScope> {
+    pub(crate) fn scopes(&self) -> impl Iterator<Item = ConfigScope> {
         self.scopes.keys().cloned()
     }
 
-    pub fn min_insync_replicas(&self, topic: TopicId) -> usize {
+    pub(crate) fn min_insync_replicas(&self, topic: TopicId) -> usize {
         self.topic_value(topic, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS).unwrap_or(1).max(1)
     }
 
-    pub fn unclean_leader_election(&self, topic: TopicId) -> bool {
+    pub(crate) fn unclean_leader_election(&self, topic: TopicId) -> bool {
         self.topic_value(topic, UNCLEAN_LEADER_ELECTION, UNCLEAN_LEADER_ELECTION).unwrap_or(false)
     }
 
     /// Returns whether new records are committed only after all required replicas have flushed them. Records committed
     /// before this was enabled may be unflushed; see `PartitionState::flushed`.
-    pub fn commits_are_flushed(&self, topic: TopicId) -> bool {
+    pub(crate) fn commits_are_flushed(&self, topic: TopicId) -> bool {
         self.topic_value::<String>(topic, DURABILITY, CLUSTER_DURABILITY).is_some_and(|value| value == FSYNC)
     }
 
     /// Returns the node's leader or follower throttle in bytes per second, or `None` if it is unlimited.
-    pub fn throttle_rate(&self, node: NodeId, key: &str) -> Option<u64> {
+    pub(crate) fn throttle_rate(&self, node: NodeId, key: &str) -> Option<u64> {
         let own = self.value(&ConfigScope::Node(node), key);
         let rate = own.or_else(|| self.value(&ConfigScope::Cluster, key))?.trim().parse().ok();
         rate.filter(|rate| *rate < i64::MAX as u64)

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use super::hash::Digest;
 
 /// The feature name under which Kafka's tools see the feature level of the metadata log.
-pub const DOHLE_VERSION: &str = "dohle.version";
+pub(crate) const DOHLE_VERSION: &str = "dohle.version";
 
 /// A Kafka feature and its range of supported levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Feature {
+pub(crate) struct Feature {
     pub name: &'static str,
     pub lowest: i16,
     pub highest: i16,
@@ -23,7 +23,7 @@ pub struct Feature {
 
 /// The supported features. `metadata.version` uses the numbering of Kafka 4.3. `share.version` and `streams.version`
 /// are omitted, so that clients do not use APIs that need them.
-pub const FEATURES: [Feature; 4] = [
+pub(crate) const FEATURES: [Feature; 4] = [
     Feature { name: "metadata.version", lowest: 7, highest: 30 },
     Feature { name: "eligible.leader.replicas.version", lowest: 0, highest: 1 },
     Feature { name: "group.version", lowest: 0, highest: 1 },
@@ -47,11 +47,11 @@ pub struct Features {
 }
 
 impl Features {
-    pub fn level(&self, feature: &Feature) -> i16 {
+    pub(crate) fn level(&self, feature: &Feature) -> i16 {
         self.lowered.get(feature.name).copied().unwrap_or(feature.highest)
     }
 
-    pub fn lowered(&self) -> impl Iterator<Item = (&'static str, i16)> + '_ {
+    pub(crate) fn lowered(&self) -> impl Iterator<Item = (&'static str, i16)> + '_ {
         self.lowered.iter().map(|(name, level)| (*name, *level))
     }
 

@@ -95,7 +95,7 @@ pub enum NodeState {
 }
 
 impl Node {
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.state == NodeState::Active
     }
 
@@ -109,16 +109,16 @@ impl Node {
     }
 
     /// Returns whether the node is active and neither draining nor full, which makes it a preferred leader.
-    pub fn accepts_load(&self) -> bool {
+    pub(crate) fn accepts_load(&self) -> bool {
         self.is_active() && !self.draining && !self.is_full()
     }
 
     /// Returns whether the node has the broker role, and can therefore host replicas.
-    pub fn is_broker(&self) -> bool {
+    pub(crate) fn is_broker(&self) -> bool {
         self.registration.roles.broker
     }
 
-    pub fn listener(&self, name: &str) -> Option<&BrokerEndpoint> {
+    pub(crate) fn listener(&self, name: &str) -> Option<&BrokerEndpoint> {
         self.registration.listeners.iter().find(|listener| listener.name == name)
     }
 
@@ -134,7 +134,7 @@ impl Node {
 #[cfg(test)]
 impl Registration {
     /// Returns a registration for node `number`, for use in tests.
-    pub fn example(number: u8) -> Self {
+    pub(crate) fn example(number: u8) -> Self {
         Self {
             incarnation: IncarnationId(crate::base::ids::Uuid([100 + number; 16])),
             directories: vec![DirectoryId(crate::base::ids::Uuid([number; 16]))],
@@ -187,7 +187,7 @@ impl Nodes {
     }
 
     /// Returns the node's last registration, even if the node has since been removed.
-    pub fn last_registration(&self, id: NodeId) -> Option<&Node> {
+    pub(crate) fn last_registration(&self, id: NodeId) -> Option<&Node> {
         self.get(id).or_else(|| self.removed.get(&id).map(Arc::as_ref))
     }
 
@@ -210,22 +210,22 @@ impl Nodes {
         self.ids.iter().map(|(node, directory)| (*node, *directory))
     }
 
-    pub fn directory_of(&self, id: NodeId) -> Option<DirectoryId> {
+    pub(crate) fn directory_of(&self, id: NodeId) -> Option<DirectoryId> {
         self.ids.get(&id).copied()
     }
 
     /// Returns whether the node has an id but has never registered, as is the case for controller-only nodes.
-    pub fn is_allocated_only(&self, id: NodeId) -> bool {
+    pub(crate) fn is_allocated_only(&self, id: NodeId) -> bool {
         self.ids.contains_key(&id) && self.last_registration(id).is_none()
     }
 
     /// Returns the node id that was allocated to `directory`.
-    pub fn id_of(&self, directory: DirectoryId) -> Option<NodeId> {
+    pub(crate) fn id_of(&self, directory: DirectoryId) -> Option<NodeId> {
         self.ids().find(|(_, owner)| *owner == directory).map(|(node, _)| node)
     }
 
     /// Returns the next unallocated node id. Ids start at 1.
-    pub fn next_id(&self) -> NodeId {
+    pub(crate) fn next_id(&self) -> NodeId {
         NodeId(self.ids.keys().next_back().map_or(1, |last| (last.0 + 1).max(1)))
     }
 

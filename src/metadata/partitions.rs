@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The maximum number of replicas per partition, which is the bit width of a [`ReplicaSet`].
-pub const MAX_REPLICAS: usize = 32;
+pub(crate) const MAX_REPLICAS: usize = 32;
 
 /// The replica assignment and replication state of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,12 +63,12 @@ impl Partition {
     }
 
     /// Returns a set that contains only `node`, or an empty set if `node` is not a replica.
-    pub fn only(&self, node: NodeId) -> ReplicaSet {
+    pub(crate) fn only(&self, node: NodeId) -> ReplicaSet {
         self.position(node).map_or(ReplicaSet::EMPTY, ReplicaSet::at)
     }
 
     /// Converts `nodes` to a replica set. Fails with the first node that is not a replica.
-    pub fn set_of(&self, nodes: impl IntoIterator<Item = NodeId>) -> Result<ReplicaSet, NodeId> {
+    pub(crate) fn set_of(&self, nodes: impl IntoIterator<Item = NodeId>) -> Result<ReplicaSet, NodeId> {
         nodes.into_iter().try_fold(ReplicaSet::EMPTY, |set, node| {
             self.position(node).map(|position| set.with(ReplicaSet::at(position))).ok_or(node)
         })
@@ -92,18 +92,18 @@ impl Partition {
         self.only(node).is_subset_of(self.state.adding.without(self.state.isr).without(self.state.elr))
     }
 
-    pub fn preferred_leader(&self) -> NodeId {
+    pub(crate) fn preferred_leader(&self) -> NodeId {
         self.replicas[0]
     }
 
     /// Returns the ISR size that is required to commit: `min.insync.replicas`, capped at the replica count. Replicas
     /// that are being added are not counted, because adding one could otherwise block writes.
-    pub fn effective_min_isr(&self, min_insync_replicas: usize) -> usize {
+    pub(crate) fn effective_min_isr(&self, min_insync_replicas: usize) -> usize {
         min_insync_replicas.min(self.replicas.len() - self.state.adding.len())
     }
 
     /// Returns whether any replica is missing from the ISR, ignoring replicas that are being added.
-    pub fn is_under_replicated(&self) -> bool {
+    pub(crate) fn is_under_replicated(&self) -> bool {
         let original = self.all().without(self.state.adding);
         !original.is_subset_of(self.state.isr)
     }
@@ -111,7 +111,7 @@ impl Partition {
     /// Returns whether the partition has had no leader since the metadata was recovered.
     ///
     /// Only a recovery leads to this state, because an unclean election always sets a leader for its epoch.
-    pub fn awaits_recovery(&self) -> bool {
+    pub(crate) fn awaits_recovery(&self) -> bool {
         self.state.leader.is_none() && self.state.unclean_epoch == Some(self.state.leader_epoch)
     }
 
@@ -120,12 +120,12 @@ impl Partition {
     }
 
     /// Returns the replicas, excluding those that an ongoing reassignment is adding.
-    pub fn original_replicas(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn original_replicas(&self) -> impl Iterator<Item = NodeId> {
         self.members(self.all().without(self.state.adding))
     }
 
     /// Returns a copy with a new replica list. The ISR and the other sets keep the members that remain.
-    pub fn with_replicas(&self, replicas: &[NodeId]) -> Self {
+    pub(crate) fn with_replicas(&self, replicas: &[NodeId]) -> Self {
         let position = |node| replicas.iter().position(|replica| *replica == node).map(ReplicaSet::at);
         let moved = |set| self.members(set).filter_map(position).fold(ReplicaSet::EMPTY, ReplicaSet::with);
         let old = &self.state;
@@ -142,12 +142,12 @@ impl Partition {
     }
 
     /// Returns whether any replica of `before` has been removed.
-    pub fn lacks_replica_of(&self, before: &Self) -> bool {
+    pub(crate) fn lacks_replica_of(&self, before: &Self) -> bool {
         before.replicas.iter().any(|node| self.position(*node).is_none())
     }
 
     /// Returns the partition as it will be after its reassignment completes.
-    pub fn after_reassignment(&self) -> Self {
+    pub(crate) fn after_reassignment(&self) -> Self {
         let replicas: Vec<NodeId> = self.members(self.all().without(self.state.removing)).collect();
         let mut completed = self.with_replicas(&replicas);
         completed.state.adding = ReplicaSet::EMPTY;
@@ -187,7 +187,7 @@ impl ReplicaSet {
         Self(self.0 | other.0)
     }
 
-    pub fn without(self, other: Self) -> Self {
+    pub(crate) fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
@@ -195,7 +195,7 @@ impl ReplicaSet {
         Self(self.0 & other.0)
     }
 
-    pub fn is_subset_of(self, other: Self) -> bool {
+    pub(crate) fn is_subset_of(self, other: Self) -> bool {
         self.without(other).is_empty()
     }
 
@@ -208,7 +208,7 @@ impl ReplicaSet {
     }
 
     /// Returns the position of the most preferred replica in the set.
-    pub fn first_position(self) -> Option<usize> {
+    pub(crate) fn first_position(self) -> Option<usize> {
         (!self.is_empty()).then(|| self.0.trailing_zeros() as usize)
     }
 }

@@ -50,7 +50,7 @@ pub enum MetadataRecord {
 
 impl MetadataRecord {
     /// Returns the feature level that is required to write this record, or `None` if all releases support it.
-    pub fn required_level(&self) -> Option<FeatureLevel> {
+    pub(crate) fn required_level(&self) -> Option<FeatureLevel> {
         // There is no wildcard arm, so that every new record type must declare its level.
         match self {
             Self::NodeDiskSize { .. } => Some(FeatureLevel::DISK_SIZES),
@@ -130,15 +130,15 @@ impl FeatureLevel {
     /// The initial level, which every release supports.
     pub const FIRST: Self = Self(1);
     /// Brokers report their disk sizes, and are assigned replicas in proportion.
-    pub const DISK_SIZES: Self = Self(2);
+    pub(crate) const DISK_SIZES: Self = Self(2);
     /// Bootstrap ids, tombstones of deleted topics, stray replicas, and elections that compare log ends.
-    pub const DATA_PROTECTION: Self = Self(3);
+    pub(crate) const DATA_PROTECTION: Self = Self(3);
 
     /// The highest level that this release supports.
     pub const MAX: Self = Self::DATA_PROTECTION;
 
     /// Returns the highest level that the node advertises, capped by `dohle.feature.level.max`.
-    pub fn max_supported(settings: &ResolvedConfig) -> Self {
+    pub(crate) fn max_supported(settings: &ResolvedConfig) -> Self {
         u32::try_from(settings.number(key!("dohle.feature.level.max"))).map_or(Self::MAX, Self).min(Self::MAX)
     }
 }

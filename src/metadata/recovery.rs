@@ -4,11 +4,10 @@
 //! such changes could have used, and every partition loses its leader until the logs have been compared
 //! (`controller/elections.rs`).
 
-use super::Image;
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::record::{FeatureLevel, MetadataRecord};
-use super::snapshot;
 use super::topics::Topic;
+use super::{Image, snapshot};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, ProducerId, RecoveryId};
 
 /// How far the log index and the producer ids advance for each step of the recovery epoch. Broker and controller epochs
@@ -16,7 +15,7 @@ use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, Producer
 const COUNTER_STRIDE: u64 = 1 << 20;
 
 /// Returns the highest leader epoch of any partition.
-pub fn highest_leader_epoch(image: &Image) -> LeaderEpoch {
+pub(crate) fn highest_leader_epoch(image: &Image) -> LeaderEpoch {
     let partitions = image.topics().iter().flat_map(Topic::partitions);
     partitions.map(|(_, partition)| partition.state.leader_epoch).max().unwrap_or_default()
 }
@@ -26,7 +25,7 @@ pub fn highest_leader_epoch(image: &Image) -> LeaderEpoch {
 ///
 /// # Panics
 /// If `next` is not later than `previous`.
-pub fn recovered_image(image: &Image, previous: RecoveryId, next: RecoveryId, lost: &[NodeId]) -> Image {
+pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: RecoveryId, lost: &[NodeId]) -> Image {
     let steps = u64::try_from(next.epoch().0 - previous.epoch().0).expect("the recovery epoch must increase");
     let jump = steps * COUNTER_STRIDE;
     let kept = snapshot::records(image).filter_map(|mut record| {

@@ -14,16 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The internal topics, which clients may read but not create or delete.
-pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
+pub(crate) const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
 
 /// Kafka's maximum topic name length, so that the name and a partition index fit in a directory name.
-pub const MAX_NAME_LEN: usize = 249;
+pub(crate) const MAX_NAME_LEN: usize = 249;
 
 /// The number of partitions per copy-on-write chunk. Changing one partition copies its whole chunk.
 const CHUNK_PARTITIONS: usize = 64;
 
 /// Validates a topic name. Fails with Kafka's error message.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let reason = if name.is_empty() {
         "the empty string is not allowed".to_owned()
@@ -53,7 +53,7 @@ impl Topic {
         Self { id, name: name.into(), chunks: Vec::new() }
     }
 
-    pub fn partition_count(&self) -> usize {
+    pub(crate) fn partition_count(&self) -> usize {
         let full = self.chunks.len().saturating_sub(1) * CHUNK_PARTITIONS;
         full + self.chunks.last().map_or(0, |last| last.len())
     }
@@ -69,7 +69,7 @@ impl Topic {
         all.enumerate().map(|(position, partition)| (PartitionIndex(position as i32), partition))
     }
 
-    pub fn is_internal(&self) -> bool {
+    pub(crate) fn is_internal(&self) -> bool {
         INTERNAL_TOPICS.contains(&self.name.as_ref())
     }
 
@@ -136,7 +136,7 @@ impl Topics {
     }
 
     /// Returns the topic whose name equals `name` or collides with it in Kafka's metric names.
-    pub fn find_colliding(&self, name: &str) -> Option<&Topic> {
+    pub(crate) fn find_colliding(&self, name: &str) -> Option<&Topic> {
         self.get(*self.by_name.get(collision_key(name).as_ref())?)
     }
 
@@ -155,7 +155,7 @@ impl Topics {
     }
 
     /// Returns the partitions that have a replica on `node`.
-    pub fn hosted_by(&self, node: NodeId) -> impl Iterator<Item = (&Topic, PartitionIndex, &Partition)> {
+    pub(crate) fn hosted_by(&self, node: NodeId) -> impl Iterator<Item = (&Topic, PartitionIndex, &Partition)> {
         let keys = (node, TopicId(Uuid::ZERO))..=(node, TopicId(Uuid([0xff; 16])));
         self.hosted.range(keys).filter_map(|((_, id), indexes)| Some((self.get(*id)?, indexes))).flat_map(
             |(topic, indexes)| indexes.iter().filter_map(move |index| Some((topic, *index, topic.partition(*index)?))),
@@ -163,7 +163,7 @@ impl Topics {
     }
 
     /// Returns whether the metadata holds evidence that this topic was deleted.
-    pub fn was_deleted(&self, id: TopicId) -> bool {
+    pub(crate) fn was_deleted(&self, id: TopicId) -> bool {
         self.tombstones.contains_key(&id)
     }
 

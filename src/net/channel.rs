@@ -24,7 +24,7 @@ use crate::base::limits::SLOW_PEER_GRACE;
 use crate::base::network::{Connection, Network};
 
 /// A client for another node's peer port, which connects on demand.
-pub struct Peer {
+pub(crate) struct Peer {
     network: Arc<dyn Network>,
     address: String,
     lane: Lane,
@@ -186,7 +186,7 @@ impl AsyncWrite for WatchedConnection {
 }
 
 /// Creates a gRPC channel over an existing connection. The channel never reconnects.
-pub async fn channel_over<C>(connection: C, lane: Lane) -> Result<Channel, tonic::transport::Error>
+pub(crate) async fn channel_over<C>(connection: C, lane: Lane) -> Result<Channel, tonic::transport::Error>
 where
     C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {

@@ -6,9 +6,8 @@
 //! windows that cover the credit. The adaptive window is disabled because it overrides both window sizes. The control
 //! lane uses the defaults.
 
-use std::fmt;
-use std::io;
 use std::time::Duration;
+use std::{fmt, io};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -61,12 +60,12 @@ impl Lane {
     }
 
     /// Sends the byte that selects this lane on a new connection.
-    pub async fn send_handshake(self, connection: &mut Connection) -> io::Result<()> {
+    pub(crate) async fn send_handshake(self, connection: &mut Connection) -> io::Result<()> {
         connection.write_u8(self.byte()).await
     }
 
     /// Reads the lane of a new connection, and rejects unknown clients. Returns `None` after replying to a probe.
-    pub async fn read_handshake(connection: &mut Connection) -> io::Result<Option<Self>> {
+    pub(crate) async fn read_handshake(connection: &mut Connection) -> io::Result<Option<Self>> {
         let time_limit = LANE_HANDSHAKE_TIMEOUT;
         match timeout(time_limit, connection.read_u8()).await?? {
             CONTROL => Ok(Some(Self::Control)),
@@ -100,7 +99,7 @@ impl Lane {
     }
 
     /// Returns the server settings for this lane.
-    pub fn server(self) -> Server {
+    pub(crate) fn server(self) -> Server {
         match self {
             Self::Control => Server::builder(),
             Self::Live | Self::CatchUp => Server::builder()

@@ -9,7 +9,9 @@ mod lane;
 mod probe;
 mod serve;
 
-pub use channel::{Peer, PeerError, channel_over};
+pub use channel::PeerError;
+pub(crate) use channel::{Peer, channel_over};
 pub use lane::Lane;
-pub use probe::{LivenessResult, Prober};
-pub use serve::{Incoming, ServerConnection};
+pub use probe::LivenessResult;
+pub(crate) use probe::Prober;
+pub(crate) use serve::{Incoming, ServerConnection};

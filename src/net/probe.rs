@@ -52,7 +52,7 @@ async fn probe(network: &dyn Network, address: &str) -> LivenessResult {
 }
 
 /// The liveness probes in flight, at most one per node.
-pub struct Prober {
+pub(crate) struct Prober {
     network: Arc<dyn Network>,
     nodes: BTreeSet<NodeId>,
     in_flight: FuturesUnordered<BoxFuture<'static, (NodeId, LivenessResult)>>,

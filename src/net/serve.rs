@@ -13,7 +13,7 @@ use crate::base::limits::MAX_QUEUED_CONNECTIONS;
 use crate::base::network::Connection;
 
 /// A stream of accepted connections for a tonic server.
-pub struct Incoming(mpsc::Receiver<Connection>);
+pub(crate) struct Incoming(mpsc::Receiver<Connection>);
 
 impl Incoming {
     /// Creates a queue of accepted connections, and returns the acceptor's end and the server's end.
@@ -40,7 +40,7 @@ impl Stream for Incoming {
 }
 
 /// A connection that implements the traits that a tonic server requires.
-pub struct ServerConnection(Connection);
+pub(crate) struct ServerConnection(Connection);
 
 impl ServerConnection {
     pub fn new(connection: Connection) -> Self {

@@ -16,7 +16,7 @@ use crate::base::executor::BoxFuture;
 use crate::base::limits::SEED_TIMEOUT;
 use crate::base::network::{Connection, Listener, Network};
 use crate::config::listener::Address;
-use crate::config::{NodeConfig, Seeds};
+use crate::config::{NodeConfig, SeedConfig};
 
 /// Returns the peer address to advertise to other nodes.
 pub(super) async fn advertised_peer(
@@ -37,8 +37,8 @@ pub(super) async fn advertised_peer(
     let previous =
         previous.map(|previous| &previous.address).filter(|previous| previous.ends_with(&format!(":{port}")));
     let seeds = match &config.seeds {
-        Seeds::Peers(seeds) => seeds.as_slice(),
-        Seeds::Alone => &[],
+        SeedConfig::Peers(seeds) => seeds.as_slice(),
+        SeedConfig::Alone => &[],
     };
     if let Some(previous) = previous.filter(|previous| matches_seeds(previous, seeds)) {
         return previous.clone();

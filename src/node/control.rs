@@ -17,7 +17,7 @@ use crate::base::executor::Task;
 use crate::base::ids::{DirectoryId, NodeId};
 use crate::base::limits::{BOOTSTRAP_STAGGER, QUORUM_JOIN_INTERVAL};
 use crate::base::mutants::Mutant;
-use crate::config::{NodeConfig, Seeds, cluster_settings, key};
+use crate::config::{NodeConfig, SeedConfig, cluster_settings, key};
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::controller::{CreateCluster, Defaults};
 use crate::metadata::record::FeatureLevel;
@@ -78,8 +78,8 @@ impl Startup<'_> {
     /// Creates the peer port's services. `known` is the node's stored identity, if it has one.
     pub fn control_services(&self, known: Option<&NodeIdentity>) -> Result<ControlServices, StartError> {
         let seeds = match &self.config.seeds {
-            Seeds::Peers(seeds) => seeds.iter().map(ToString::to_string).collect(),
-            Seeds::Alone => Vec::new(),
+            SeedConfig::Peers(seeds) => seeds.iter().map(ToString::to_string).collect(),
+            SeedConfig::Alone => Vec::new(),
         };
         let directory = match known {
             Some(known) => known.directory,
@@ -215,13 +215,13 @@ impl Startup<'_> {
         let directory = bootstrap.directory();
         let failed = |cause| self.data_dir_error(cause);
         let found = match &self.config.seeds {
-            Seeds::Alone if self.config.roles.controller => {
+            SeedConfig::Alone if self.config.roles.controller => {
                 let plan = self.single_node_plan(bootstrap);
                 bootstrap.adopt_plan(&plan).map_err(failed)?;
                 Discovery::Plan(plan)
             }
-            Seeds::Alone => return Err(StartError::NoSeeds),
-            Seeds::Peers(_) => bootstrap.discover(self.world).await.map_err(failed)?,
+            SeedConfig::Alone => return Err(StartError::NoSeeds),
+            SeedConfig::Peers(_) => bootstrap.discover(self.world).await.map_err(failed)?,
         };
         match found {
             Discovery::Plan(plan) => {

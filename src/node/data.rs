@@ -18,7 +18,7 @@ use crate::base::executor::{Reactor, Task, Worker};
 use crate::base::ids::{BrokerEpoch, IncarnationId};
 use crate::base::limits::SHUTDOWN_LINGER;
 use crate::broker::{Broker, BrokerIdentity, EpochWriter, JoinInfo, RunningBroker};
-use crate::config::listener::Listener;
+use crate::config::listener::ListenerConfig;
 use crate::config::{NodeConfig, key};
 use crate::log::{DirMeta, LastShutdown};
 use crate::metadata::nodes::{BootKind, BrokerEndpoint as AdvertisedListener, Registration};
@@ -253,7 +253,7 @@ impl SessionWriters {
 }
 
 /// Returns a listener's advertised address: the configured one, else the bind address, else the hostname.
-fn advertised_listener(listener: &Listener, port: u16, hostname: Option<&str>) -> AdvertisedListener {
+fn advertised_listener(listener: &ListenerConfig, port: u16, hostname: Option<&str>) -> AdvertisedListener {
     let host = match &listener.advertised {
         Some(configured) => &configured.host,
         None if is_guessed(listener) => hostname.unwrap_or(LOCALHOST),
@@ -278,7 +278,7 @@ fn advertised_listener(listener: &Listener, port: u16, hostname: Option<&str>) -
 }
 
 /// Returns whether the listener binds a wildcard address and has no advertised address configured.
-fn is_guessed(listener: &Listener) -> bool {
+fn is_guessed(listener: &ListenerConfig) -> bool {
     listener.advertised.is_none() && listener.bind.is_wildcard()
 }
 

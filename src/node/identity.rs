@@ -19,7 +19,7 @@ use super::error::StartError;
 use crate::base::World;
 use crate::base::disk::Disk;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId, RecoveryId};
-use crate::config::{NodeConfig, Seeds};
+use crate::config::{NodeConfig, SeedConfig};
 use crate::log::LogDir;
 use crate::quorum::{HARD_STATE_FILE, Member, Roster};
 
@@ -119,7 +119,7 @@ struct ControllerEntry {
 
 /// Returns the id of an unformatted data directory, generating and persisting one if needed. The id must survive a
 /// restart, because other initial voters refer to the directory by it.
-pub fn load_or_create_directory_id(
+pub(crate) fn load_or_create_directory_id(
     disk: &dyn Disk,
     data_dir: &Path,
     seeds: &[String],
@@ -145,7 +145,7 @@ impl EmptyNodeFile {
 
 impl NodeIdentity {
     /// Returns whether `data_dir` contains a `node.toml`, without validating it.
-    pub fn exists(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
+    pub(crate) fn exists(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
         Ok(disk.read(&data_dir.join(FILE))?.is_some())
     }
 
@@ -180,7 +180,7 @@ impl NodeIdentity {
 
     /// Returns the directory of the metadata store. Each recovery has its own, so replacing `node.toml` switches
     /// stores atomically and leaves the former one intact.
-    pub fn store_path(&self, data_dir: &Path) -> PathBuf {
+    pub(crate) fn store_path(&self, data_dir: &Path) -> PathBuf {
         match self.roster.cluster.recovery {
             id if id.has_happened() => data_dir.join(format!("{RECOVERY_PREFIX}{id}")).join(METADATA_DIR),
             _ => data_dir.join(METADATA_DIR),
@@ -188,7 +188,7 @@ impl NodeIdentity {
     }
 
     /// Returns whether the metadata store exists.
-    pub fn has_store(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
+    pub(crate) fn has_store(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
         match disk.list(&self.store_path(data_dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             listed => listed.map(|_| true),
@@ -196,7 +196,7 @@ impl NodeIdentity {
     }
 
     /// Creates the directory of the metadata store durably, and returns it.
-    pub fn create_store_directory(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn create_store_directory(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<PathBuf> {
         let path = self.store_path(data_dir);
         if self.roster.cluster.recovery.has_happened() {
             disk.create_dir(&path)?;
@@ -206,12 +206,12 @@ impl NodeIdentity {
     }
 
     /// Returns whether this data directory belongs to a voter in the quorum.
-    pub fn is_controller(&self) -> bool {
+    pub(crate) fn is_controller(&self) -> bool {
         self.roster.by_directory(self.directory).is_some()
     }
 
     /// Returns whether this node id is a voter, but with a different data directory.
-    pub fn has_lost_vote(&self) -> bool {
+    pub(crate) fn has_lost_vote(&self) -> bool {
         !self.is_controller() && self.roster.controllers.iter().any(|member| member.node == self.node)
     }
 
@@ -299,7 +299,7 @@ pub(super) fn resolve_data_dir(world: &World, config: &NodeConfig) -> Result<Nod
 /// Fails if a node without seeds, which would bootstrap a new cluster, has an already formatted log directory. Checking
 /// only when the logs are opened would be too late, because the cluster would exist by then.
 fn reject_foreign_log_dirs(world: &World, config: &NodeConfig) -> Result<(), StartError> {
-    if config.seeds != Seeds::Alone {
+    if config.seeds != SeedConfig::Alone {
         return Ok(());
     }
     for path in &config.log_dirs {

@@ -49,10 +49,9 @@ use ports::{Ports, hold_clients};
 const LOCK_FILE: &str = ".lock";
 
 /// A running node. Fields are dropped in declaration order, from the top layer to the lowest.
-pub struct Node {
+pub struct RunningNode {
     health: Health,
     membership: Membership,
-    admin_address: SocketAddr,
     config: NodeConfig,
     world: World,
     _watchers: Vec<Task>,
@@ -64,7 +63,7 @@ pub struct Node {
     _data_directory: Box<dyn FileLock>,
 }
 
-impl Node {
+impl RunningNode {
     /// Starts a node, waiting indefinitely for unreachable seeds. Dropping the future stops everything started.
     pub async fn start(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
         tokio::select! {
@@ -133,7 +132,6 @@ impl Node {
         Ok(Self {
             health,
             membership,
-            admin_address,
             config: config.clone(),
             world: world.clone(),
             _watchers: watchers,
@@ -144,11 +142,6 @@ impl Node {
             services: plane,
             _data_directory: data_directory,
         })
-    }
-
-    /// Returns the bound address of the admin port, which is useful if port 0 was configured.
-    pub fn admin_address(&self) -> SocketAddr {
-        self.admin_address
     }
 
     pub fn membership(&self) -> &Membership {

@@ -58,7 +58,7 @@ impl PreviousRun {
 
 /// Records a registration. The run counts as crashed until `mark_clean` is called. Call this before writing any data
 /// under the new broker epoch.
-pub fn mark_registered(
+pub(crate) fn mark_registered(
     disk: &dyn Disk,
     data_dir: &Path,
     epoch: BrokerEpoch,
@@ -68,7 +68,7 @@ pub fn mark_registered(
 }
 
 /// Records that this run's writes may be lost even without a machine crash, for example after a disk failure.
-pub fn mark_unreliable(
+pub(crate) fn mark_unreliable(
     disk: &dyn Disk,
     data_dir: &Path,
     epoch: BrokerEpoch,
@@ -78,7 +78,12 @@ pub fn mark_unreliable(
 }
 
 /// Records a clean shutdown. All data must be flushed, and nothing may be written afterwards.
-pub fn mark_clean(disk: &dyn Disk, data_dir: &Path, epoch: BrokerEpoch, incarnation: IncarnationId) -> io::Result<()> {
+pub(crate) fn mark_clean(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    epoch: BrokerEpoch,
+    incarnation: IncarnationId,
+) -> io::Result<()> {
     write_session(disk, data_dir, epoch, incarnation, Some(disk.boot_id()?), true)
 }
 

@@ -65,7 +65,7 @@ impl BrokerContext {
     }
 
     /// Returns the next reactor in round-robin order, or `None` if there are no reactors.
-    pub fn next_reactor(&self) -> Option<Arc<dyn Reactor>> {
+    pub(crate) fn next_reactor(&self) -> Option<Arc<dyn Reactor>> {
         let cursor = self.cursor.fetch_add(1, Ordering::Relaxed);
         self.reactors.get(cursor % self.reactors.len().max(1))?.upgrade()
     }
@@ -93,7 +93,7 @@ impl BrokerContext {
     }
 
     /// Returns a replication stream id that is unique in this process, across leader and follower streams.
-    pub fn next_stream_id(&self) -> StreamId {
+    pub(crate) fn next_stream_id(&self) -> StreamId {
         StreamId(self.stream_counter.fetch_add(1, Ordering::Relaxed))
     }
 

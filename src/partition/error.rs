@@ -124,10 +124,10 @@ impl From<FencedError> for PartitionError {
 
 impl PartitionError {
     /// Replaces a result that only the current leader may return, if the leadership could not be confirmed.
-    pub const UNCONFIRMED_LEADER: Self = Self::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed };
+    pub(crate) const UNCONFIRMED_LEADER: Self = Self::NotLeader { leader: None, reason: NotLeaderReason::Unconfirmed };
 
     /// Logs this error at debug level and returns its Kafka code, which alone does not identify the cause.
-    pub fn logged_code(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
+    pub(crate) fn logged_code(&self, api: ApiKey, client: &str, topic: &str, partition: i32) -> ErrorCode {
         let (code, error) = (self.code(), self);
         let hint = if let Self::NotLeader { leader, .. } = self { *leader } else { None };
         let (leader, epoch) = hint.map(|(leader, epoch)| (leader.0, epoch.0)).unzip();

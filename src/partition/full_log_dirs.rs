@@ -18,7 +18,7 @@ pub struct FullLogDirs {
 
 impl FullLogDirs {
     /// Marks `dir` as full after a write failed for lack of space.
-    pub fn mark_full(&self, dir: &Path) {
+    pub(crate) fn mark_full(&self, dir: &Path) {
         if !self.is_full(dir) && self.full.send_if_modified(|full| full.insert(dir.to_path_buf())) {
             let dir = dir.display();
             warn!(
@@ -30,7 +30,7 @@ impl FullLogDirs {
     }
 
     /// Marks `dir` as having free space again.
-    pub fn mark_available(&self, dir: &Path) {
+    pub(crate) fn mark_available(&self, dir: &Path) {
         if self.remove(dir) {
             info!(event = "log_dir.space_available", dir = %dir.display(), "log directory has free space again");
         }
@@ -50,7 +50,7 @@ impl FullLogDirs {
     }
 
     /// Returns a receiver that is notified whenever the set of full log directories changes.
-    pub fn watch(&self) -> watch::Receiver<BTreeSet<PathBuf>> {
+    pub(crate) fn watch(&self) -> watch::Receiver<BTreeSet<PathBuf>> {
         self.full.subscribe()
     }
 }

@@ -92,7 +92,7 @@ impl Partition {
     }
 
     /// Returns the topic's `file.delete.delay.ms`.
-    pub fn delete_delay(&self) -> Duration {
+    pub(crate) fn delete_delay(&self) -> Duration {
         Duration::from_millis(self.lock().settings.cleanup.delete_delay_ms)
     }
 
@@ -154,7 +154,7 @@ impl Partition {
     }
 
     /// Records that a write to the log failed because the disk is full.
-    pub fn on_disk_full(self: &Arc<Self>) {
+    pub(crate) fn on_disk_full(self: &Arc<Self>) {
         self.with_state(|state, after| after.report_disk_full(self, &mut state.is_disk_full));
     }
 
@@ -169,7 +169,7 @@ impl Partition {
     }
 
     /// Marks the log as failed after a flush error, because a later fsync could not prove that the data is on disk.
-    pub fn on_failed_flush(self: &Arc<Self>, error: &LogError) {
+    pub(crate) fn on_failed_flush(self: &Arc<Self>, error: &LogError) {
         self.with_state(|state, after| {
             state.log.fail(error);
             state.failure_reported = true;
@@ -238,7 +238,7 @@ impl Partition {
     }
 
     /// Suspends compaction until a new segment is rolled, because an immediate retry would hit the same error.
-    pub fn on_compaction_failed(self: &Arc<Self>) {
+    pub(crate) fn on_compaction_failed(self: &Arc<Self>) {
         self.with_state(|state, _| state.maintenance.compaction_stalled_at = Some(state.log.active_base()));
     }
 

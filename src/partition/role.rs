@@ -59,11 +59,11 @@ impl Partition {
 
     /// Stops all disk writes, because the replica is being deleted or its log has failed. This also covers remaining
     /// references to this partition, since a new partition may soon reuse the directory name.
-    pub fn mark_removed(&self) {
+    pub(crate) fn mark_removed(&self) {
         self.lock().log.mark_removed();
     }
 
-    pub fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.lock().log.is_removed()
     }
 

@@ -56,8 +56,8 @@ pub struct CleanupPolicy {
 }
 
 impl TopicSettings {
-    pub fn resolve(topic: TopicId, image: &Image, me: NodeId, node: &ResolvedConfig) -> Self {
-        let lookup = ConfigLookup { topic, image, me, node };
+    pub(crate) fn resolve(topic: TopicId, image: &Image, me: NodeId, node: &ResolvedConfig) -> Self {
+        let lookup = TopicConfigLookup { topic, image, me, node };
         Self {
             log: LogOptions {
                 segment_bytes: lookup.number(key!("segment.bytes")).try_into().unwrap_or(u32::MAX),
@@ -100,14 +100,14 @@ fn topic_key<T>(name: TopicKeyName<T>) -> &'static Key {
     table::topic_key(name.name()).expect("the name was checked at compile time")
 }
 
-struct ConfigLookup<'a> {
+struct TopicConfigLookup<'a> {
     topic: TopicId,
     image: &'a Image,
     me: NodeId,
     node: &'a ResolvedConfig,
 }
 
-impl ConfigLookup<'_> {
+impl TopicConfigLookup<'_> {
     fn value<T>(&self, name: TopicKeyName<T>) -> Value {
         let key = topic_key(name);
         let configured = self.dynamic_value(key, &[ConfigScope::Node(self.me), ConfigScope::Cluster]);

@@ -23,7 +23,7 @@ use crate::replica::waiters::ProduceWaiters;
 use crate::replica::{EpochEnd, EpochLookup, LogOffsets, StreamId};
 
 /// The queue of partitions with data to send on one follower connection.
-pub type SendQueue = ReadyQueue<Arc<Partition>>;
+pub(crate) type SendQueue = ReadyQueue<Arc<Partition>>;
 
 /// A partition replica hosted on this broker.
 pub struct Partition {
@@ -249,7 +249,7 @@ impl Partition {
     }
 
     /// Returns how many offsets the last stable offset is behind the high watermark.
-    pub fn last_stable_offset_lag(&self) -> i64 {
+    pub(crate) fn last_stable_offset_lag(&self) -> i64 {
         let state = self.lock();
         (state.role.high_watermark().0 - state.last_stable_offset().0).max(0)
     }
@@ -272,7 +272,7 @@ impl PartitionInner {
 }
 
 /// The partitions with data to send on one follower connection. Each is queued at most once.
-pub struct ReadyQueue<P> {
+pub(crate) struct ReadyQueue<P> {
     queue: Mutex<VecDeque<(StreamId, P)>>,
     notify: Notify,
 }

@@ -24,7 +24,7 @@ pub enum TrafficKind {
 
 impl TrafficKind {
     /// All variants in declaration order. Add new variants here too, or counting them will panic.
-    pub const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::MessagesIn,
         Self::BytesIn,
         Self::BytesOut,
@@ -41,10 +41,10 @@ pub struct Traffic([AtomicU64; TrafficKind::ALL.len()]);
 
 /// A snapshot of the traffic counters of one partition, or their sum over several partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct TrafficCounts([u64; TrafficKind::ALL.len()]);
+pub(crate) struct TrafficCounts([u64; TrafficKind::ALL.len()]);
 
 impl Traffic {
-    pub fn add(&self, kind: TrafficKind, count: u64) {
+    pub(crate) fn add(&self, kind: TrafficKind, count: u64) {
         self.0[kind as usize].fetch_add(count, Ordering::Relaxed);
     }
 
@@ -54,7 +54,7 @@ impl Traffic {
         self.add(TrafficKind::BytesIn, batches.iter().map(Batch::size).sum::<usize>() as u64);
     }
 
-    pub fn counts(&self) -> TrafficCounts {
+    pub(crate) fn counts(&self) -> TrafficCounts {
         TrafficCounts(std::array::from_fn(|kind| self.0[kind].load(Ordering::Relaxed)))
     }
 }

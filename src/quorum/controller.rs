@@ -8,11 +8,11 @@ use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
 
-use super::active::decision_loop::{CommittedReply, ControllerConfig, DecisionLoop, PendingCommand, SubmitError};
+use super::active::decision_loop::{CommittedReply, ControllerConfig, DecisionError, DecisionLoop, PendingCommand};
 use super::feed::FeedSubscriber;
 use super::image::ImageReceiver;
 use super::liveness::probes::{SuspectProber, SuspectsReceiver};
-use super::liveness::sessions::{Session, SessionEvent, SessionMonitor, StreamId};
+use super::liveness::sessions::{Session, SessionEvent, SessionId, SessionMonitor};
 use super::liveness::stats::{FailoverStats, LastContacts};
 use super::membership::raft_members::{MemberProgress, VoterSets};
 use super::membership::reconciler::VoterReconciler;
@@ -111,7 +111,7 @@ impl Controller {
         (controller, tasks)
     }
 
-    pub fn cluster(&self) -> ClusterIdentity {
+    pub(crate) fn cluster(&self) -> ClusterIdentity {
         self.quorum.cluster
     }
 
@@ -121,7 +121,7 @@ impl Controller {
     }
 
     /// Returns a receiver that is notified of each new metadata image.
-    pub fn watch_image(&self) -> ImageReceiver {
+    pub(crate) fn watch_image(&self) -> ImageReceiver {
         self.image.clone()
     }
 
@@ -132,29 +132,29 @@ impl Controller {
     }
 
     /// Returns whether this controller is the leader and a quorum has recently confirmed that.
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.quorum.is_confirmed_leader()
     }
 
     /// Returns whether this controller is the active one or has had recent contact with the leader.
-    pub fn is_participating(&self) -> bool {
+    pub(crate) fn is_participating(&self) -> bool {
         self.quorum.is_participating()
     }
 
     /// Returns a description, including the address, of each voter to which there is no connection.
-    pub fn unreachable_voters(&self) -> Vec<String> {
+    pub(crate) fn unreachable_voters(&self) -> Vec<String> {
         self.quorum.unreachable_voters()
     }
 
     /// Returns whether this controller leads and has lost contact with another voter.
-    pub fn has_silent_voter(&self) -> bool {
+    pub(crate) fn has_silent_voter(&self) -> bool {
         let limit = MAX_VOTER_SILENCE;
         let is_silent = |it: &MemberProgress| it.is_voter && it.last_contact.is_none_or(|silence| silence > limit);
         self.leader_term().is_leader && self.quorum.progress().iter().any(is_silent)
     }
 
     /// Returns the durations of the failovers that this controller has performed.
-    pub fn failovers(&self) -> &FailoverStats {
+    pub(crate) fn failovers(&self) -> &FailoverStats {
         &self.failovers
     }
 
@@ -168,22 +168,22 @@ impl Controller {
         }
     }
 
-    pub fn leader_term(&self) -> LeaderTerm {
+    pub(crate) fn leader_term(&self) -> LeaderTerm {
         self.quorum.leader_term()
     }
 
     /// Returns the current Raft leader, if it is known.
-    pub fn leader(&self) -> Option<Member> {
+    pub(crate) fn leader(&self) -> Option<Member> {
         self.quorum.leader()
     }
 
     /// Submits a command, and waits until its records are committed and applied on this node.
-    pub async fn submit(&self, command: Command, origin: RecordOrigin) -> Result<CommittedReply, SubmitError> {
+    pub async fn submit(&self, command: Command, origin: RecordOrigin) -> Result<CommittedReply, DecisionError> {
         let (responder, response) = oneshot::channel();
-        let shutting_down = || SubmitError::NotActive { leader: None };
+        let shutting_down = || DecisionError::NotActive { leader: None };
         let pending = PendingCommand { command, origin, responder: Some(responder) };
         self.commands.send(pending).await.map_err(|_| shutting_down())?;
-        response.await.unwrap_or_else(|_| Err(SubmitError::Unknown("the controller is shutting down".to_owned())))
+        response.await.unwrap_or_else(|_| Err(DecisionError::Unknown("the controller is shutting down".to_owned())))
     }
 
     /// Fails unless this controller is active. The error holds the active controller's address, if it is known.
@@ -196,7 +196,7 @@ impl Controller {
 
     /// Handles a node's request to join the quorum, and returns whether there is a voter slot for the node. If this
     /// controller is not active, fails with the active controller's address.
-    pub fn on_join(&self, member: Member, runs_raft: bool) -> Result<bool, Option<String>> {
+    pub(crate) fn on_join(&self, member: Member, runs_raft: bool) -> Result<bool, Option<String>> {
         self.check_active()?;
         if self.image().nodes().directory_of(member.node).is_none() {
             let reserve = Command::ReserveNodeId { node: member.node, directory: member.directory };
@@ -268,7 +268,7 @@ impl Controller {
             quorum: self.quorum.clone(),
             events: self.events.clone(),
             suspects: self.suspects.clone(),
-            stream: StreamId(self.next_stream_id.fetch_add(1, Ordering::Relaxed)),
+            stream: SessionId(self.next_stream_id.fetch_add(1, Ordering::Relaxed)),
             session_timeout: self.detector_config.session_timeout,
             cluster: self.quorum.cluster,
             open: None,

@@ -22,7 +22,7 @@ impl<T> SetOnce<T> {
     }
 
     /// Waits until the value is set, and returns it.
-    pub async fn wait(&self) -> &T {
+    pub(crate) async fn wait(&self) -> &T {
         self.0.wait().await
     }
 }

@@ -19,7 +19,7 @@ pub const NO_TIMESTAMP: WallMillis = WallMillis(-1);
 
 /// The base sequence of batches without sequence numbers: batches from non-idempotent producers, transaction markers,
 /// and transactional offset commits.
-pub const NO_SEQUENCE: i32 = -1;
+pub(crate) const NO_SEQUENCE: i32 = -1;
 
 /// The size of the base offset and length fields, which the length field does not include.
 const PREFIX_LEN: usize = 12;
@@ -115,7 +115,7 @@ impl BatchHeader {
     }
 
     /// Returns the time after which tombstones may be removed. Compaction stores it in the base timestamp field.
-    pub fn delete_horizon(&self) -> Option<WallMillis> {
+    pub(crate) fn delete_horizon(&self) -> Option<WallMillis> {
         self.attributes.has_delete_horizon().then_some(self.base_timestamp)
     }
 
@@ -146,7 +146,7 @@ impl Attributes {
     }
 
     /// Returns whether the timestamp type is `LogAppendTime` rather than `CreateTime`.
-    pub fn has_append_time(self) -> bool {
+    pub(crate) fn has_append_time(self) -> bool {
         self.0 & Self::APPEND_TIME != 0
     }
 
@@ -306,7 +306,7 @@ impl Batch {
     }
 
     /// Sets the timestamp of all records to `now`, for topics with `message.timestamp.type=LogAppendTime`.
-    pub fn set_append_time(&mut self, now: WallMillis) {
+    pub(crate) fn set_append_time(&mut self, now: WallMillis) {
         self.header.attributes = self.header.attributes.with_append_time();
         self.header.max_timestamp = now;
         self.update_crc();
@@ -314,7 +314,7 @@ impl Batch {
 
     /// Sets the base sequence, so that an idempotent producer can send the records again as new ones. `NO_SEQUENCE`
     /// removes the sequence numbers.
-    pub fn set_base_sequence(&mut self, base_sequence: i32) {
+    pub(crate) fn set_base_sequence(&mut self, base_sequence: i32) {
         self.header.base_sequence = base_sequence;
         self.update_crc();
     }

@@ -102,7 +102,7 @@ impl fmt::Display for RejectedList<'_> {
 
 /// The categories of record errors that a client can distinguish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RecordErrorKind {
+pub(crate) enum RecordErrorKind {
     /// The batch was corrupted in transit, so a retry may succeed.
     Corrupt,
     /// The batch arrived intact but is invalid.
@@ -114,7 +114,7 @@ pub enum RecordErrorKind {
 }
 
 impl RecordError {
-    pub fn kind(&self) -> RecordErrorKind {
+    pub(crate) fn kind(&self) -> RecordErrorKind {
         match self {
             Self::Truncated { .. } | Self::Length(_) | Self::UnknownFormat(_) | Self::Crc { .. } => {
                 RecordErrorKind::Corrupt
@@ -143,7 +143,7 @@ impl RecordError {
     }
 
     /// Returns the index and message of each invalid record, or nothing for an error about the whole batch.
-    pub fn record_errors(&self, partition: &str) -> Vec<(i32, String)> {
+    pub(crate) fn record_errors(&self, partition: &str) -> Vec<(i32, String)> {
         match self {
             Self::Malformed { record, .. } | Self::OffsetDelta { record, .. } => vec![(*record, self.to_string())],
             Self::Rejected(records) => {

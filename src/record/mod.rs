@@ -29,10 +29,12 @@
 //! Message formats v0 and v1 are rejected with an error that names the format.
 
 mod batch;
-pub use batch::{Attributes, Batch, BatchHeader, Codec, HEADER_LEN, NO_SEQUENCE, NO_TIMESTAMP};
+pub(crate) use batch::NO_SEQUENCE;
+pub use batch::{Attributes, Batch, BatchHeader, Codec, HEADER_LEN, NO_TIMESTAMP};
 
 mod error;
-pub use error::{RecordError, RecordErrorKind};
+pub use error::RecordError;
+pub(crate) use error::RecordErrorKind;
 
 pub mod check;
 

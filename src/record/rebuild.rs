@@ -5,11 +5,10 @@
 
 use bytes::Bytes;
 
-use super::RecordError;
 use super::batch::{Batch, BatchHeader, Codec, NO_TIMESTAMP};
 use super::compression::Compression;
 use super::records::RawRecord;
-use super::varint;
+use super::{RecordError, varint};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 
@@ -86,7 +85,7 @@ impl DecodedBatch {
 
 impl Batch {
     /// Returns a copy without records, which preserves only the offset range and the producer's state.
-    pub fn without_records(&self) -> Self {
+    pub(crate) fn without_records(&self) -> Self {
         let attributes = self.header().attributes.without_delete_horizon();
         let header = BatchHeader { count: 0, base_timestamp: NO_TIMESTAMP, attributes, ..*self.header() };
         Self::from_uncompressed(header, Bytes::new(), Compression::new(Codec::None))

@@ -22,7 +22,7 @@ pub enum LeaderEffect {
 
 /// An action that the caller must perform for a `Follower`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FollowerEffect {
+pub(crate) enum FollowerEffect {
     /// Call `open` after this many milliseconds, once there is a connection to the leader.
     OpenAfter { ms: u64 },
     /// Truncate the log to this offset, then call `on_truncated`.
@@ -67,7 +67,7 @@ pub struct OpenRequest {
 
 /// The sender of an [`OpenRequest`], as identified by the connection handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FollowerId {
+pub(crate) struct FollowerId {
     pub id: NodeId,
     pub broker_epoch: BrokerEpoch,
 }

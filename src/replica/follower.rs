@@ -20,7 +20,7 @@ use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 
 /// The output buffer for a follower's effects. The caller owns and reuses it.
-pub type FollowerEffects = Vec<FollowerEffect>;
+pub(crate) type FollowerEffects = Vec<FollowerEffect>;
 
 /// The initial backoff after the leader rejects an `OpenRequest`. It is short because a leader often learns of its
 /// election just after its followers do, and producers are waiting for those followers.
@@ -58,7 +58,7 @@ pub struct Watermarks {
 /// The follower's decision on whether to append data from the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
-pub enum DataAction {
+pub(crate) enum DataAction {
     /// Append the data, then call `on_appended`.
     Append,
     Drop,
@@ -66,7 +66,7 @@ pub enum DataAction {
 
 /// A replica that copies its leader's log, or waits for a leader to be elected.
 #[derive(Debug)]
-pub struct Follower {
+pub(crate) struct Follower {
     log: LogOffsets,
     /// The offset below which this replica knows records to be committed. R3 forbids truncating below it.
     high_watermark: Offset,
@@ -308,10 +308,6 @@ impl Follower {
     /// Returns whether every replica is in the ISR, according to the latest metadata.
     pub fn is_fully_replicated(&self) -> bool {
         self.leadership.is_some_and(|leadership| leadership.is_fully_replicated)
-    }
-
-    pub fn is_faulted(&self) -> bool {
-        self.phase == Phase::Faulted
     }
 
     /// Decides where to truncate a log that diverges from the leader's (R2), and whether that is allowed (R3).

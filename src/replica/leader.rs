@@ -66,7 +66,7 @@ pub struct OffsetNotAvailable {
 
 /// A replica that leads its partition in one leader epoch.
 #[derive(Debug)]
-pub struct Leader {
+pub(crate) struct Leader {
     me: NodeId,
     my_broker_epoch: BrokerEpoch,
     leader_epoch: LeaderEpoch,
@@ -351,6 +351,7 @@ impl Leader {
         self.leader_epoch
     }
 
+    #[cfg(test)]
     pub fn partition_epoch(&self) -> PartitionEpoch {
         self.partition_epoch
     }
@@ -360,6 +361,7 @@ impl Leader {
     }
 
     /// Returns the committed ISR, in ascending order.
+    #[cfg(test)]
     pub fn isr(&self) -> Vec<NodeId> {
         let mut isr: Vec<_> = self.followers.iter().filter(|f| f.in_isr).map(|f| f.id).chain([self.me]).collect();
         isr.sort();
@@ -372,6 +374,7 @@ impl Leader {
     }
 
     /// Returns whether the ISR is too small for the high watermark to advance.
+    #[cfg(test)]
     pub fn is_under_min_isr(&self) -> bool {
         !self.has_enough_replicas()
     }

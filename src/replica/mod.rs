@@ -97,7 +97,7 @@ pub struct LogOffsets {
 
 impl LogOffsets {
     /// Merges two reports about one log, which may arrive out of order. Offsets only grow unless the log is truncated.
-    pub fn merge(self, other: Self) -> Self {
+    pub(crate) fn merge(self, other: Self) -> Self {
         Self {
             log_start: self.log_start.max(other.log_start),
             end: self.end.max(other.end),
@@ -119,7 +119,7 @@ pub enum Durability {
 
 impl Durability {
     /// Returns the offset up to which a log counts towards the high watermark.
-    pub fn durable_end(self, end: Offset, flushed_end: Offset) -> Offset {
+    pub(crate) fn durable_end(self, end: Offset, flushed_end: Offset) -> Offset {
         match self {
             Self::Replicated | Self::Interval => end,
             Self::Fsync if Mutant::UnflushedCounted.is_enabled() => end,

@@ -77,7 +77,7 @@ pub enum BatchCheck {
 
 /// The error for a write from a producer or transaction coordinator whose epoch is stale.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum FencedError {
+pub(crate) enum FencedError {
     #[error("fenced by producer epoch {current}")]
     ByProducer { current: ProducerEpoch },
     #[error("fenced by transaction coordinator epoch {current}")]
@@ -105,7 +105,7 @@ pub struct ProducerRow {
 /// The result of rolling back the in-memory producer state after a log truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
-pub enum Rollback {
+pub(crate) enum Rollback {
     Done,
     /// The earlier state is no longer in memory. Import the snapshot and replay the log.
     RebuildNeeded,
@@ -179,7 +179,7 @@ impl Producers {
     }
 
     /// Checks that the producer epoch is not stale. This is the only check for transactional offset commits.
-    pub fn check_epoch(&self, id: ProducerId, epoch: ProducerEpoch) -> Result<(), FencedError> {
+    pub(crate) fn check_epoch(&self, id: ProducerId, epoch: ProducerEpoch) -> Result<(), FencedError> {
         match self.by_id.get(&id) {
             Some(producer) if epoch < producer.epoch => Err(FencedError::ByProducer { current: producer.epoch }),
             _ => Ok(()),
@@ -187,7 +187,7 @@ impl Producers {
     }
 
     /// Checks that a marker may be appended. Duplicates are allowed, because a coordinator may retry a written marker.
-    pub fn check_marker(&self, marker: &TransactionMarker) -> Result<(), FencedError> {
+    pub(crate) fn check_marker(&self, marker: &TransactionMarker) -> Result<(), FencedError> {
         self.check_epoch(marker.producer, marker.epoch)?;
         let Some(producer) = self.by_id.get(&marker.producer) else { return Ok(()) };
         // Since transaction version 2, a marker bumps the epoch. A marker with the current epoch is therefore a
@@ -229,17 +229,17 @@ impl Producers {
     }
 
     /// Returns whether the producer has an open transaction in this partition at `epoch`.
-    pub fn is_in_transaction(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
+    pub(crate) fn is_in_transaction(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
         self.transaction_epoch(id) == Some(epoch)
     }
 
     /// Returns the producer epoch of the producer's open transaction, if it has one.
-    pub fn transaction_epoch(&self, id: ProducerId) -> Option<ProducerEpoch> {
+    pub(crate) fn transaction_epoch(&self, id: ProducerId) -> Option<ProducerEpoch> {
         self.by_id.get(&id).filter(|state| state.current_txn_first_offset.is_some()).map(|state| state.epoch)
     }
 
     /// Completes transactions whose markers are now committed. Returns whether the first unstable offset changed.
-    pub fn on_high_watermark(&mut self, high_watermark: Offset) -> bool {
+    pub(crate) fn on_high_watermark(&mut self, high_watermark: Offset) -> bool {
         let before = self.transactions.first();
         self.transactions.commit(high_watermark);
         self.transactions.first() != before
@@ -247,12 +247,12 @@ impl Producers {
 
     /// Returns the offset up to which `read_committed` consumers may read. The result is at least `log_start`, because
     /// the first records of an open transaction may have been deleted.
-    pub fn last_stable_offset(&self, high_watermark: Offset, log_start: Offset) -> Offset {
+    pub(crate) fn last_stable_offset(&self, high_watermark: Offset, log_start: Offset) -> Offset {
         self.transactions.first().unwrap_or(high_watermark).min(high_watermark).max(log_start)
     }
 
     /// Discards the state of batches at or after `end`, after the log was truncated.
-    pub fn truncate_to(&mut self, end: Offset) -> Rollback {
+    pub(crate) fn truncate_to(&mut self, end: Offset) -> Rollback {
         self.by_id.retain(|_, producer| producer.first_offset < end);
         let is_known = self.transactions.truncate_to(end) && end >= self.imported_to;
         let mut rollback = if is_known { Rollback::Done } else { Rollback::RebuildNeeded };
@@ -268,23 +268,23 @@ impl Producers {
     }
 
     /// Removes producers that have been idle for `idle_ms`, unless they have an uncommitted batch or open transaction.
-    pub fn expire(&mut self, now: Millis, idle_ms: u64, high_watermark: Offset) {
+    pub(crate) fn expire(&mut self, now: Millis, idle_ms: u64, high_watermark: Offset) {
         self.by_id
             .retain(|_, producer| producer.is_pinned(high_watermark) || now.ms_since(producer.appended_at) < idle_ms);
     }
 
     /// Returns the rows of a snapshot, sorted by producer id.
-    pub fn export(&self) -> Vec<ProducerRow> {
+    pub(crate) fn export(&self) -> Vec<ProducerRow> {
         self.by_id.iter().flat_map(|(id, producer)| producer.rows(*id)).collect()
     }
 
     /// Starts importing a snapshot that was taken at `offset`.
-    pub fn begin_import(&mut self, offset: Offset) {
+    pub(crate) fn begin_import(&mut self, offset: Offset) {
         self.imported_to = offset;
     }
 
     /// Imports a snapshot row whose batch was appended at time `at`.
-    pub fn import(&mut self, row: &ProducerRow, at: Millis) {
+    pub(crate) fn import(&mut self, row: &ProducerRow, at: Millis) {
         // The producer's first offset is unknown. Use -1 so that a truncation never drops the producer as newly added.
         let new_state = || ProducerState::new(row.producer_epoch, Offset(-1), at);
         let producer = self.by_id.entry(row.producer_id).or_insert_with(new_state);
@@ -520,7 +520,7 @@ impl Sequence {
     }
 
     /// Returns whether `self` precedes `other`, allowing for wraparound. Both must be recent.
-    pub fn is_before(self, other: Self) -> bool {
+    pub(crate) fn is_before(self, other: Self) -> bool {
         (1..i32::MAX / 2).contains(&self.distance_to(other))
     }
 
@@ -539,7 +539,7 @@ struct BatchEntry {
 }
 
 impl BatchEntry {
-    pub fn base_offset(&self) -> Offset {
+    pub(crate) fn base_offset(&self) -> Offset {
         self.last_offset.plus(-i64::from(self.offset_delta))
     }
 }

@@ -33,7 +33,7 @@ pub struct VerificationGuard {
 
 /// The verifications of transactions that have not written to this partition yet, oldest first.
 #[derive(Debug, Default)]
-pub struct Verifications {
+pub(crate) struct Verifications {
     entries: VecDeque<Verification>,
     count: u64,
 }

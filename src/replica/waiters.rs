@@ -13,7 +13,7 @@ const MAX_IDLE_CAPACITY: usize = 32;
 
 /// Produce requests, each waiting until the high watermark has passed its last record.
 #[derive(Debug)]
-pub struct ProduceWaiters<T> {
+pub(crate) struct ProduceWaiters<T> {
     /// In ascending order of offset.
     waiting: VecDeque<ProduceWaiter<T>>,
 }
@@ -31,10 +31,6 @@ impl<T> Default for ProduceWaiters<T> {
 }
 
 impl<T> ProduceWaiters<T> {
-    pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
     /// Queues `token` until `last_offset` is committed. Only duplicates arrive out of offset order (R14).
     pub fn wait(&mut self, last_offset: Offset, token: T) {
         let waiter = ProduceWaiter { last_offset, token };

@@ -21,7 +21,7 @@ pub(super) type StreamHandle = u32;
 /// The error for a replication frame that violates the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed replication frame: {0}")]
-pub struct MalformedFrame(pub(super) &'static str);
+pub(crate) struct MalformedFrame(pub(super) &'static str);
 
 pub(super) fn follower_frame(frame: FollowerMessage) -> proto::FollowerFrame {
     proto::FollowerFrame { frame: Some(frame) }

@@ -78,7 +78,7 @@ impl ReplicationLeader {
     }
 
     /// Serves one follower connection: consumes the follower's `frames` and returns the stream of frames to send back.
-    pub async fn serve<S>(
+    pub(crate) async fn serve<S>(
         self: &Arc<Self>,
         mut frames: S,
     ) -> Result<impl Stream<Item = Result<proto::LeaderFrame, Status>> + Send + use<S>, Status>

@@ -9,26 +9,26 @@ pub struct Exposition {
 }
 
 /// A metric family: samples that share a name and differ in their labels.
-pub struct Family<'a> {
+pub(crate) struct Family<'a> {
     text: &'a mut String,
     name: &'static str,
 }
 
 /// The label names and values of a sample.
-pub type Labels<'a> = &'a [(&'a str, &'a dyn Display)];
+pub(crate) type Labels<'a> = &'a [(&'a str, &'a dyn Display)];
 
 impl Exposition {
     /// Starts a counter. Its name ends in `_total` or `_count`.
-    pub fn counter(&mut self, name: &'static str, help: &str) -> Family<'_> {
+    pub(crate) fn counter(&mut self, name: &'static str, help: &str) -> Family<'_> {
         self.family(name, "counter", help)
     }
 
     /// Starts a gauge.
-    pub fn gauge(&mut self, name: &'static str, help: &str) -> Family<'_> {
+    pub(crate) fn gauge(&mut self, name: &'static str, help: &str) -> Family<'_> {
         self.family(name, "gauge", help)
     }
 
-    pub fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         self.text
     }
 

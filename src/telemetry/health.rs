@@ -52,7 +52,7 @@ impl Condition {
     }
 
     /// Returns the warning to show while this condition is unmet, or `None` if it is required for readiness.
-    pub fn degradation(self) -> Option<&'static str> {
+    pub(crate) fn degradation(self) -> Option<&'static str> {
         let degradation = "this node lost its quorum vote when its disk was replaced; until it votes again, the \
              cluster tolerates one controller failure fewer (see `dohle quorum status`)";
         (self == Self::Vote).then_some(degradation)
@@ -77,7 +77,7 @@ impl Health {
         self.met.send_if_modified(|met| met.insert(condition, is_met) != Some(is_met));
     }
 
-    pub fn is_met(&self, condition: Condition) -> bool {
+    pub(crate) fn is_met(&self, condition: Condition) -> bool {
         !self.unmet().contains(&condition)
     }
 
@@ -87,7 +87,7 @@ impl Health {
     }
 
     /// Returns the warnings for unmet conditions that do not affect readiness.
-    pub fn degraded(&self) -> Vec<&'static str> {
+    pub(crate) fn degraded(&self) -> Vec<&'static str> {
         self.unmet().into_iter().filter_map(Condition::degradation).collect()
     }
 
@@ -96,7 +96,7 @@ impl Health {
     }
 
     /// Waits until the node is ready.
-    pub async fn ready(&self) {
+    pub(crate) async fn ready(&self) {
         let is_ready =
             |met: &BTreeMap<Condition, bool>| met.iter().all(|(it, is_met)| *is_met || it.degradation().is_some());
         let waited = self.met.subscribe().wait_for(is_ready).await.is_ok();

@@ -10,7 +10,7 @@ const BUCKETS: usize = (40 - SUB_BUCKET_BITS as usize + 1) * SUB_BUCKETS as usiz
 
 /// A histogram of durations.
 #[derive(Clone, Default)]
-pub struct Latencies {
+pub(crate) struct Latencies {
     /// The count per bucket, allocated when the first sample is recorded.
     counts: Vec<u64>,
     total: u64,

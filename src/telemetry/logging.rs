@@ -9,20 +9,19 @@ use std::sync::{PoisonError, RwLock};
 use tracing::subscriber::Interest;
 use tracing::{Metadata, Subscriber, callsite, dispatcher};
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
-use tracing_subscriber::registry;
+use tracing_subscriber::{fmt, registry};
 
 /// The output format of log events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogFormat {
+pub(crate) enum LogFormat {
     Text { colours: bool },
     Json,
 }
 
 /// The lowest severity that is logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogLevel {
+pub(crate) enum LogLevel {
     Error,
     Warn,
     Info,
@@ -58,7 +57,7 @@ impl LogLevel {
 }
 
 /// Starts logging to standard error. Only the first call in a process has an effect.
-pub fn start_logging(format: LogFormat, level: LogLevel) {
+pub(crate) fn start_logging(format: LogFormat, level: LogLevel) {
     let lines = fmt::layer().with_writer(io::stderr).with_target(false);
     let layer = match format {
         LogFormat::Text { colours } => lines.with_ansi(colours).boxed(),

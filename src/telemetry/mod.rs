@@ -10,5 +10,5 @@ mod logging;
 
 pub use exposition::Exposition;
 pub use health::{Condition, Health};
-pub use latencies::Latencies;
-pub use logging::{LogFormat, LogLevel, start_logging};
+pub(crate) use latencies::Latencies;
+pub(crate) use logging::{LogFormat, LogLevel, start_logging};

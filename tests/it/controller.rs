@@ -21,8 +21,8 @@ use dohle::metadata::nodes::{BootKind, Node, Registration};
 use dohle::metadata::record::{FeatureLevel, RecordOrigin};
 use dohle::metadata::{Image, StateHash, codec, snapshot};
 use dohle::quorum::{
-    Controller, ControllerConfig, ControllerTasks, HardState, ImageState, LeaderTerm, Member, ProposeError, Quorum,
-    RaftLog, RaftTuning, StateMachine, SubmitError,
+    Controller, ControllerConfig, ControllerTasks, DecisionError, HardState, ImageState, LeaderTerm, Member,
+    ProposeError, Quorum, RaftLog, RaftTuning, StateMachine,
 };
 use dohle::rpc::controller as proto;
 use futures_util::{Stream, StreamExt, stream};
@@ -99,7 +99,7 @@ impl TestController {
             loop {
                 match self.controller.submit(command.clone(), RecordOrigin::default()).await {
                     Ok(response) => return (response.reply, response.index),
-                    Err(SubmitError::NotActive { .. }) => tokio::task::yield_now().await,
+                    Err(DecisionError::NotActive { .. }) => tokio::task::yield_now().await,
                     Err(error) => panic!("{command:?}: {error}"),
                 }
             }
@@ -226,7 +226,7 @@ async fn a_rejected_command_returns_its_code_and_changes_nothing() {
     let before = fixture.controller.image();
     let stale = Command::ShutDown { node: NODE, epoch: BrokerEpoch(0) };
     let rejection = fixture.controller.submit(stale, RecordOrigin::default()).await;
-    let Err(SubmitError::Rejected { rejection, index }) = rejection else { panic!("{rejection:?}") };
+    let Err(DecisionError::Rejected { rejection, index }) = rejection else { panic!("{rejection:?}") };
     assert_eq!((rejection.code, index), (RejectionCode::StaleBrokerEpoch, before.applied()));
     assert_eq!(fixture.controller.image(), before);
 }
@@ -239,7 +239,7 @@ async fn a_command_whose_records_exceed_the_size_limit_is_rejected() {
     let Command::CreateTopics(mut create) = create_topics(&["large"]) else { panic!() };
     create.topics[0].configs.push(("retention.ms".to_owned(), format!("{}1", "0".repeat(MAX_COMMAND_BYTES))));
     let rejection = fixture.controller.submit(Command::CreateTopics(create), RecordOrigin::default()).await;
-    let Err(SubmitError::Rejected { rejection, .. }) = rejection else { panic!("the command was not rejected") };
+    let Err(DecisionError::Rejected { rejection, .. }) = rejection else { panic!("the command was not rejected") };
     assert_eq!(rejection.code, RejectionCode::PolicyViolation);
     fixture.submit(create_topics(&["small"])).await;
 }

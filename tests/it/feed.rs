@@ -16,7 +16,8 @@ use dohle::broker::{BrokerIdentity, ControllerLink, JoinInfo, RunningBroker, Sub
 use dohle::config::{ResolvedConfig, Roles};
 use dohle::controller::codec::{decode_command, encode_rejection, encode_reply};
 use dohle::controller::{
-    AlterPartitions, AlteredPartition, Command, DeleteTopics, DeletedTopic, Rejection, RejectionCode, Reply, TopicRef,
+    AlterPartitions, AlteredPartition, Command, DeleteTopics, DeletedTopic, Rejection, RejectionCode, Reply,
+    TopicNameOrId,
 };
 use dohle::log::{DirMeta, LastShutdown};
 use dohle::metadata::partitions::{Partition, PartitionState};
@@ -378,7 +379,7 @@ async fn a_retried_deletion_does_not_delete_a_recreated_topic() {
     let world = dohle::host::world();
     let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
     let link = ControllerLink::new(world, IDENTITY, vec![address]);
-    let delete = DeleteTopics { topics: vec![TopicRef::Name("orders".to_owned())], validate_only: false };
+    let delete = DeleteTopics { topics: vec![TopicNameOrId::Name("orders".to_owned())], validate_only: false };
     let (reply, _) = link.submit(&Command::DeleteTopics(delete), &RecordOrigin::default(), TIMEOUT).await.unwrap();
     let Reply::DeletedTopics(deleted) = reply else { panic!("{reply:?}") };
     assert_eq!(deleted, [DeletedTopic { name: Some("orders".to_owned()), id: first, outcome: Ok(()) }]);

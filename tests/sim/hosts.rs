@@ -15,7 +15,7 @@ use dohle::config::{NodeConfig, RawSetting};
 use dohle::controller::{Command, CreateTopics, NewTopic};
 use dohle::metadata::Image;
 use dohle::metadata::record::RecordOrigin;
-use dohle::node::Node;
+use dohle::node::RunningNode;
 use turmoil::Sim;
 
 use crate::world::Machine;
@@ -101,7 +101,7 @@ impl Host {
     /// Runs a node until it fails, and returns the error.
     async fn run_node(&self, world: &World, flags: &str) -> String {
         let (config, topic) = parse_flags(flags);
-        let node = match Node::start(world, &config).await {
+        let node = match RunningNode::start(world, &config).await {
             Ok(node) => node,
             Err(error) => return error.to_string(),
         };

@@ -19,7 +19,7 @@ use crate::base::World;
 use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
 use crate::base::limits::{COMMAND_ATTEMPT_TIMEOUT, CONTROLLER_RETRY, MAX_PEER_MESSAGE_BYTES};
 use crate::controller::codec::{decode_reply, encode_command};
-use crate::controller::{Command, DeleteTopics, Rejection, Reply, TopicRef};
+use crate::controller::{Command, DeleteTopics, Rejection, Reply, TopicNameOrId};
 use crate::metadata::Image;
 use crate::metadata::nodes::Node;
 use crate::metadata::record::RecordOrigin;
@@ -97,7 +97,8 @@ impl ControllerLink {
         let (reply, _) = self.submit_with_retries(&find, origin, timeout).await?;
         let Reply::DeletedTopics(found) = &reply else { unreachable!("unexpected DeleteTopics reply: {reply:?}") };
         let ids = found.iter().filter(|topic| topic.outcome.is_ok()).filter_map(|topic| topic.id);
-        let delete = DeleteTopics { topics: ids.map(TopicRef::Id).collect(), validate_only: request.validate_only };
+        let delete =
+            DeleteTopics { topics: ids.map(TopicNameOrId::Id).collect(), validate_only: request.validate_only };
         let remaining = timeout.saturating_sub(started.elapsed());
         let (_, index) = self.submit_with_retries(&Command::DeleteTopics(delete), origin, remaining).await?;
         // Report success even for topics that were already gone: an attempt whose reply was lost may have deleted them.
@@ -131,7 +132,7 @@ impl ControllerLink {
     }
 
     /// Returns the state of the quorum, waiting up to `timeout` for an active controller.
-    pub async fn describe_quorum(&self, timeout: Duration) -> Result<proto::QuorumState, SubmitError> {
+    pub(crate) async fn describe_quorum(&self, timeout: Duration) -> Result<proto::QuorumState, SubmitError> {
         let request = proto::DescribeRequest { cluster_id: self.cluster.encode() };
         let mut retries = Retries::new(timeout);
         loop {
@@ -263,7 +264,7 @@ impl ControllerLink {
     }
 
     /// Adds a controller address that was learned from a source other than the controllers.
-    pub fn add_address(&self, address: String) {
+    pub(crate) fn add_address(&self, address: String) {
         let mut state = self.state();
         if !state.addresses.contains(&address) {
             state.addresses.push(address);

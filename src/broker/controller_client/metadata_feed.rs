@@ -241,7 +241,7 @@ impl Broker {
     /// The lease cannot prevent that. A leader may be replaced before its lease ends, and after a freeze the lease is
     /// renewed by old messages in the socket buffer. So the broker sends a no-op command. The controller confirms its
     /// term with a quorum and returns its position in the metadata log, and the broker applies the log up to there.
-    pub async fn sync_metadata(&self) -> bool {
+    pub(crate) async fn sync_metadata(&self) -> bool {
         if Mutant::StaleLeaderOutOfRange.is_enabled() {
             return true;
         }
@@ -252,7 +252,7 @@ impl Broker {
     /// Tries to sync the metadata, unless a sync that started very shortly before this call has already finished.
     ///
     /// This is for frequent requests that must also be served without a controller.
-    pub fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
         let (broker, called_at) = (self.clone(), self.0.context.now());
         async move {
             let refreshed_at = &broker.0.metadata_refreshed_at;

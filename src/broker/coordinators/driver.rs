@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::alarm::locked;
-use super::{Coordinators, Shard, StateMachine};
+use super::{Coordinators, Shard, ShardStateMachine};
 use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
 use crate::base::limits::{COORDINATOR_LOAD_THREADS, STANDBY_REPLAY_INTERVAL};
@@ -25,7 +25,7 @@ pub(in crate::broker) async fn run(broker: Broker) {
     tokio::join!(groups.drive(), groups.replay_standbys(), transactions.drive(), transactions.replay_standbys());
 }
 
-struct Driver<'a, C: StateMachine> {
+struct Driver<'a, C: ShardStateMachine> {
     coordinators: &'a Coordinators<C>,
     /// The workers that replay logs. A shard always uses the same worker, so its replay jobs never overlap.
     loaders: &'a [Arc<dyn Worker>],
@@ -33,7 +33,7 @@ struct Driver<'a, C: StateMachine> {
     ticker: &'a dyn Worker,
 }
 
-impl<C: StateMachine> Driver<'_, C> {
+impl<C: ShardStateMachine> Driver<'_, C> {
     async fn drive(&self) {
         loop {
             tokio::select! {

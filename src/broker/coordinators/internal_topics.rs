@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::{Coordinators, Shard, StateMachine};
+use super::{Coordinators, Shard, ShardStateMachine};
 use crate::base::ids::NodeId;
 use crate::base::limits::{FIND_COORDINATOR_TIMEOUT, INTERNAL_TOPIC_BROKER_WAIT, INTERNAL_TOPIC_TIMEOUT};
 use crate::broker::controller_client::link::{SubmitError, broker_origin};
@@ -26,7 +26,7 @@ use crate::wire::ErrorCode;
 
 impl Broker {
     /// Returns an image that contains the internal topic, creating the topic if necessary.
-    pub async fn ensure_internal_topic(&self, topic: &InternalTopic) -> Result<Arc<Image>, SubmitError> {
+    pub(crate) async fn ensure_internal_topic(&self, topic: &InternalTopic) -> Result<Arc<Image>, SubmitError> {
         let exists = |image: &Image| image.topics().named(topic.name).is_some();
         if exists(&self.image()) {
             return Ok(self.image());
@@ -83,13 +83,13 @@ impl Broker {
     }
 
     /// Returns all shards of one kind whose partitions this broker leads.
-    pub fn coordinators<C: HostedCoordinator>(&self) -> Vec<Arc<Shard<C>>> {
+    pub(crate) fn coordinators<C: HostedCoordinator>(&self) -> Vec<Arc<Shard<C>>> {
         C::coordinators(self).all().into_iter().filter(|shard| shard.is_leader()).collect()
     }
 
     /// Returns the broker that coordinates a group or transactional id, creating the internal topic on first use. If
     /// the current leader is suspected to be dead, waits briefly for a new one.
-    pub async fn find_coordinator<C: HostedCoordinator>(&self, id: &str) -> Option<NodeId> {
+    pub(crate) async fn find_coordinator<C: HostedCoordinator>(&self, id: &str) -> Option<NodeId> {
         if let Err(error) = self.ensure_internal_topic(C::TOPIC).await {
             warn!(
                 event = "internal_topic.create_failed",
@@ -140,7 +140,7 @@ fn ignore_already_exists(created: CreatedTopic) -> Result<(), SubmitError> {
 }
 
 /// A kind of coordinator that every broker hosts.
-pub trait HostedCoordinator: StateMachine {
+pub trait HostedCoordinator: ShardStateMachine {
     /// Returns the shards of this kind on `broker`.
     fn coordinators(broker: &Broker) -> &Arc<Coordinators<Self>>;
 }

@@ -38,10 +38,10 @@ pub(super) use alarm::ChangedTopics;
 pub(super) use driver::run;
 pub use internal_topics::HostedCoordinator;
 pub use shard::Shard;
-pub use state_machine::{GroupContext, StateMachine, StepContext};
+pub use state_machine::{GroupContext, ShardStateMachine, StepContext};
 
 /// All of this broker's shards for one kind of coordinator.
-pub struct Coordinators<C: StateMachine> {
+pub struct Coordinators<C: ShardStateMachine> {
     context: Arc<BrokerContext>,
     /// The resources that the shards' state machines share.
     shared: Arc<C::Context>,
@@ -56,7 +56,7 @@ pub struct Coordinators<C: StateMachine> {
 
 type Shards<C> = BTreeMap<PartitionIndex, Arc<Shard<C>>>;
 
-impl<C: StateMachine> Coordinators<C> {
+impl<C: ShardStateMachine> Coordinators<C> {
     pub(super) fn new(context: Arc<BrokerContext>, shared: C::Context) -> Self {
         let (updates, shards, topics, metadata_changed, alarm) = Default::default();
         Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm }

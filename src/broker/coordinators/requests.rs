@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::shard::{Phase, Shard, ShardState};
-use super::state_machine::StateMachine;
+use super::shard::{Shard, ShardPhase, ShardState};
+use super::state_machine::ShardStateMachine;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT_MS};
 use crate::base::time::Millis;
@@ -20,14 +20,14 @@ use crate::wire::ErrorCode;
 type Action<C> = Box<dyn FnOnce(&Shard<C>, &mut ShardState<C>, LeaderEpoch) + Send>;
 
 /// A request that is waiting for its shard to load. It is dropped without a response if loading takes too long.
-pub(super) struct QueuedRequest<C: StateMachine> {
+pub(super) struct QueuedRequest<C: ShardStateMachine> {
     action: Action<C>,
     /// The leader epoch in which the request arrived.
     epoch: LeaderEpoch,
     deadline: Millis,
 }
 
-impl<C: StateMachine> QueuedRequest<C> {
+impl<C: ShardStateMachine> QueuedRequest<C> {
     /// Runs the request, unless it has timed out or the leadership has changed since it arrived. In those cases the
     /// client may already have retried it at another coordinator.
     pub(super) fn run(self, shard: &Shard<C>, state: &mut ShardState<C>, epoch: LeaderEpoch) {
@@ -44,10 +44,10 @@ enum Submission<T> {
     Rejected(ErrorCode),
 }
 
-impl<C: StateMachine> Shard<C> {
+impl<C: ShardStateMachine> Shard<C> {
     /// Runs a request on the state machine, before returning unless the shard is loading. The future resolves once the
     /// state that the response reflects is committed.
-    pub fn submit<T, F>(self: &Arc<Self>, action: F) -> impl Future<Output = Result<T, ErrorCode>> + use<C, T, F>
+    pub(crate) fn submit<T, F>(self: &Arc<Self>, action: F) -> impl Future<Output = Result<T, ErrorCode>> + use<C, T, F>
     where
         T: Send + 'static,
         F: FnOnce(&mut C, &mut C::Env<'_>) -> Reply<T> + Send + 'static,
@@ -61,7 +61,7 @@ impl<C: StateMachine> Shard<C> {
     }
 
     /// Like `submit`, for a request that the state machine may respond to much later.
-    pub fn submit_deferred<F>(
+    pub(crate) fn submit_deferred<F>(
         self: &Arc<Self>,
         action: F,
     ) -> impl Future<Output = Result<C::Response, ErrorCode>> + use<C, F>
@@ -90,7 +90,7 @@ impl<C: StateMachine> Shard<C> {
         // Check this before taking the lock, which a standby holds for a long time while it replays.
         let Some(epoch) = self.current_epoch() else { return Submission::Rejected(ErrorCode::NotCoordinator) };
         let mut state = self.lock();
-        if state.phase == Phase::Active(epoch) {
+        if state.phase == ShardPhase::Active(epoch) {
             return Submission::Done(action(self, &mut state, epoch));
         }
         let (sender, receiver) = oneshot::channel();
@@ -116,14 +116,14 @@ impl<C: StateMachine> Shard<C> {
             return Ok(result);
         }
         match self.lock().phase {
-            Phase::Loading(_) => Err(ErrorCode::CoordinatorLoadInProgress),
+            ShardPhase::Loading(_) => Err(ErrorCode::CoordinatorLoadInProgress),
             _ => Err(ErrorCode::NotCoordinator),
         }
     }
 
     /// Returns an error unless the shard can handle a request immediately. Used for requests that must not wait.
-    pub fn check_active(&self) -> Result<(), ErrorCode> {
-        let active = Phase::Active(self.current_epoch().ok_or(ErrorCode::NotCoordinator)?);
+    pub(crate) fn check_active(&self) -> Result<(), ErrorCode> {
+        let active = ShardPhase::Active(self.current_epoch().ok_or(ErrorCode::NotCoordinator)?);
         if self.lock().phase == active { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
     }
 

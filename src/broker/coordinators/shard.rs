@@ -9,7 +9,7 @@ use tracing::{debug, warn};
 
 use super::alarm::{Alarm, ChangedTopics};
 use super::requests::{PendingResponse, QueuedRequest};
-use super::state_machine::{StateMachine, StepContext};
+use super::state_machine::{ShardStateMachine, StepContext};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::{COORDINATOR_LOAD_TIMEOUT_MS, COORDINATOR_REPLAY_BYTES, MAX_UNCOMMITTED_RECORDS};
@@ -22,7 +22,7 @@ use crate::record::{
 };
 
 /// The coordinator for one partition of an internal topic.
-pub struct Shard<C: StateMachine> {
+pub struct Shard<C: ShardStateMachine> {
     pub(in crate::broker) partition: Arc<Partition>,
     pub(super) context: Arc<BrokerContext>,
     shared: Arc<C::Context>,
@@ -33,8 +33,8 @@ pub struct Shard<C: StateMachine> {
     state: Mutex<ShardState<C>>,
 }
 
-pub(super) struct ShardState<C: StateMachine> {
-    pub phase: Phase,
+pub(super) struct ShardState<C: ShardStateMachine> {
+    pub phase: ShardPhase,
     pub machine: C,
     /// The offset up to which (exclusive) the log has been applied to the state machine.
     replayed: Offset,
@@ -49,7 +49,7 @@ pub(super) struct ShardState<C: StateMachine> {
 
 /// The lifecycle phase of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Phase {
+pub(super) enum ShardPhase {
     /// The shard has not checked its partition yet.
     New,
     /// Another broker leads the partition, or it has no leader.
@@ -59,10 +59,10 @@ pub(super) enum Phase {
     Active(LeaderEpoch),
 }
 
-impl<C: StateMachine> ShardState<C> {
+impl<C: ShardStateMachine> ShardState<C> {
     fn new() -> Self {
         Self {
-            phase: Phase::New,
+            phase: ShardPhase::New,
             machine: C::default(),
             replayed: Offset(0),
             truncations: 0,
@@ -84,7 +84,7 @@ impl<C: StateMachine> ShardState<C> {
     }
 }
 
-impl<C: StateMachine> Shard<C> {
+impl<C: ShardStateMachine> Shard<C> {
     pub(super) fn new(
         partition: Arc<Partition>,
         context: Arc<BrokerContext>,
@@ -139,8 +139,8 @@ impl<C: StateMachine> Shard<C> {
         let led_epoch = self.partition.epoch_if_leader();
         let Some(state) = self.try_lock() else { return true };
         match (led_epoch, state.phase) {
-            (None, Phase::Standby) => false,
-            (Some(led_epoch), Phase::Active(epoch)) => led_epoch != epoch,
+            (None, ShardPhase::Standby) => false,
+            (Some(led_epoch), ShardPhase::Active(epoch)) => led_epoch != epoch,
             _ => true,
         }
     }
@@ -162,21 +162,21 @@ impl<C: StateMachine> Shard<C> {
     /// Prepares for replay and returns the offset to start from, or `None` if the shard is already active.
     fn begin_replay(&self, led_epoch: Option<LeaderEpoch>, range: &ReplayRange) -> Option<Offset> {
         let mut state = self.lock();
-        if led_epoch.is_some_and(|epoch| state.phase == Phase::Active(epoch)) {
+        if led_epoch.is_some_and(|epoch| state.phase == ShardPhase::Active(epoch)) {
             return None;
         }
-        if Mutant::CoordinatorStateKept.is_enabled() && matches!(state.phase, Phase::Active(_)) {
-            state.phase = led_epoch.map_or(state.phase, Phase::Active);
+        if Mutant::CoordinatorStateKept.is_enabled() && matches!(state.phase, ShardPhase::Active(_)) {
+            state.phase = led_epoch.map_or(state.phase, ShardPhase::Active);
             return None;
         }
-        let was_active = matches!(state.phase, Phase::Active(_));
+        let was_active = matches!(state.phase, ShardPhase::Active(_));
         // Records that were replayed while this broker was the leader may not have been committed.
         let is_ahead = led_epoch.is_none() && state.replayed > range.high_watermark;
         if was_active || is_ahead || state.truncations != range.truncations {
             state.reset();
         }
         state.truncations = range.truncations;
-        state.phase = led_epoch.map_or(Phase::Standby, Phase::Loading);
+        state.phase = led_epoch.map_or(ShardPhase::Standby, ShardPhase::Loading);
         state.replayed = state.replayed.max(range.log_start);
         Some(state.replayed)
     }
@@ -238,10 +238,10 @@ impl<C: StateMachine> Shard<C> {
     /// Activates the shard and runs the queued requests. Returns false if the shard has not finished loading.
     fn try_activate(&self, epoch: LeaderEpoch, end: Offset) -> bool {
         let mut state = self.lock();
-        if state.phase != Phase::Loading(epoch) || state.replayed < end {
+        if state.phase != ShardPhase::Loading(epoch) || state.replayed < end {
             return false;
         }
-        state.phase = Phase::Active(epoch);
+        state.phase = ShardPhase::Active(epoch);
         let Partition { name, index, .. } = &*self.partition;
         debug!(event = "coordinator.activated", topic = %name, partition = %index, %epoch, "loaded a coordinator");
         self.step(&mut state, epoch, C::activate);
@@ -276,7 +276,7 @@ impl<C: StateMachine> Shard<C> {
     /// Runs the timers that are due. Call this on a worker, because it may be slow and writes to disk.
     pub(super) fn tick(&self) {
         let mut state = self.lock();
-        if let Phase::Active(epoch) = state.phase {
+        if let ShardPhase::Active(epoch) = state.phase {
             self.step(&mut state, epoch, C::tick);
         }
     }
@@ -284,14 +284,14 @@ impl<C: StateMachine> Shard<C> {
     /// Notifies an active state machine of topics that were created, deleted or given more partitions.
     pub(super) fn on_topics_changed(&self, topics: &ChangedTopics) {
         let mut state = self.lock();
-        let Phase::Active(epoch) = state.phase else { return };
+        let ShardPhase::Active(epoch) = state.phase else { return };
         self.step(&mut state, epoch, |machine, env| machine.on_topics_changed(env, topics));
     }
 
     /// Runs `action` on the state machine if the shard is still active in `epoch`.
     pub(in crate::broker) fn run_if_active(&self, epoch: LeaderEpoch, action: impl FnOnce(&mut C, &mut C::Env<'_>)) {
         let mut state = self.lock();
-        if state.phase == Phase::Active(epoch) {
+        if state.phase == ShardPhase::Active(epoch) {
             self.step(&mut state, epoch, action);
         }
     }

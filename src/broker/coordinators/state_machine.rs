@@ -11,7 +11,7 @@ use crate::base::limits::GROUP_MEMORY_WARNING_INTERVAL_MS;
 use crate::base::time::Millis;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::coordinator::group::{
-    ConsumerSettings, Env, GroupCoordinatorShard, GroupSettings, MemberBudget, MigrationPolicy, Response,
+    ConsumerSettings, Env, GroupCoordinatorShard, GroupResponse, GroupSettings, MemberBudget, MigrationPolicy,
 };
 use crate::coordinator::{CoordinatorLog, DelayedReply};
 use crate::metadata::Image;
@@ -21,7 +21,7 @@ use crate::wire::DecodeError;
 const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
 
 /// A coordinator's state machine, whose state is rebuilt by replaying one partition of its internal topic.
-pub trait StateMachine: Default + Send + 'static {
+pub trait ShardStateMachine: Default + Send + 'static {
     const TOPIC: &'static InternalTopic;
     /// Resources specific to this kind of coordinator, such as its settings.
     type Context: Send + Sync + 'static;
@@ -63,7 +63,7 @@ pub trait StateMachine: Default + Send + 'static {
 }
 
 /// The inputs and outputs that a shard provides to its state machine for one step.
-pub struct StepContext<'a, C: StateMachine> {
+pub struct StepContext<'a, C: ShardStateMachine> {
     pub broker: &'a BrokerContext,
     pub context: &'a C::Context,
     pub image: &'a Image,
@@ -102,11 +102,11 @@ impl GroupContext {
     }
 }
 
-impl StateMachine for GroupCoordinatorShard {
+impl ShardStateMachine for GroupCoordinatorShard {
     const TOPIC: &'static InternalTopic = &CONSUMER_OFFSETS;
     type Context = GroupContext;
     type Env<'a> = Env<'a>;
-    type Response = Response;
+    type Response = GroupResponse;
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
         let mut env = Env {

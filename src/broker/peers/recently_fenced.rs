@@ -20,7 +20,7 @@ const COORDINATOR_CACHE_MS: u64 = 15 * 60_000;
 
 /// The time at which each recently fenced broker was fenced.
 #[derive(Default)]
-pub struct RecentlyFenced(Mutex<BTreeMap<NodeId, Millis>>);
+pub(crate) struct RecentlyFenced(Mutex<BTreeMap<NodeId, Millis>>);
 
 impl RecentlyFenced {
     /// Records the brokers that a metadata change fenced or removed, and drops expired entries.

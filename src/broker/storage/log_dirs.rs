@@ -52,7 +52,7 @@ pub struct LogDirs {
 }
 
 /// The disk usage and partitions of one log directory.
-pub struct LogDirReport {
+pub(crate) struct LogDirReport {
     pub path: PathBuf,
     /// The disk space, or `None` if the directory has failed or the query did.
     pub space: Option<DiskSpace>,
@@ -145,7 +145,7 @@ impl LogDirs {
         self.dirs.iter().any(|dir| dir.failure_reason().is_some())
     }
 
-    pub fn failed_count(&self) -> usize {
+    pub(crate) fn failed_count(&self) -> usize {
         self.dirs.iter().filter(|dir| dir.failure_reason().is_some()).count()
     }
 
@@ -433,7 +433,7 @@ impl LogDirs {
     }
 
     /// Describes each log directory, listing those of `partitions` that it holds.
-    pub fn report(&self, partitions: &[Arc<Partition>]) -> Vec<LogDirReport> {
+    pub(crate) fn report(&self, partitions: &[Arc<Partition>]) -> Vec<LogDirReport> {
         let report = |dir: &Dir| LogDirReport {
             path: dir.files.path().to_path_buf(),
             space: self.world.disk.space(dir.files.path()).ok().filter(|_| dir.failure_reason().is_none()),
@@ -447,7 +447,7 @@ impl LogDirs {
     }
 
     /// Copies a partition's records from offset `from` on to a new directory, and returns that directory.
-    pub fn save_records(&self, partition: &Partition, from: Offset) -> Result<PathBuf, LogError> {
+    pub(crate) fn save_records(&self, partition: &Partition, from: Offset) -> Result<PathBuf, LogError> {
         self.dir_of(partition).files.save_records(&partition.name, partition.index, from, self.world.entropy.uuid())
     }
 
@@ -487,7 +487,7 @@ impl LogDirs {
     }
 
     /// Writes the clean shutdown markers, which let the next start skip recovery. All logs must be flushed and closed.
-    pub fn mark_clean_stop(&self, epoch: BrokerEpoch) {
+    pub(crate) fn mark_clean_stop(&self, epoch: BrokerEpoch) {
         for dir in self.usable() {
             if let Err(error) = dir.files.mark_clean_shutdown(epoch) {
                 warn!(event = "log_dir.shutdown_marker_failed", %error, "failed to write the clean shutdown marker");

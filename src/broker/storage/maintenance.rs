@@ -38,7 +38,7 @@ pub(crate) struct LogMaintenance {
 }
 
 /// The follow-up work from one maintenance round.
-pub(crate) struct RoundOutcome {
+pub(crate) struct MaintenanceOutcome {
     /// Each checked partition, with the delay until its next check.
     checked: Vec<(Arc<Partition>, Option<Duration>)>,
     obsolete: Vec<(DeletedFiles, Duration)>,
@@ -75,7 +75,7 @@ impl LogMaintenance {
     }
 
     /// Starts a round that checks the partitions and deletes the files that are due.
-    pub(crate) fn start_round(&mut self, broker: Broker) -> impl Future<Output = RoundOutcome> + use<> {
+    pub(crate) fn start_round(&mut self, broker: Broker) -> impl Future<Output = MaintenanceOutcome> + use<> {
         let now = Instant::now();
         self.next_round = now + MAINTENANCE_PAUSE;
         let due = self.take_due(now);
@@ -92,7 +92,7 @@ impl LogMaintenance {
     }
 
     /// Schedules the follow-up work from a finished round.
-    pub(crate) fn finish_round(&mut self, outcome: RoundOutcome) {
+    pub(crate) fn finish_round(&mut self, outcome: MaintenanceOutcome) {
         let now = Instant::now();
         for (partition, delay) in outcome.checked {
             if let Some(delay) = delay {
@@ -149,7 +149,7 @@ fn remove(obsolete: DeletedFiles) {
     }
 }
 
-fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [Duration; 2]) -> RoundOutcome {
+fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [Duration; 2]) -> MaintenanceOutcome {
     due.retain(|partition| broker.has_partition(partition));
     // Capture each log start offset now, because a later advance would not be in the checkpoint.
     let mut expiring: Vec<_> = due.iter().filter(|it| expire(it)).map(|it| (it, it.log_ends().log_start)).collect();
@@ -163,7 +163,7 @@ fn run_round(broker: &Broker, mut due: Vec<Arc<Partition>>, [check, backoff]: [D
     let checked =
         due.iter().map(|partition| (Arc::clone(partition), partition.finish_maintenance(check, backoff))).collect();
     let dirty = if compacts { due.iter().filter_map(dirty_ratio).collect() } else { Vec::new() };
-    RoundOutcome { checked, obsolete, unflushed, dirty }
+    MaintenanceOutcome { checked, obsolete, unflushed, dirty }
 }
 
 fn expire(partition: &Arc<Partition>) -> bool {

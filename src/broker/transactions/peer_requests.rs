@@ -37,7 +37,7 @@ impl Broker {
     }
 
     /// Handles a Kafka request from another broker.
-    pub async fn handle_peer_request(&self, frame: Bytes) -> Result<Bytes, Status> {
+    pub(crate) async fn handle_peer_request(&self, frame: Bytes) -> Result<Bytes, Status> {
         let (header, body) =
             RequestHeader::decode(frame).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let response = match header.api {

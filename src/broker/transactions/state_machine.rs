@@ -7,9 +7,9 @@ use tokio::sync::Notify;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 use crate::base::time::Millis;
 use crate::broker::controller_client::producer_ids::ProducerIds;
-use crate::broker::coordinators::{InternalTopic, StateMachine, StepContext, TRANSACTION_STATE};
+use crate::broker::coordinators::{InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE};
 use crate::config::{ResolvedConfig, key};
-use crate::coordinator::transaction::{Env, MarkerRequest, Response, TransactionSettings, TxnCoordinatorShard};
+use crate::coordinator::transaction::{Env, MarkerRequest, TransactionSettings, TxnCoordinatorShard, TxnResponse};
 use crate::wire::DecodeError;
 
 /// The resources that all transaction coordinator shards of a broker share.
@@ -19,11 +19,11 @@ pub struct TransactionContext {
     pub completions: Arc<CompletionQueue>,
 }
 
-impl StateMachine for TxnCoordinatorShard {
+impl ShardStateMachine for TxnCoordinatorShard {
     const TOPIC: &'static InternalTopic = &TRANSACTION_STATE;
     type Context = TransactionContext;
     type Env<'a> = Env<'a>;
-    type Response = Response;
+    type Response = TxnResponse;
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
         let mut markers = Vec::new();
@@ -64,7 +64,7 @@ impl StateMachine for TxnCoordinatorShard {
     }
 }
 
-pub fn transaction_settings(node: &ResolvedConfig) -> TransactionSettings {
+pub(crate) fn transaction_settings(node: &ResolvedConfig) -> TransactionSettings {
     TransactionSettings {
         max_timeout_ms: i32::try_from(node.number(key!("transaction.max.timeout.ms"))).unwrap_or(i32::MAX),
         id_expiration_ms: node.number(key!("transactional.id.expiration.ms")),

@@ -17,7 +17,7 @@ use crate::base::mutants::Mutant;
 use crate::broker::{Broker, Shard};
 use crate::config::key;
 use crate::coordinator::group::GroupCoordinatorShard;
-use crate::coordinator::transaction::{Response, TxnCoordinatorShard, build_result};
+use crate::coordinator::transaction::{TxnCoordinatorShard, TxnResponse, build_result};
 use crate::partition::Partition;
 use crate::wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTopic,
@@ -38,7 +38,7 @@ const MIN_IMPLICIT_ADD_VERSION: i16 = 5;
 
 /// The transaction that a producer claims a batch belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TransactionClaim {
+pub(crate) struct TransactionClaim {
     pub transactional_id: Text,
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
@@ -49,7 +49,11 @@ pub struct TransactionClaim {
 impl Broker {
     /// Verifies that the partitions are part of the claimed transaction. Returns one error code per partition, in
     /// order.
-    pub async fn verify_transaction(&self, claim: &TransactionClaim, partitions: &[Arc<Partition>]) -> Vec<ErrorCode> {
+    pub(crate) async fn verify_transaction(
+        &self,
+        claim: &TransactionClaim,
+        partitions: &[Arc<Partition>],
+    ) -> Vec<ErrorCode> {
         let mut codes = vec![ErrorCode::None; partitions.len()];
         let must_verify =
             claim.add_partitions || self.settings().boolean(key!("transaction.partition.verification.enable"));
@@ -83,7 +87,11 @@ impl Broker {
 
     /// Verifies that a group's offsets partition is part of the producer's transaction before offsets are committed in
     /// it. This broker must be the group's coordinator.
-    pub async fn verify_txn_offsets(&self, version: i16, request: &TxnOffsetCommitRequest) -> Result<(), ErrorCode> {
+    pub(crate) async fn verify_txn_offsets(
+        &self,
+        version: i16,
+        request: &TxnOffsetCommitRequest,
+    ) -> Result<(), ErrorCode> {
         let shard = self.coordinator::<GroupCoordinatorShard>(&request.group_id)?;
         let claim = TransactionClaim {
             transactional_id: request.transactional_id.clone(),
@@ -170,7 +178,7 @@ impl PeerRequest for AddPartitionsToTxnRequest {
 impl Shard<TxnCoordinatorShard> {
     /// Adds partitions to a transaction, or verifies that they are in it. The request runs before this function
     /// returns, unless the shard is loading.
-    pub fn add_partitions(
+    pub(crate) fn add_partitions(
         self: &Arc<Self>,
         version: i16,
         request: AddPartitionsToTxnTransaction,
@@ -180,7 +188,7 @@ impl Shard<TxnCoordinatorShard> {
         });
         async move {
             match response.await? {
-                Response::AddPartitions(result) => Ok(result),
+                TxnResponse::AddPartitions(result) => Ok(result),
                 other => unreachable!("unexpected response to AddPartitionsToTxn: {other:?}"),
             }
         }

@@ -8,7 +8,7 @@ use super::nodes::format_nodes;
 use super::target::{AdminClient, CliError, Target};
 use super::{join_ids, quorum, readiness, render, restart};
 use crate::base::World;
-use crate::cli::console::Table;
+use crate::cli::console::TextTable;
 use crate::cli::{Console, Output};
 use crate::host;
 use crate::rpc::admin::cluster_client::ClusterClient;
@@ -84,7 +84,7 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     let none = || "none (showing the last known state of nodes and partitions)".to_owned();
     let controller = controller.map_or_else(none, |c| format!("{} (epoch {})", c.node_id, c.epoch));
     let counts = status.partitions.unwrap_or_default();
-    let mut info = Table::default();
+    let mut info = TextTable::default();
     info.push(["cluster id".into(), status.cluster_id.clone()]);
     info.push(["controller".into(), controller]);
     info.push(["  failure tolerance".into(), status.quorum.as_ref().map(quorum::format_tolerance).unwrap_or_default()]);
@@ -168,7 +168,7 @@ pub(super) async fn run_upgrade(
 }
 
 fn format_upgrade(upgrade: &UpgradeStatus) -> String {
-    let mut table = Table::new(["NODE", "VERSION", "MAX-FEATURE-LEVEL"]);
+    let mut table = TextTable::new(["NODE", "VERSION", "MAX-FEATURE-LEVEL"]);
     for node in &upgrade.nodes {
         let version = node.version.clone().unwrap_or_default();
         table.push([node.node_id.to_string(), version, format!("{}", node.max_feature_level)]);

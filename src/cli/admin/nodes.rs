@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::rebalance::{MoveLimit, Progress, reassign};
 use super::target::{AdminClient, CliError};
 use super::{quorum, render};
-use crate::cli::console::Table;
+use crate::cli::console::TextTable;
 use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::cluster_client::ClusterClient;
 use crate::rpc::admin::nodes_client::NodesClient;
@@ -303,7 +303,7 @@ fn removal_impact(node: &RemovedNode) -> Option<String> {
 }
 
 pub(super) fn format_nodes(nodes: &[Node]) -> String {
-    let mut table = Table::new(["NODE", "STATE", "ROLES", "KAFKA", "PEER", "ADMIN", "RACK", "REPLICAS", "LEADERS"]);
+    let mut table = TextTable::new(["NODE", "STATE", "ROLES", "KAFKA", "PEER", "ADMIN", "RACK", "REPLICAS", "LEADERS"]);
     for node in nodes {
         let listeners = node.listeners.iter().map(|l| format!("{}:{}", l.host, l.port));
         table.push([

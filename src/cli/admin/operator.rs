@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::nodes;
-use super::readiness;
 use super::rebalance::{MoveLimit, Progress, reassign};
 use super::target::{AdminClient, CliError};
+use super::{nodes, readiness};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::cli::Exit;

@@ -9,7 +9,7 @@ use super::rebalance::Progress;
 use super::recovery::RecoverArgs;
 use super::target::{AdminClient, CliError};
 use super::{id_or_none, join_ids, render};
-use crate::cli::console::Table;
+use crate::cli::console::TextTable;
 use crate::cli::{Console, Exit, Output};
 use crate::rpc::admin::quorum_client::QuorumClient;
 use crate::rpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
@@ -140,12 +140,12 @@ fn pending_step(change: &ChangeQuorumRequest, status: &QuorumStatus) -> Option<S
 }
 
 pub(super) fn format_quorum(status: &QuorumStatus) -> String {
-    let mut info = Table::default();
+    let mut info = TextTable::default();
     info.push(["leader".into(), id_or_none(status.leader)]);
     info.push(["term".into(), status.term.to_string()]);
     info.push(["applied index".into(), status.applied_index.to_string()]);
     info.push(["failure tolerance".into(), format_tolerance(status)]);
-    let mut voters = Table::new(["NODE", "ROLE", "PEER", "DIRECTORY-ID", "PROBLEM"]);
+    let mut voters = TextTable::new(["NODE", "ROLE", "PEER", "DIRECTORY-ID", "PROBLEM"]);
     for voter in &status.voters {
         let role = match voter.problem {
             Some(_) => "unavailable",

@@ -16,9 +16,9 @@ use super::{join_ids, render};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::base::limits::MAX_REBALANCE_SIZES;
-use crate::cli::console::Table;
+use crate::cli::console::TextTable;
 use crate::cli::{Console, Exit, Output};
-use crate::client::{ClientError, Cluster};
+use crate::client::{ClientError, KafkaCluster};
 use crate::rpc::admin::nodes_client::NodesClient;
 use crate::rpc::admin::partitions_client::PartitionsClient;
 use crate::rpc::admin::{
@@ -249,7 +249,7 @@ async fn fetch_sizes(admin: &AdminClient, world: &World) -> Result<Sizes, CliErr
     Ok(sizes)
 }
 
-async fn fetch_broker_sizes(cluster: &Cluster, broker: NodeId) -> Result<Sizes, ClientError> {
+async fn fetch_broker_sizes(cluster: &KafkaCluster, broker: NodeId) -> Result<Sizes, ClientError> {
     let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
     let dirs = cluster.dial(broker).await?.call(&request, RETRY_TIMEOUT).await?.results;
     let topics = dirs.into_iter().flat_map(|dir| dir.topics);
@@ -295,7 +295,7 @@ fn format_plan(RebalancePlan { moves, bytes, estimated_seconds: seconds }: &Reba
     if moves.is_empty() {
         return "the cluster is already balanced\n".to_owned();
     }
-    let mut table = Table::new(["PARTITION", "CURRENT-REPLICAS", "NEW-REPLICAS", "TO-COPY"]);
+    let mut table = TextTable::new(["PARTITION", "CURRENT-REPLICAS", "NEW-REPLICAS", "TO-COPY"]);
     for PlannedMove { topic, partition, before, replicas, bytes } in moves {
         table.push([format!("{topic}-{partition}"), join_ids(before), join_ids(replicas), format_mb(*bytes)]);
     }

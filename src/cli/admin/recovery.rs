@@ -12,7 +12,7 @@ use super::{join_ids, render};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::base::limits::MAX_LOGGED_PARTITIONS;
-use crate::cli::console::Table;
+use crate::cli::console::TextTable;
 use crate::cli::{Console, Exit, Output};
 use crate::host;
 use crate::node::recovery::{Backup, PreparedRecovery, RecoveryError, RecoverySummary};
@@ -154,7 +154,7 @@ fn finish(
 fn format_summary(summary: &RecoverySummary) -> String {
     let nodes = |nodes: &[i32]| if nodes.is_empty() { "none".to_owned() } else { join_ids(nodes) };
     let time = summary.metadata_time_ms.map_or_else(|| "unknown".to_owned(), format_utc);
-    let mut table = Table::default();
+    let mut table = TextTable::default();
     table.push(["cluster id".into(), summary.cluster_id.clone()]);
     table.push(["new sole voter".into(), summary.node_id.to_string()]);
     table.push(["metadata index".into(), summary.metadata_index.to_string()]);

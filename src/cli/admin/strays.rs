@@ -5,7 +5,7 @@ use clap::Subcommand;
 use super::target::{AdminClient, CliError};
 use super::{join_ids, render, topics};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
-use crate::cli::console::Table;
+use crate::cli::console::TextTable;
 use crate::cli::{Exit, Output};
 use crate::rpc::admin::cluster_client::ClusterClient;
 use crate::rpc::admin::strays_client::StraysClient;
@@ -71,7 +71,7 @@ pub(super) async fn run(command: StrayCommand, admin: &AdminClient, output: Outp
 }
 
 fn format_strays(strays: &[StrayTopic]) -> String {
-    let mut table = Table::new(["TOPIC-ID", "NAME", "NODE", "BYTES", "PARTITIONS"]);
+    let mut table = TextTable::new(["TOPIC-ID", "NAME", "NODE", "BYTES", "PARTITIONS"]);
     for stray in strays {
         let (node, bytes) = (stray.node_id.to_string(), stray.bytes.to_string());
         table.push([stray.topic_id.clone(), stray.name.clone(), node, bytes, join_ids(&stray.partitions)]);

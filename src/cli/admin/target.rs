@@ -17,7 +17,7 @@ use crate::base::World;
 use crate::base::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_REQUEST_TIMEOUT};
 use crate::base::spelling::nearest;
 use crate::cli::{Console, Exit, Output};
-use crate::client::{ClientError, Cluster};
+use crate::client::{ClientError, KafkaCluster};
 use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::net;
@@ -207,10 +207,14 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
 /// How long to retry a request while coordinators or partition leaders are changing.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn connect_kafka(admin: &AdminClient, world: &World, client_id: &str) -> Result<Cluster, CliError> {
+pub(super) async fn connect_kafka(
+    admin: &AdminClient,
+    world: &World,
+    client_id: &str,
+) -> Result<KafkaCluster, CliError> {
     let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
     let brokers = nodes.iter().filter(|node| node.is_broker && node.state() == NodeState::Active);
-    Ok(Cluster::new(world.into(), brokers.filter_map(kafka_address).collect(), client_id))
+    Ok(KafkaCluster::new(world.into(), brokers.filter_map(kafka_address).collect(), client_id))
 }
 
 fn kafka_address(node: &Node) -> Option<String> {

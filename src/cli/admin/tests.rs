@@ -3,7 +3,7 @@
 use clap::{CommandFactory, Parser};
 
 use super::{AdminCommand, cluster, events, nodes, quorum, topics};
-use crate::cli::{Cli, Command, Output};
+use crate::cli::{Cli, CliCommand, Output};
 use crate::rpc::admin as proto;
 use proto::event::Kind;
 
@@ -11,7 +11,7 @@ use proto::event::Kind;
 pub(super) fn parse(line: &str) -> Result<AdminCommand, String> {
     let arguments = Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
     match arguments.command {
-        Command::Admin(command) => Ok(command),
+        CliCommand::Admin(command) => Ok(command),
         _ => panic!("not an admin command: {line}"),
     }
 }

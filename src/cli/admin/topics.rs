@@ -8,7 +8,7 @@ use super::target::{AdminClient, CliError};
 use super::{id_or_none, join_ids, render};
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::cli::Output;
-use crate::cli::console::Table;
+use crate::cli::console::TextTable;
 use crate::rpc::admin::topics_client::TopicsClient;
 use crate::rpc::admin::{
     CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DescribeTopicRequest, ListTopicsRequest,
@@ -145,7 +145,7 @@ pub(super) fn format_created(topic: &CreatedTopic) -> String {
 }
 
 pub(super) fn format_list(topics: &[TopicSummary]) -> String {
-    let mut table = Table::new(["TOPIC", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "UNDER-MIN-ISR", "OFFLINE"]);
+    let mut table = TextTable::new(["TOPIC", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "UNDER-MIN-ISR", "OFFLINE"]);
     for topic in topics {
         let counts = topic.partitions.unwrap_or_default();
         table.push([
@@ -168,7 +168,7 @@ fn format_replicas(partition: &Partition) -> String {
 
 pub(super) fn format_topic(topic: &Topic) -> String {
     let summary = topic.summary.clone().unwrap_or_default();
-    let mut info = Table::default();
+    let mut info = TextTable::default();
     info.push(["topic".into(), summary.name]);
     info.push(["id".into(), summary.topic_id]);
     info.push(["partitions".into(), topic.partitions.len().to_string()]);
@@ -176,7 +176,7 @@ pub(super) fn format_topic(topic: &Topic) -> String {
     for (key, value) in &topic.configs {
         info.push(["config".into(), format!("{key}={value}")]);
     }
-    let mut partitions = Table::new(["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR", "OFFLINE"]);
+    let mut partitions = TextTable::new(["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR", "OFFLINE"]);
     for partition in &topic.partitions {
         partitions.push([
             partition.partition.to_string(),

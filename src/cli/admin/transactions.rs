@@ -9,8 +9,8 @@ use super::target::{AdminClient, CliError, RETRY_TIMEOUT, connect_kafka, not_fou
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::cli::Output;
-use crate::cli::console::Table;
-use crate::client::{ClientError, Cluster, Coordinator, TransactionView, TxnStartOffsets};
+use crate::cli::console::TextTable;
+use crate::client::{ClientError, Coordinator, KafkaCluster, TransactionView, TxnStartOffsets};
 use crate::wire::Text;
 
 #[derive(Subcommand)]
@@ -117,7 +117,7 @@ pub(super) async fn run(
     }
 }
 
-async fn require_transaction(cluster: &Cluster, id: &str) -> Result<TransactionView, CliError> {
+async fn require_transaction(cluster: &KafkaCluster, id: &str) -> Result<TransactionView, CliError> {
     let id = Text::from(id);
     let describe = async |coordinator: &Coordinator| coordinator.describe_transactions(vec![id.clone()]).await;
     match cluster.with_txn_coordinator(&id, RETRY_TIMEOUT, describe).await?.pop() {
@@ -184,7 +184,7 @@ fn describe_wait(transaction: &TransactionView, partitions: &[TxnPartition], now
 }
 
 fn format_list(all: &[TxnSummary]) -> String {
-    let mut table = Table::new(["TRANSACTIONAL-ID", "STATE", "PRODUCER-ID", "EPOCH", "DURATION", "PARTITIONS"]);
+    let mut table = TextTable::new(["TRANSACTIONAL-ID", "STATE", "PRODUCER-ID", "EPOCH", "DURATION", "PARTITIONS"]);
     for TxnSummary { transactional_id, state, producer_id, producer_epoch, duration_ms, partitions } in all {
         let [producer, epoch] = [producer_id.to_string(), producer_epoch.to_string()];
         table.push([
@@ -205,7 +205,7 @@ fn format_seconds(ms: Option<i64>) -> String {
 
 fn format_details(transaction: &TxnDetails) -> String {
     let TxnDetails { summary, start_time, timeout_ms, coordinator, waiting_for, topic_partitions } = transaction;
-    let mut info = Table::default();
+    let mut info = TextTable::default();
     info.push(["transactional id".into(), summary.transactional_id.clone()]);
     info.push(["state".into(), summary.state.clone()]);
     info.push(["producer".into(), format!("{}, epoch {}", summary.producer_id, summary.producer_epoch)]);
@@ -216,7 +216,7 @@ fn format_details(transaction: &TxnDetails) -> String {
     if topic_partitions.is_empty() {
         return info.render();
     }
-    let mut table = Table::new(["TOPIC", "PARTITION", "START-OFFSET", "PROBLEM"]);
+    let mut table = TextTable::new(["TOPIC", "PARTITION", "START-OFFSET", "PROBLEM"]);
     for TxnPartition { topic, partition, start_offset, problem } in topic_partitions {
         let start_offset = start_offset.map(|offset| offset.to_string()).unwrap_or_default();
         table.push([topic.clone(), partition.to_string(), start_offset, problem.clone().unwrap_or_default()]);

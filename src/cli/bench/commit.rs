@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::driver::{DriverError, ResponseStats, SETUP_TIMEOUT, Workload};
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::client::{ClientError, Cluster, TopicPartition};
+use crate::client::{ClientError, KafkaCluster, TopicPartition};
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
@@ -80,7 +80,7 @@ fn header(correlation_id: i32) -> RequestHeader {
 
 /// Commits once so that the group and its coordinator are ready. Returns the coordinator's address.
 pub(super) async fn prepare(
-    cluster: &Cluster,
+    cluster: &KafkaCluster,
     group: &Text,
     partition: &TopicPartition,
 ) -> Result<String, ClientError> {

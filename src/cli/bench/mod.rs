@@ -39,7 +39,7 @@ use super::console::{Console, Exit, Output, UNOPTIMISED_WARNING};
 use crate::base::World;
 use crate::base::executor::{LocalTaskFactory, Reactor};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
-use crate::client::{ClientError, Cluster, OffsetSpec, TopicPartition, TopicSpec, TopicView};
+use crate::client::{ClientError, KafkaCluster, OffsetSpec, TopicPartition, TopicSpec, TopicView};
 use crate::host;
 use crate::wire::Text;
 use crate::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
@@ -178,7 +178,7 @@ struct Bench<'a> {
 }
 
 /// The broker address and the partitions assigned to one connection.
-struct Assignment {
+struct ConnectionPlan {
     address: String,
     partitions: Vec<PartitionIndex>,
 }
@@ -186,7 +186,7 @@ struct Assignment {
 impl Bench<'_> {
     /// Creates a topic and runs the benchmark. Deletes the topic even if the benchmark fails.
     async fn run(&self, console: &mut Console) -> Result<BenchReport, BenchError> {
-        let cluster = Cluster::new(self.world.into(), self.arguments.bootstrap.clone(), "dohle-bench");
+        let cluster = KafkaCluster::new(self.world.into(), self.arguments.bootstrap.clone(), "dohle-bench");
         if let Err(error) = cluster.refresh(&[]).await {
             console.eprintln(&format!("{error}; trying again for {} s", CONNECT_TIMEOUT.as_secs()));
         }
@@ -210,7 +210,7 @@ impl Bench<'_> {
 
     async fn measure(
         &self,
-        cluster: &Cluster,
+        cluster: &KafkaCluster,
         topic: &Text,
         view: &TopicView,
         console: &mut Console,
@@ -242,7 +242,7 @@ impl Bench<'_> {
     /// Runs the offset commit phase. Each connection uses its own group, which is deleted afterwards.
     async fn run_commit_phase(
         &self,
-        cluster: &Cluster,
+        cluster: &KafkaCluster,
         topic: &Text,
         view: &TopicView,
         warm_up: u64,
@@ -254,7 +254,7 @@ impl Bench<'_> {
         let (mut assignments, mut workloads) = (Vec::new(), Vec::new());
         for group in &groups {
             let address = commit::prepare(cluster, group, &TopicPartition::new(topic, PartitionIndex(0))).await?;
-            assignments.push(Assignment { address, partitions: partitions.clone() });
+            assignments.push(ConnectionPlan { address, partitions: partitions.clone() });
             workloads.push(CommitWorkload::new(group, topic, &partitions));
         }
         let phase = self.run_phase(&assignments, workloads, self.arguments.in_flight, warm_up, seconds).await;
@@ -280,7 +280,7 @@ impl Bench<'_> {
     }
 
     /// Distributes each leader's partitions over the connections to that leader.
-    fn assign_partitions(&self, cluster: &Cluster, view: &TopicView) -> Vec<Assignment> {
+    fn assign_partitions(&self, cluster: &KafkaCluster, view: &TopicView) -> Vec<ConnectionPlan> {
         let mut by_leader = BTreeMap::<NodeId, Vec<PartitionIndex>>::new();
         for (index, partition) in &view.partitions {
             by_leader.entry(partition.leader.unwrap_or(NodeId(-1))).or_default().push(*index);
@@ -289,7 +289,7 @@ impl Bench<'_> {
         let distribute = |(leader, partitions): (NodeId, Vec<PartitionIndex>)| {
             let address = brokers.get(&leader).cloned().unwrap_or_default();
             let connections = usize::from(self.arguments.connections).min(partitions.len());
-            let assignment = move |index| Assignment {
+            let assignment = move |index| ConnectionPlan {
                 address: address.clone(),
                 partitions: partitions.iter().copied().skip(index).step_by(connections).collect(),
             };
@@ -300,10 +300,10 @@ impl Bench<'_> {
 
     async fn build_producers(
         &self,
-        cluster: &Cluster,
+        cluster: &KafkaCluster,
         topic: &Text,
         id: TopicId,
-        assignments: &[Assignment],
+        assignments: &[ConnectionPlan],
     ) -> Result<Vec<ProduceWorkload>, BenchError> {
         let mut workloads = Vec::new();
         for assignment in assignments {
@@ -327,7 +327,7 @@ impl Bench<'_> {
     /// Runs all workloads concurrently, and measures from the end of the warm-up to the end of the phase.
     async fn run_phase<W: Workload + Send + 'static>(
         &self,
-        assignments: &[Assignment],
+        assignments: &[ConnectionPlan],
         workloads: Vec<W>,
         in_flight: u16,
         warm_up: u64,
@@ -399,7 +399,7 @@ impl CpuTimes {
     }
 }
 
-async fn delete_topic(cluster: &Cluster, topic: &Text) -> Result<(), ClientError> {
+async fn delete_topic(cluster: &KafkaCluster, topic: &Text) -> Result<(), ClientError> {
     // DeleteTopics v6 uses `topics`, and older versions use `topic_names`.
     let request = DeleteTopicsRequest {
         topics: vec![DeleteTopicState { name: Some(topic.clone()), ..Default::default() }],

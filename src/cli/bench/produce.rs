@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::driver::{DriverError, ResponseStats, SETUP_TIMEOUT, Workload};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
-use crate::client::{ClientError, Cluster};
+use crate::client::{ClientError, KafkaCluster};
 use crate::record::{Batch, BatchBuilder};
 use crate::wire::header::ResponseHeader;
 use crate::wire::messages::init_producer_id::InitProducerIdRequest;
@@ -37,7 +37,7 @@ pub(super) struct ProduceParams {
 }
 
 /// Requests a producer id and epoch for an idempotent producer.
-pub(super) async fn init_producer_id(cluster: &Cluster) -> Result<(ProducerId, ProducerEpoch), ClientError> {
+pub(super) async fn init_producer_id(cluster: &KafkaCluster) -> Result<(ProducerId, ProducerEpoch), ClientError> {
     let request = InitProducerIdRequest { producer_id: -1, producer_epoch: -1, ..Default::default() };
     let response = cluster.call(&request, SETUP_TIMEOUT).await?;
     Ok((ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch)))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::driver::PhaseStats;
-use crate::cli::console::Table;
+use crate::cli::console::TextTable;
 
 /// The benchmark settings, repeated in the report.
 #[derive(Clone, Serialize)]
@@ -90,7 +90,7 @@ impl BenchReport {
         let BenchPlan { connections, in_flight, records, record_bytes, .. } = &self.plan;
         let acks = if *acks < 0 { "all".to_owned() } else { acks.to_string() };
         let kind = if *idempotent { "idempotent" } else { "non-idempotent" };
-        let mut table = Table::new([
+        let mut table = TextTable::new([
             "",
             "REQUESTS/S",
             "RECORDS/S",

@@ -8,16 +8,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::report::Fault;
+use super::report::FaultReport;
 use crate::base::ids::NodeId;
 use crate::base::rng::Rng;
 
 /// An action that the schedule applies to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ChaosAction {
-    Inject(Fault),
+    Inject(FaultReport),
     /// Restarts a killed or stopped node, or resumes a paused one.
-    Restore(Fault),
+    Restore(FaultReport),
 }
 
 /// One entry of the schedule: when to apply which action to which node.
@@ -37,7 +37,7 @@ const STEP_DELAY_MS: std::ops::Range<u64> = 100..1_500;
 /// Returns the steps for a seed, in time order. The last steps restore every node that is still down.
 pub(super) fn build_schedule(seed: u64, duration: Duration, nodes: &[NodeId]) -> Vec<ChaosStep> {
     let mut rng = Rng::new(seed);
-    let mut down: BTreeMap<NodeId, Fault> = BTreeMap::new();
+    let mut down: BTreeMap<NodeId, FaultReport> = BTreeMap::new();
     let mut steps = Vec::new();
     let mut at = WARM_UP;
     while at < duration {
@@ -70,11 +70,11 @@ fn should_inject(down: usize, rng: &mut Rng) -> bool {
     }
 }
 
-fn pick_fault(rng: &mut Rng) -> Fault {
+fn pick_fault(rng: &mut Rng) -> FaultReport {
     match rng.below(5) {
-        0 | 1 => Fault::Killed,
-        2 | 3 => Fault::Paused,
-        _ => Fault::Stopped,
+        0 | 1 => FaultReport::Killed,
+        2 | 3 => FaultReport::Paused,
+        _ => FaultReport::Stopped,
     }
 }
 
@@ -119,7 +119,7 @@ mod tests {
                 }
                 max_down = max_down.max(down);
             }
-            for fault in [Fault::Killed, Fault::Stopped, Fault::Paused] {
+            for fault in [FaultReport::Killed, FaultReport::Stopped, FaultReport::Paused] {
                 assert!(faults.contains(&fault), "seed {seed}: no node was {fault}");
             }
             assert!(max_down >= 2, "seed {seed}");

@@ -18,7 +18,7 @@ pub(super) struct RunId(pub(super) u64);
 
 /// A pair of producer and partition. Records are ordered only within a lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Lane {
+pub(super) struct ProducerPartition {
     pub(super) partition: PartitionIndex,
     pub(super) producer: u32,
 }
@@ -31,7 +31,7 @@ pub(super) struct SeqNo(pub(super) u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct RecordStamp {
     pub(super) run: RunId,
-    pub(super) lane: Lane,
+    pub(super) lane: ProducerPartition,
     pub(super) seq: SeqNo,
     pub(super) sent_at: WallMillis,
 }
@@ -42,7 +42,7 @@ impl RecordStamp {
         let mut words = text.strip_prefix("lab ")?.split(' ');
         let stamp = Self {
             run: RunId(u64::from_str_radix(words.next()?, 16).ok()?),
-            lane: Lane {
+            lane: ProducerPartition {
                 producer: words.next()?.parse().ok()?,
                 partition: PartitionIndex(words.next()?.parse().ok()?),
             },
@@ -56,7 +56,7 @@ impl RecordStamp {
 /// Formats the record's value. It is plain text so that any Kafka tool can display it.
 impl fmt::Display for RecordStamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Lane { partition, producer } = self.lane;
+        let ProducerPartition { partition, producer } = self.lane;
         write!(f, "lab {:016x} {producer} {partition} {} {}", self.run.0, self.seq.0, self.sent_at.0)
     }
 }
@@ -65,7 +65,7 @@ impl fmt::Display for RecordStamp {
 #[derive(Clone, Debug)]
 pub(super) struct WriteHistory {
     run: RunId,
-    acked: BTreeMap<(Lane, SeqNo), Offset>,
+    acked: BTreeMap<(ProducerPartition, SeqNo), Offset>,
     sent: u64,
     failed: u64,
 }
@@ -83,7 +83,7 @@ impl WriteHistory {
         self.sent += 1;
     }
 
-    pub(super) fn on_acked(&mut self, lane: Lane, seq: SeqNo, offset: Offset) {
+    pub(super) fn on_acked(&mut self, lane: ProducerPartition, seq: SeqNo, offset: Offset) {
         self.acked.insert((lane, seq), offset);
     }
 
@@ -119,8 +119,8 @@ impl WriteHistory {
 #[derive(Clone, Debug)]
 pub(super) struct ReadHistory {
     run: RunId,
-    found: BTreeMap<(Lane, SeqNo), Offset>,
-    highest: BTreeMap<Lane, SeqNo>,
+    found: BTreeMap<(ProducerPartition, SeqNo), Offset>,
+    highest: BTreeMap<ProducerPartition, SeqNo>,
     next: BTreeMap<PartitionIndex, Offset>,
     records: u64,
     duplicated: u64,
@@ -151,7 +151,7 @@ impl ReadHistory {
         partition: PartitionIndex,
         offset: Offset,
         value: &[u8],
-    ) -> Option<(Lane, SeqNo)> {
+    ) -> Option<(ProducerPartition, SeqNo)> {
         self.records += 1;
         let expected = self.next.insert(partition, offset.plus(1)).unwrap_or_default();
         self.offset_jumps += u64::from(offset != expected);
@@ -187,7 +187,7 @@ impl ReadHistory {
         self.reordered
     }
 
-    pub(super) fn contains(&self, lane: Lane, seq: SeqNo) -> bool {
+    pub(super) fn contains(&self, lane: ProducerPartition, seq: SeqNo) -> bool {
         self.found.contains_key(&(lane, seq))
     }
 
@@ -279,7 +279,7 @@ impl LiveChecker {
         Self { writes: WriteHistory::new(run), reads: ReadHistory::new(run), unread: BTreeSet::new() }
     }
 
-    pub(super) fn on_acked(&mut self, lane: Lane, seq: SeqNo, offset: Offset) {
+    pub(super) fn on_acked(&mut self, lane: ProducerPartition, seq: SeqNo, offset: Offset) {
         self.writes.on_acked(lane, seq, offset);
         if !self.reads.contains(lane, seq) {
             self.unread.insert((lane.partition, offset));
@@ -307,9 +307,9 @@ mod tests {
 
     const RUN: RunId = RunId(0xd0);
     const P: PartitionIndex = PartitionIndex(3);
-    const LANE: Lane = Lane { partition: P, producer: 0 };
+    const LANE: ProducerPartition = ProducerPartition { partition: P, producer: 0 };
 
-    fn value(run: RunId, lane: Lane, seq: u64) -> String {
+    fn value(run: RunId, lane: ProducerPartition, seq: u64) -> String {
         RecordStamp { run, lane, seq: SeqNo(seq), sent_at: WallMillis(1_700_000_000_000) }.to_string()
     }
 
@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn records_of_different_producers_may_interleave() {
-        let other = Lane { producer: 1, ..LANE };
+        let other = ProducerPartition { producer: 1, ..LANE };
         let (mut reads, mut writes) = (ReadHistory::new(RUN), WriteHistory::new(RUN));
         for (offset, (lane, seq)) in (0..).zip([(LANE, 0), (other, 0), (other, 1), (LANE, 1)]) {
             reads.on_record(P, Offset(offset), value(RUN, lane, seq).as_bytes());
@@ -387,7 +387,7 @@ mod tests {
     #[test]
     fn records_of_other_runs_or_partitions_are_unexpected() {
         let mut reads = ReadHistory::new(RUN);
-        let elsewhere = Lane { partition: PartitionIndex(4), ..LANE };
+        let elsewhere = ProducerPartition { partition: PartitionIndex(4), ..LANE };
         for (offset, text) in
             (0..).zip([value(RUN, LANE, 0), value(RunId(1), LANE, 1), value(RUN, elsewhere, 1), "not ours".to_owned()])
         {

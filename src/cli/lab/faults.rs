@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep_until};
 use super::LabError;
 use super::load::Load;
 use super::processes::{LabNodes, io_error};
-use super::report::{Fault, LabEvent};
+use super::report::{FaultReport, LabEvent};
 use crate::base::ids::NodeId;
 use crate::cli::{Console, Exit};
-use crate::client::Cluster;
+use crate::client::KafkaCluster;
 use crate::host::{self, Child};
 use crate::wire::messages::metadata::MetadataRequest;
 
@@ -23,8 +23,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Injects a fault into a node, waits until the node is down, and records both in the timeline.
 pub(super) async fn inject_fault(
     node: NodeId,
-    fault: Fault,
-    cluster: &Cluster,
+    fault: FaultReport,
+    cluster: &KafkaCluster,
     nodes: &mut LabNodes,
     load: &Load,
 ) -> Result<(), LabError> {
@@ -38,16 +38,16 @@ pub(super) async fn inject_fault(
 }
 
 /// Kills, stops or pauses a node without recording the fault.
-pub(super) async fn apply_fault(node: NodeId, fault: Fault, nodes: &mut LabNodes) -> Result<(), LabError> {
+pub(super) async fn apply_fault(node: NodeId, fault: FaultReport, nodes: &mut LabNodes) -> Result<(), LabError> {
     match fault {
-        Fault::Killed => nodes.kill(node).await,
-        Fault::Stopped => nodes.stop(node).await,
-        Fault::Paused => nodes.pause(node, true),
+        FaultReport::Killed => nodes.kill(node).await,
+        FaultReport::Stopped => nodes.stop(node).await,
+        FaultReport::Paused => nodes.pause(node, true),
     }
 }
 
 /// Returns the id of the active controller, or `None` if no broker responds or there is no active controller.
-pub(super) async fn find_controller(cluster: &Cluster) -> Option<NodeId> {
+pub(super) async fn find_controller(cluster: &KafkaCluster) -> Option<NodeId> {
     let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
     let response = cluster.call(&request, LOOKUP_TIMEOUT).await.ok()?;
     Some(NodeId(response.controller_id)).filter(|node| node.0 >= 0)

@@ -13,7 +13,7 @@ use super::load::led_by;
 use super::processes::LabNodes;
 use crate::base::World;
 use crate::base::ids::{NodeId, PartitionIndex};
-use crate::client::{Cluster, Producer, ProducerOptions};
+use crate::client::{KafkaCluster, Producer, ProducerOptions};
 use crate::wire::Text;
 
 /// The topic that fresh clients write to.
@@ -26,15 +26,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) struct FreshClient {
     node: NodeId,
     led: BTreeSet<PartitionIndex>,
-    client: Cluster,
+    client: KafkaCluster,
 }
 
 impl FreshClient {
     /// Creates a client and records which partitions `node` leads. Call this before pausing the node.
-    pub(super) async fn new(node: NodeId, cluster: &Cluster, nodes: &LabNodes, world: &World) -> Self {
+    pub(super) async fn new(node: NodeId, cluster: &KafkaCluster, nodes: &LabNodes, world: &World) -> Self {
         // If the refresh fails, the cached metadata is used.
         let _ = cluster.refresh(&[TOPIC]).await;
-        let client = Cluster::new(world.into(), nodes.bootstrap_without(node), "dohle-lab-newcomer");
+        let client = KafkaCluster::new(world.into(), nodes.bootstrap_without(node), "dohle-lab-newcomer");
         Self { node, led: led_by(cluster.topic(&TOPIC), node), client }
     }
 

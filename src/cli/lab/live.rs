@@ -14,12 +14,12 @@ use super::LabError;
 use super::faults::{inject_fault, restart};
 use super::load::{Load, REPLICAS};
 use super::processes::LabNodes;
-use super::report::Fault;
+use super::report::FaultReport;
 use super::view::{self, LiveView};
 use crate::base::ids::NodeId;
 use crate::cli::Console;
 use crate::cli::admin::{CliError, Operator};
-use crate::client::Cluster;
+use crate::client::KafkaCluster;
 use crate::host;
 
 /// The refresh interval of the view on a terminal. Without a terminal, `PRINT_INTERVAL` applies.
@@ -32,7 +32,7 @@ const SUPERVISE_INTERVAL: Duration = Duration::from_millis(50);
 /// Shows the live view and executes typed commands until the user quits.
 pub(super) async fn run_interactive(
     nodes: &mut LabNodes,
-    cluster: &Cluster,
+    cluster: &KafkaCluster,
     load: &Load,
     console: &mut Console,
 ) -> Result<(), LabError> {
@@ -123,7 +123,7 @@ type ChangeOutcome = (NodeChange, NodeId, Result<(), CliError>);
 
 struct LiveSession<'a> {
     nodes: &'a mut LabNodes,
-    cluster: &'a Cluster,
+    cluster: &'a KafkaCluster,
     load: &'a Load,
     changes: FuturesUnordered<LocalBoxFuture<'static, ChangeOutcome>>,
 }
@@ -153,7 +153,7 @@ impl LiveSession<'_> {
                 format!("draining node {node}: moving its leaders and replicas to other nodes")
             }
             LiveCommand::Toggle(node) if self.nodes.is_running(node) => {
-                inject_fault(node, Fault::Killed, self.cluster, self.nodes, self.load).await?;
+                inject_fault(node, FaultReport::Killed, self.cluster, self.nodes, self.load).await?;
                 format!(
                     "killed node {node}; type {node} to restart it, m{node} to move it, or w{node} to wipe its disk"
                 )

@@ -12,13 +12,13 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::check::{Lane, LiveChecker, ReadHistory, RecordStamp, RunId, SeqNo, WriteHistory};
+use super::check::{LiveChecker, ProducerPartition, ReadHistory, RecordStamp, RunId, SeqNo, WriteHistory};
 use super::report::{LabEvent, Timeline};
 use crate::base::World;
 use crate::base::executor::Task;
 use crate::base::ids::{NodeId, Offset, PartitionIndex};
 use crate::client::{
-    ClientError, Cluster, Consumer, OffsetSpec, Producer, ProducerOptions, TopicPartition, TopicSpec, TopicView,
+    ClientError, Consumer, KafkaCluster, OffsetSpec, Producer, ProducerOptions, TopicPartition, TopicSpec, TopicView,
 };
 use crate::wire::Text;
 
@@ -50,7 +50,7 @@ pub(super) fn partitions() -> impl Iterator<Item = TopicPartition> {
 /// A running client load. Dropping it aborts the load, and [`Load::finish`] stops it gracefully.
 pub(super) struct Load {
     recorder: Recorder,
-    cluster: Cluster,
+    cluster: KafkaCluster,
     producers: Vec<(oneshot::Sender<()>, Task)>,
     _consumer: Task,
     _poller: Task,
@@ -92,7 +92,7 @@ impl Recorder {
 
 impl Load {
     /// Starts the load on the existing lab topic. `rate` is the total records per second over all producers.
-    pub(super) fn start(world: &World, cluster: &Cluster, producers: u32, rate: u32) -> Self {
+    pub(super) fn start(world: &World, cluster: &KafkaCluster, producers: u32, rate: u32) -> Self {
         let run = RunId(world.entropy.next_u64());
         let recorder = Recorder::new(run);
         recorder.record(LabEvent::LoadStarted);
@@ -167,7 +167,7 @@ struct LoadProducer {
 
 /// The outcome of sending one record.
 struct SendOutcome {
-    lane: Lane,
+    lane: ProducerPartition,
     seq: SeqNo,
     sent_at: Duration,
     result: Result<Offset, ClientError>,
@@ -200,7 +200,7 @@ impl LoadProducer {
     /// Sends the next record and returns a future for its outcome.
     fn send(&self, count: u64) -> impl Future<Output = SendOutcome> + use<> {
         let partition = PartitionIndex((count % PARTITIONS as u64) as i32);
-        let (lane, seq) = (Lane { partition, producer: self.index }, SeqNo(count / PARTITIONS as u64));
+        let (lane, seq) = (ProducerPartition { partition, producer: self.index }, SeqNo(count / PARTITIONS as u64));
         let stamp = RecordStamp { run: self.run, lane, seq, sent_at: self.world.clock.now() };
         let sent_at = self.recorder.now();
         self.recorder.lock().checker.writes.on_sent();
@@ -223,7 +223,7 @@ impl LoadProducer {
 }
 
 /// Consumes the lab topic during the run and passes each record to the live checker.
-async fn consume_live(cluster: Cluster, recorder: Recorder) {
+async fn consume_live(cluster: KafkaCluster, recorder: Recorder) {
     let mut consumer = Consumer::assign(&cluster, partitions().map(|partition| (partition, Offset(0))));
     loop {
         match consumer.next().await {
@@ -244,7 +244,7 @@ async fn consume_live(cluster: Cluster, recorder: Recorder) {
 }
 
 /// Refreshes the cached topic metadata periodically.
-async fn poll_metadata(cluster: Cluster) {
+async fn poll_metadata(cluster: KafkaCluster) {
     loop {
         // The refresh fails while the cluster is down. The view then shows the last known metadata.
         let _ = cluster.refresh(&[TOPIC]).await;
@@ -258,7 +258,7 @@ pub(super) async fn read_back(
     bootstrap: Vec<String>,
     writes: &WriteHistory,
 ) -> (ReadHistory, Option<String>) {
-    let cluster = Cluster::new(world.into(), bootstrap, "dohle-lab-check");
+    let cluster = KafkaCluster::new(world.into(), bootstrap, "dohle-lab-check");
     let mut reads = ReadHistory::new(writes.run());
     let partitions: Vec<TopicPartition> = partitions().collect();
     let ends = match cluster.offsets(&partitions, OffsetSpec::Latest, READ_TIMEOUT).await {

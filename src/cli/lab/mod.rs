@@ -33,10 +33,10 @@ pub(super) use self::faults::{BusyArguments, run_busy};
 
 use self::load::Load;
 use self::processes::{LabError, LabNodes};
-use self::report::Fault;
+use self::report::FaultReport;
 use super::{Console, Exit, Output};
 use crate::base::World;
-use crate::client::Cluster;
+use crate::client::KafkaCluster;
 use crate::host;
 
 /// The timeout for the nodes to start and form a cluster.
@@ -113,11 +113,11 @@ impl Scenario {
     }
 
     /// Returns the fault to inject, for scenarios that use only one kind.
-    fn fault(self) -> Fault {
+    fn fault(self) -> FaultReport {
         match self {
-            Self::RollingRestart => Fault::Stopped,
-            Self::PauseLeader => Fault::Paused,
-            _ => Fault::Killed,
+            Self::RollingRestart => FaultReport::Stopped,
+            Self::PauseLeader => FaultReport::Paused,
+            _ => FaultReport::Killed,
         }
     }
 }
@@ -154,7 +154,7 @@ async fn run_lab(arguments: &LabArguments, world: &World, console: &mut Console)
     let mut nodes = LabNodes::start(world).await?;
     console.eprintln(&format!("starting 3 nodes in {}", nodes.dir().display()));
     nodes.wait_ready(READY_TIMEOUT).await?;
-    let cluster = Cluster::new(world.into(), nodes.bootstrap(), "dohle-lab");
+    let cluster = KafkaCluster::new(world.into(), nodes.bootstrap(), "dohle-lab");
     cluster.wait_for_brokers(nodes.ids().len(), READY_TIMEOUT).await?;
     cluster.create_topic(&load::topic_spec(load::TOPIC), TOPIC_TIMEOUT).await?;
     console.eprintln(&format!("bootstrap {}\nadmin     {}", nodes.bootstrap().join(","), nodes.admin().join(",")));

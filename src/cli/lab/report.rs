@@ -30,7 +30,7 @@ pub(super) struct Timeline {
 /// A fault that the lab injects into a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Fault {
+pub(super) enum FaultReport {
     /// An abrupt kill with SIGKILL.
     Killed,
     /// A graceful shutdown with SIGTERM.
@@ -84,7 +84,7 @@ pub(super) enum LabEvent {
     FaultInjected {
         #[serde(serialize_with = "serialize_node")]
         node: NodeId,
-        fault: Fault,
+        fault: FaultReport,
         led_partitions: usize,
         /// Whether the node was the active controller, or `None` if the scenario did not check.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -139,7 +139,7 @@ pub(super) enum LabEvent {
 #[derive(Clone, Debug)]
 struct Outage {
     node: NodeId,
-    fault: Fault,
+    fault: FaultReport,
     since: Duration,
     /// The time when the node was confirmed down. The old leader may have acknowledged records sent before then.
     down_at: Option<Duration>,
@@ -214,8 +214,8 @@ impl Timeline {
         let first = *outage.first.get_or_insert(acked.saturating_sub(outage.since));
         if outage.waiting.is_empty() {
             let gap = match outage.fault {
-                Fault::Stopped => outage.longest_gap,
-                Fault::Killed | Fault::Paused => acked.saturating_sub(outage.since),
+                FaultReport::Stopped => outage.longest_gap,
+                FaultReport::Killed | FaultReport::Paused => acked.saturating_sub(outage.since),
             };
             let recovered = LabEvent::Recovered { node: outage.node, gap, first };
             self.outage = None;
@@ -254,7 +254,7 @@ impl Timeline {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for FaultReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Killed => "killed",
@@ -474,7 +474,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn with_fault(fault: Fault, led: &[i32]) -> Timeline {
+    fn with_fault(fault: FaultReport, led: &[i32]) -> Timeline {
         let mut timeline = Timeline::default();
         let event =
             LabEvent::FaultInjected { node: NodeId(2), fault, led_partitions: led.len(), was_controller: Some(false) };
@@ -483,7 +483,7 @@ mod tests {
     }
 
     fn killed(led: &[i32]) -> Timeline {
-        let mut timeline = with_fault(Fault::Killed, led);
+        let mut timeline = with_fault(FaultReport::Killed, led);
         timeline.on_node_down(at(1050));
         timeline
     }
@@ -508,7 +508,7 @@ mod tests {
 
     #[test]
     fn graceful_stop_gap_is_the_longest_interval_between_acks() {
-        let mut timeline = with_fault(Fault::Stopped, &[1]);
+        let mut timeline = with_fault(FaultReport::Stopped, &[1]);
         timeline.on_acked(PartitionIndex(1), at(1010), at(1020)); // acknowledged by the stopping node
         timeline.on_acked(PartitionIndex(1), at(1030), at(1080)); // acknowledged by the new leader
         timeline.on_node_down(at(1400));

@@ -12,11 +12,11 @@ use super::faults::{inject_fault, restart};
 use super::load::Load;
 use super::phases::FailoverPhases;
 use super::processes::LabNodes;
-use super::report::{ClusterChange, Fault, LabEvent, ScenarioPlan};
+use super::report::{ClusterChange, FaultReport, LabEvent, ScenarioPlan};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::base::rng::Rng;
-use crate::client::Cluster;
+use crate::client::KafkaCluster;
 use crate::rpc::admin::{ClusterStatus, Voter};
 
 /// The timeout for each membership change.
@@ -34,7 +34,7 @@ const CHANGES: u32 = 5;
 /// A running `scale` scenario.
 pub(super) struct ScaleScenario<'a> {
     world: &'a World,
-    cluster: &'a Cluster,
+    cluster: &'a KafkaCluster,
     nodes: &'a mut LabNodes,
     load: &'a Load,
     rng: Rng,
@@ -46,7 +46,7 @@ pub(super) struct ScaleScenario<'a> {
 impl<'a> ScaleScenario<'a> {
     pub(super) fn new(
         world: &'a World,
-        cluster: &'a Cluster,
+        cluster: &'a KafkaCluster,
         nodes: &'a mut LabNodes,
         load: &'a Load,
         plan: &ScenarioPlan,
@@ -103,14 +103,14 @@ impl<'a> ScaleScenario<'a> {
                 self.nodes.remove(node).await?;
                 self.wait_healthy(node, |_| None).await?;
             }
-            ClusterChange::LoseDisk { node } => self.replace(node, Fault::Killed).await?,
-            ClusterChange::Move { node } => self.replace(node, Fault::Stopped).await?,
+            ClusterChange::LoseDisk { node } => self.replace(node, FaultReport::Killed).await?,
+            ClusterChange::Move { node } => self.replace(node, FaultReport::Stopped).await?,
         }
         Ok(())
     }
 
     /// Takes down a controller and restarts it: with an empty disk if it was killed, otherwise at a new address.
-    async fn replace(&mut self, node: NodeId, fault: Fault) -> Result<(), LabError> {
+    async fn replace(&mut self, node: NodeId, fault: FaultReport) -> Result<(), LabError> {
         let before = voter_identity(&self.wait_healthy(node, |_| None).await?, node);
         let fault_time = self.world.clock.now();
         inject_fault(node, fault, self.cluster, self.nodes, self.load).await?;
@@ -123,8 +123,8 @@ impl<'a> ScaleScenario<'a> {
             phases: FailoverPhases::from_logs(node, fault_time, &self.nodes.read_logs()),
         });
         match fault {
-            Fault::Killed => self.nodes.wipe(node).await?,
-            Fault::Stopped | Fault::Paused => self.nodes.relocate(node).await?,
+            FaultReport::Killed => self.nodes.wipe(node).await?,
+            FaultReport::Stopped | FaultReport::Paused => self.nodes.relocate(node).await?,
         }
         restart(node, self.nodes, self.load)?;
         let has_rejoined = |status: &ClusterStatus| voter_identity(status, node).is_some_and(|now| Some(now) != before);

@@ -6,19 +6,18 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::chaos::{ChaosAction, ChaosStep, build_schedule};
 use super::faults::{apply_fault, find_controller, inject_fault, restart, saturate_cpus};
-use super::fresh_client;
 use super::fresh_client::FreshClient;
 use super::load::{Load, MIN_ISR, PARTITIONS, REPLICAS, read_back, topic_spec};
 use super::phases::FailoverPhases;
 use super::processes::LabNodes;
-use super::report::{Fault, LabEvent, LabReport, ScenarioPlan, Verdict};
+use super::report::{FaultReport, LabEvent, LabReport, ScenarioPlan, Verdict};
 use super::scale::ScaleScenario;
-use super::{LabArguments, LabError, Scenario, TOPIC_TIMEOUT};
+use super::{LabArguments, LabError, Scenario, TOPIC_TIMEOUT, fresh_client};
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::base::rng::Rng;
 use crate::cli::{Console, Exit, Output};
-use crate::client::Cluster;
+use crate::client::KafkaCluster;
 use crate::wire::Text;
 use crate::wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 
@@ -40,7 +39,7 @@ pub(super) async fn run_headless(
     arguments: &LabArguments,
     world: &World,
     mut nodes: LabNodes,
-    cluster: &Cluster,
+    cluster: &KafkaCluster,
     console: &mut Console,
 ) -> Result<Exit, LabError> {
     let plan = build_plan(scenario, arguments, world);
@@ -113,7 +112,7 @@ fn build_plan(scenario: Scenario, arguments: &LabArguments, world: &World) -> Sc
 struct ScenarioRunner<'a> {
     scenario: Scenario,
     world: &'a World,
-    cluster: &'a Cluster,
+    cluster: &'a KafkaCluster,
     nodes: &'a mut LabNodes,
     load: &'a Load,
 }
@@ -174,8 +173,8 @@ impl ScenarioRunner<'_> {
     async fn run_failover(&mut self, node: NodeId) -> Result<Option<String>, LabError> {
         let fault = self.scenario.fault();
         let client = match fault {
-            Fault::Paused => Some(FreshClient::new(node, self.cluster, self.nodes, self.world).await),
-            Fault::Killed | Fault::Stopped => None,
+            FaultReport::Paused => Some(FreshClient::new(node, self.cluster, self.nodes, self.world).await),
+            FaultReport::Killed | FaultReport::Stopped => None,
         };
         let (fault_time, since) = (self.world.clock.now(), Instant::now());
         inject_fault(node, fault, self.cluster, self.nodes, self.load).await?;
@@ -205,8 +204,8 @@ impl ScenarioRunner<'_> {
         self.wait_in_sync().await
     }
 
-    fn restore(&mut self, node: NodeId, fault: Fault) -> Result<(), LabError> {
-        if fault == Fault::Paused {
+    fn restore(&mut self, node: NodeId, fault: FaultReport) -> Result<(), LabError> {
+        if fault == FaultReport::Paused {
             self.nodes.pause(node, false)?;
             self.load.recorder().record(LabEvent::Restored { node });
             Ok(())

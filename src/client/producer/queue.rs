@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::{Completion, PendingRecord};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
-use crate::client::{ClientError, Leader, backoff};
+use crate::client::{ClientError, LeaderAndEpoch, backoff};
 use crate::record::BatchBuilder;
 use crate::wire::ErrorCode;
 
@@ -37,9 +37,9 @@ pub(super) struct ProducerIdentity {
 
 /// The sequence number of a batch's first record, which identifies the batch within its partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Sequence(pub(super) i32);
+pub(super) struct BaseSequence(pub(super) i32);
 
-impl Sequence {
+impl BaseSequence {
     /// Returns the sequence number `count` records later, wrapping around to 0.
     fn plus(self, count: i32) -> Self {
         Self((i64::from(self.0) + i64::from(count)).rem_euclid(1 << 31) as i32)
@@ -50,21 +50,21 @@ pub(super) struct PartitionQueue {
     waiting: VecDeque<PendingRecord>,
     outstanding: VecDeque<ProducerBatch>,
     identity: Option<ProducerIdentity>,
-    next_sequence: Sequence,
+    next_sequence: BaseSequence,
     /// Whether the broker has acknowledged a batch in this epoch.
     has_acked: bool,
     /// Whether a batch has failed permanently in this epoch.
     needs_epoch_bump: bool,
     /// Whether a batch needs a retry, which must wait until all in-flight batches have completed.
     is_recovering: bool,
-    last_leader: Option<Leader>,
+    last_leader: Option<LeaderAndEpoch>,
     failures: u32,
     retry_at: Option<Instant>,
     last_error: Option<ClientError>,
 }
 
 struct ProducerBatch {
-    sequence: Sequence,
+    sequence: BaseSequence,
     batch: Bytes,
     completions: Vec<Completion>,
     deadline: Instant,
@@ -77,7 +77,7 @@ impl PartitionQueue {
             waiting: VecDeque::new(),
             outstanding: VecDeque::new(),
             identity: None,
-            next_sequence: Sequence(0),
+            next_sequence: BaseSequence(0),
             has_acked: false,
             needs_epoch_bump: false,
             is_recovering: false,
@@ -108,7 +108,7 @@ impl PartitionQueue {
 
     fn start_epoch(&mut self, identity: Option<ProducerIdentity>) {
         self.identity = identity;
-        self.next_sequence = Sequence(0);
+        self.next_sequence = BaseSequence(0);
         self.has_acked = false;
         self.needs_epoch_bump = false;
     }
@@ -124,12 +124,17 @@ impl PartitionQueue {
     }
 
     /// Returns the leader that the in-flight batches were sent to, if there are any.
-    pub(super) fn in_flight_leader(&self) -> Option<Leader> {
+    pub(super) fn in_flight_leader(&self) -> Option<LeaderAndEpoch> {
         self.last_leader.filter(|_| self.has_in_flight())
     }
 
     /// Returns the next batch for the leader and marks it as in flight, or returns `None` if nothing may be sent yet.
-    pub(super) fn take(&mut self, leader: Leader, batch_bytes: usize, now: Instant) -> Option<(Sequence, Bytes)> {
+    pub(super) fn take(
+        &mut self,
+        leader: LeaderAndEpoch,
+        batch_bytes: usize,
+        now: Instant,
+    ) -> Option<(BaseSequence, Bytes)> {
         if !self.can_send(leader, now) {
             return None;
         }
@@ -142,7 +147,7 @@ impl PartitionQueue {
         Some((batch.sequence, batch.batch.clone()))
     }
 
-    fn can_send(&self, leader: Leader, now: Instant) -> bool {
+    fn can_send(&self, leader: LeaderAndEpoch, now: Instant) -> bool {
         if self.has_in_flight() {
             // Batches must not be in flight to two brokers at once, or they could be reordered.
             return !self.is_recovering && self.last_leader.is_some_and(|last| last.node == leader.node);
@@ -198,7 +203,12 @@ impl PartitionQueue {
     }
 
     /// Handles a batch's response or send failure. Returns whether the batch will be retried.
-    pub(super) fn on_result(&mut self, sequence: Sequence, result: Result<Offset, ClientError>, now: Instant) -> bool {
+    pub(super) fn on_result(
+        &mut self,
+        sequence: BaseSequence,
+        result: Result<Offset, ClientError>,
+        now: Instant,
+    ) -> bool {
         let Some(index) = self.outstanding.iter().position(|batch| batch.sequence == sequence) else { return false };
         let will_retry = match result {
             Ok(base) => {
@@ -270,7 +280,7 @@ impl PartitionQueue {
     }
 
     /// Returns whether leadership has moved away from the broker that the in-flight batches were sent to.
-    pub(super) fn has_leader_moved(&self, leader: Option<Leader>) -> bool {
+    pub(super) fn has_leader_moved(&self, leader: Option<LeaderAndEpoch>) -> bool {
         let (Some(last), Some(leader)) = (self.in_flight_leader(), leader) else { return false };
         leader.node != last.node && leader.epoch > last.epoch
     }

@@ -12,14 +12,14 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::queue::{PartitionQueue, ProducerIdentity, Sequence};
+use super::queue::{BaseSequence, PartitionQueue, ProducerIdentity};
 use super::{PendingRecord, ProducerOptions};
 use crate::base::executor::BoxFuture;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
 use crate::base::limits::MAX_IN_FLIGHT_PRODUCE_REQUESTS;
 use crate::client::metadata::is_same_topic;
 use crate::client::pool::ConnectionPool;
-use crate::client::{ClientError, Cluster, Connection, TopicPartition};
+use crate::client::{BrokerConnection, ClientError, KafkaCluster, TopicPartition};
 use crate::wire::Text;
 use crate::wire::messages::init_producer_id::InitProducerIdRequest;
 use crate::wire::messages::produce::{
@@ -44,35 +44,35 @@ const ACKS_ALL: i16 = -1;
 const MAX_INBOX_DRAIN: usize = 1024;
 
 pub(super) struct Sender {
-    cluster: Cluster,
+    cluster: KafkaCluster,
     options: ProducerOptions,
     inbox: mpsc::Receiver<(TopicPartition, PendingRecord)>,
     queues: BTreeMap<TopicPartition, PartitionQueue>,
     pool: ConnectionPool,
-    events: FuturesUnordered<BoxFuture<'static, SenderEvent>>,
+    events: FuturesUnordered<BoxFuture<'static, ProducerEvent>>,
     is_init_in_flight: bool,
     is_refreshing: bool,
     should_refresh: bool,
     refresh_at: Instant,
 }
 
-enum SenderEvent {
+enum ProducerEvent {
     ProducerId(Result<ProducerIdentity, ClientError>),
     Refreshed,
-    Connected { node: NodeId, result: Result<Connection, ClientError> },
+    Connected { node: NodeId, result: Result<BrokerConnection, ClientError> },
     Response { node: NodeId, sent: Vec<SentBatch>, result: Result<ProduceResponse, ClientError> },
 }
 
 /// A batch that is part of a produce request.
 struct SentBatch {
     partition: TopicPartition,
-    sequence: Sequence,
+    sequence: BaseSequence,
     records: Bytes,
 }
 
 impl Sender {
     pub(super) fn new(
-        cluster: Cluster,
+        cluster: KafkaCluster,
         options: ProducerOptions,
         inbox: mpsc::Receiver<(TopicPartition, PendingRecord)>,
     ) -> Self {
@@ -111,19 +111,19 @@ impl Sender {
         }
     }
 
-    fn on_event(&mut self, event: SenderEvent) {
+    fn on_event(&mut self, event: ProducerEvent) {
         let now = Instant::now();
         match event {
-            SenderEvent::ProducerId(result) => self.on_producer_id(result),
-            SenderEvent::Refreshed => {
+            ProducerEvent::ProducerId(result) => self.on_producer_id(result),
+            ProducerEvent::Refreshed => {
                 self.is_refreshing = false;
                 self.refresh_at = now + REFRESH_BACKOFF;
             }
-            SenderEvent::Connected { node, result } => {
+            ProducerEvent::Connected { node, result } => {
                 self.should_refresh |= result.is_err();
                 self.pool.on_connected(node, result, now);
             }
-            SenderEvent::Response { node, sent, result } => {
+            ProducerEvent::Response { node, sent, result } => {
                 self.pool.on_response(node);
                 self.on_response(sent, result, now);
             }
@@ -152,7 +152,7 @@ impl Sender {
             if result.is_err() {
                 sleep(REFRESH_BACKOFF).await;
             }
-            SenderEvent::ProducerId(result)
+            ProducerEvent::ProducerId(result)
         }));
     }
 
@@ -184,7 +184,7 @@ impl Sender {
 
     /// Sends at most one batch per partition. Returns whether anything was sent.
     fn send_round(&mut self, now: Instant) -> bool {
-        let mut requests: BTreeMap<NodeId, (Connection, Vec<SentBatch>)> = BTreeMap::new();
+        let mut requests: BTreeMap<NodeId, (BrokerConnection, Vec<SentBatch>)> = BTreeMap::new();
         let mut unreachable = BTreeSet::new();
         for (partition, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.has_sendable()) {
             let Some(leader) = self.cluster.leader(partition) else {
@@ -213,18 +213,18 @@ impl Sender {
     fn dial(&mut self, node: NodeId, now: Instant) {
         if self.pool.should_dial(node, now) {
             let cluster = self.cluster.clone();
-            let connect = async move { SenderEvent::Connected { node, result: cluster.dial(node).await } };
+            let connect = async move { ProducerEvent::Connected { node, result: cluster.dial(node).await } };
             self.events.push(Box::pin(connect));
         }
     }
 
-    fn send(&mut self, node: NodeId, connection: &Connection, sent: Vec<SentBatch>, now: Instant) {
+    fn send(&mut self, node: NodeId, connection: &BrokerConnection, sent: Vec<SentBatch>, now: Instant) {
         let request = self.build_request(&sent);
         match connection.send(&request, now + self.options.request_timeout + RESPONSE_GRACE) {
             Ok(handle) => {
                 self.pool.on_sent(node, now);
                 self.events
-                    .push(Box::pin(async move { SenderEvent::Response { node, sent, result: handle.recv().await } }));
+                    .push(Box::pin(async move { ProducerEvent::Response { node, sent, result: handle.recv().await } }));
             }
             Err(error) => self.on_response(sent, Err(error), now),
         }
@@ -293,7 +293,7 @@ impl Sender {
             let topics: Vec<Text> = topics.into_iter().collect();
             // Ignore errors: a leader that is still unknown triggers another refresh.
             let _ = cluster.refresh(&topics).await;
-            SenderEvent::Refreshed
+            ProducerEvent::Refreshed
         }));
     }
 }
@@ -309,7 +309,7 @@ fn find_partition<'a>(
     parts.find(|part| PartitionIndex(part.index) == partition.index)
 }
 
-async fn init_producer_id(cluster: &Cluster, timeout: Duration) -> Result<ProducerIdentity, ClientError> {
+async fn init_producer_id(cluster: &KafkaCluster, timeout: Duration) -> Result<ProducerIdentity, ClientError> {
     let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
     let response = cluster.call(&request, timeout).await?;
     if response.error_code.is_error() {

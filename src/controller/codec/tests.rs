@@ -77,7 +77,7 @@ fn commands() -> Vec<Command> {
         Command::TakeOffline(TakeOffline { node, epoch, replicas: offline }),
         Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()], validate_only: true }),
         Command::DeleteTopics(DeleteTopics {
-            topics: vec![TopicRef::Name("a".to_owned()), TopicRef::Id(TOPIC)],
+            topics: vec![TopicNameOrId::Name("a".to_owned()), TopicNameOrId::Id(TOPIC)],
             validate_only: true,
         }),
         Command::CreatePartitions(CreatePartitions {

@@ -12,7 +12,7 @@ type PartitionKey = (TopicId, PartitionIndex);
 
 /// A model of each replica's data, used to check that elections do not lose committed records.
 #[derive(Default)]
-pub struct InvariantChecker {
+pub(crate) struct InvariantChecker {
     /// The leader of each partition in each leader epoch.
     leaders: BTreeMap<(PartitionKey, LeaderEpoch), NodeId>,
     /// The replicas that have every committed record, assuming that leaders commit whenever they may.

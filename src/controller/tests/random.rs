@@ -57,7 +57,7 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         }
         52..56 => create(rng),
         56..57 => {
-            let topics = vec![TopicRef::Name(name(rng))];
+            let topics = vec![TopicNameOrId::Name(name(rng))];
             Command::DeleteTopics(DeleteTopics { topics, validate_only: rng.below(4) == 0 })
         }
         57..58 => grow(rng),

@@ -302,10 +302,10 @@ impl ScriptRunner {
         })
     }
 
-    fn names(&self, args: &Args<'_>) -> Vec<TopicRef> {
+    fn names(&self, args: &Args<'_>) -> Vec<TopicNameOrId> {
         let names = args.plain.iter().filter(|word| **word != "validate-only");
-        let names = names.map(|name| TopicRef::Name((*name).to_owned()));
-        names.chain(args.named.get("id").map(|name| TopicRef::Id(self.topic(name)))).collect()
+        let names = names.map(|name| TopicNameOrId::Name((*name).to_owned()));
+        names.chain(args.named.get("id").map(|name| TopicNameOrId::Id(self.topic(name)))).collect()
     }
 
     fn grow(&self, args: &Args<'_>) -> Command {

@@ -6,8 +6,8 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId,
     RecoveryId, Uuid,
 };
-use crate::base::machine::Decision;
 use crate::config::Roles;
+use crate::controller::Decision;
 use crate::controller::{
     Command, ControllerLevel, CreateCluster, Defaults, Env, Fence, Register, Rejection, Reply, Unfence, decide,
 };
@@ -17,10 +17,10 @@ use crate::metadata::record::{FeatureLevel, MetadataHeader};
 use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, codec};
 
-pub const CLUSTER: ClusterId = ClusterId(Uuid([0x4d; 16]));
+pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid([0x4d; 16]));
 
 /// A metadata image with its log index and a simulated controller environment.
-pub struct World {
+pub(crate) struct World {
     pub image: Image,
     pub index: MetadataIndex,
     pub invariants: InvariantChecker,
@@ -166,7 +166,7 @@ fn list_default(_: &ConfigScope, key: &str) -> Option<String> {
 }
 
 /// Returns the registration of a broker that starts for the first time.
-pub fn registration(node: i32) -> Registration {
+pub(crate) fn registration(node: i32) -> Registration {
     Registration {
         incarnation: IncarnationId(text_id(&format!("run-{node}"))),
         directories: vec![DirectoryId(text_id(&format!("disk-{node}")))],
@@ -183,7 +183,7 @@ fn node_of(registration: &Registration) -> NodeId {
 }
 
 /// Builds an id from `text`, so that it is recognizable in a dump.
-pub fn text_id(text: &str) -> Uuid {
+pub(crate) fn text_id(text: &str) -> Uuid {
     let mut bytes = [b'.'; 16];
     bytes.iter_mut().zip(text.bytes()).for_each(|(byte, letter)| *byte = letter);
     Uuid(bytes)

@@ -22,14 +22,14 @@ pub struct Env<'a> {
     /// The generator of random member IDs.
     pub new_id: &'a mut dyn FnMut() -> Uuid,
     /// The JoinGroup and SyncGroup responses that this step produces, including those to earlier requests.
-    pub replies: &'a mut Vec<DelayedReply>,
+    pub replies: &'a mut Vec<DelayedGroupReply>,
 }
 
 /// A delayed response to a JoinGroup or SyncGroup request.
-pub type DelayedReply = coordinator::DelayedReply<Response>;
+pub type DelayedGroupReply = coordinator::DelayedReply<GroupResponse>;
 
 #[derive(Clone, PartialEq, Debug)]
-pub enum Response {
+pub enum GroupResponse {
     JoinGroup(JoinGroupResponse),
     SyncGroup(SyncGroupResponse),
 }

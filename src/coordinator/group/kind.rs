@@ -13,7 +13,7 @@ use crate::coordinator::AppendError;
 use crate::wire::Text;
 
 /// A group of either protocol, with its members and committed offsets.
-pub struct Group {
+pub(crate) struct Group {
     pub kind: GroupKind,
     pub offsets: GroupOffsets,
     /// The deadline under which the group is registered in the shard's timer queue.
@@ -23,7 +23,7 @@ pub struct Group {
 }
 
 /// The protocol-specific state of a group.
-pub enum GroupKind {
+pub(crate) enum GroupKind {
     /// A group whose leader computes the assignment, or a group that has offsets but never had members.
     Classic(ClassicGroup),
     /// A group whose assignment is computed by the coordinator (KIP-848).

@@ -1,7 +1,7 @@
 //! Handles JoinGroup, SyncGroup, Heartbeat and LeaveGroup by routing each request to its group.
 
 use super::classic::{JoinContext, leave_result};
-use super::env::{ClientInfo, DelayedReply, Env, GroupSettings, Response};
+use super::env::{ClientInfo, DelayedGroupReply, Env, GroupResponse, GroupSettings};
 use super::kind::{Group, GroupKind};
 use super::shard::GroupCoordinatorShard;
 use crate::base::ids::Offset;
@@ -34,7 +34,11 @@ impl GroupCoordinatorShard {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.join(env, &join),
             Ok(Group { kind: GroupKind::Consumer(group), .. }) => match group.join(env, client, version, request) {
                 Ok(Reply { response, after }) => {
-                    env.replies.push(DelayedReply { request_id, response: Response::JoinGroup(response), after });
+                    env.replies.push(DelayedGroupReply {
+                        request_id,
+                        response: GroupResponse::JoinGroup(response),
+                        after,
+                    });
                 }
                 Err(error) => join.reject(error.code, env.replies),
             },
@@ -59,9 +63,9 @@ impl GroupCoordinatorShard {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.sync(env, request_id, request),
             Ok(Group { kind: GroupKind::Consumer(group), .. }) => {
                 group.sync(env, request).map_err(ErrorCode::from).map(|it| {
-                    env.replies.push(DelayedReply {
+                    env.replies.push(DelayedGroupReply {
                         request_id,
-                        response: Response::SyncGroup(it.response),
+                        response: GroupResponse::SyncGroup(it.response),
                         after: it.after,
                     });
                 })
@@ -70,7 +74,11 @@ impl GroupCoordinatorShard {
         };
         if let Err(error_code) = result {
             let response = SyncGroupResponse { error_code, ..Default::default() };
-            env.replies.push(DelayedReply { request_id, response: Response::SyncGroup(response), after: None });
+            env.replies.push(DelayedGroupReply {
+                request_id,
+                response: GroupResponse::SyncGroup(response),
+                after: None,
+            });
         }
         self.reschedule(env, &request.group_id, env.now);
     }
@@ -84,7 +92,7 @@ impl GroupCoordinatorShard {
 
     /// Handles Heartbeat. Only an "unknown member" or "fenced" response waits for the log, because it may depend on an
     /// uncommitted record. If all responses waited, a slow log would make live members appear dead.
-    pub fn heartbeat(&mut self, env: &mut Env<'_>, request: &HeartbeatRequest) -> Reply<HeartbeatResponse> {
+    pub(crate) fn heartbeat(&mut self, env: &mut Env<'_>, request: &HeartbeatRequest) -> Reply<HeartbeatResponse> {
         let result = match self.find_group(&request.group_id) {
             Ok(Group { kind: GroupKind::Classic(group), .. }) => group.heartbeat(env.now, request),
             Ok(Group { kind: GroupKind::Consumer(group), .. }) => {
@@ -101,7 +109,12 @@ impl GroupCoordinatorShard {
     }
 
     /// Handles LeaveGroup, sent by a member or by an admin client that removes members.
-    pub fn leave(&mut self, env: &mut Env<'_>, version: i16, request: &LeaveGroupRequest) -> Reply<LeaveGroupResponse> {
+    pub(crate) fn leave(
+        &mut self,
+        env: &mut Env<'_>,
+        version: i16,
+        request: &LeaveGroupRequest,
+    ) -> Reply<LeaveGroupResponse> {
         let single = [MemberIdentity { member_id: request.member_id.clone(), ..Default::default() }];
         let members = if version < MIN_BATCH_LEAVE_VERSION { &single } else { request.members.as_slice() };
         let result = match self.find_group(&request.group_id) {

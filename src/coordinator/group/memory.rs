@@ -14,13 +14,13 @@ use crate::base::limits::MAX_SMALL_MEMBER_BYTES;
 use crate::coordinator::AppendError;
 
 /// Estimated size of the structures of one member, without its strings and metadata.
-pub const MEMBER_OVERHEAD_BYTES: usize = 512;
+pub(crate) const MEMBER_OVERHEAD_BYTES: usize = 512;
 
 /// Estimated size of the structures of a group that has members.
-pub const GROUP_OVERHEAD_BYTES: usize = 2_048;
+pub(crate) const GROUP_OVERHEAD_BYTES: usize = 2_048;
 
 /// Estimated size of the structures of one list entry, such as a protocol or a subscribed topic.
-pub const ENTRY_OVERHEAD_BYTES: usize = 96;
+pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// The limit on the memory of group members, and the amount in use.
 pub struct MemberBudget {
@@ -30,7 +30,7 @@ pub struct MemberBudget {
 }
 
 /// The part of the budget that one group uses. Dropping it returns the bytes.
-pub struct Charge {
+pub(crate) struct Charge {
     used_bytes: Arc<AtomicUsize>,
     bytes: usize,
 }
@@ -40,12 +40,12 @@ impl MemberBudget {
         Self { limit_bytes, used_bytes: Arc::default(), has_rejected: AtomicBool::new(false) }
     }
 
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns whether a request was rejected since the last call.
-    pub fn take_rejection(&self) -> bool {
+    pub(crate) fn take_rejection(&self) -> bool {
         self.has_rejected.load(Ordering::Relaxed) && self.has_rejected.swap(false, Ordering::Relaxed)
     }
 

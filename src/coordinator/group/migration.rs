@@ -55,7 +55,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Notifies all consumer groups that topics were created, deleted or given more partitions.
-    pub fn on_topics_changed(&mut self) {
+    pub(crate) fn on_topics_changed(&mut self) {
         for group in self.by_id.values_mut() {
             if let GroupKind::Consumer(group) = &mut group.kind {
                 group.on_topics_changed();

@@ -15,8 +15,8 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
-pub use env::{ClientInfo, ConsumerSettings, DelayedReply, Env, GroupSettings, MigrationPolicy, Response};
+pub use env::{ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy};
 pub use memory::MemberBudget;
 pub use shard::GroupCoordinatorShard;
 
-pub use super::{RequestId, partition_for};
+pub use super::RequestId;

@@ -12,20 +12,20 @@ pub use crate::wire::internal_topics::consumer_offsets::group_metadata::{
 pub use crate::wire::internal_topics::consumer_offsets::offset_commit::{OffsetCommitKey, OffsetCommitValue};
 
 /// The delay before a failed append is retried.
-pub const RETRY_BACKOFF_MS: u64 = 1_000;
+pub(crate) const RETRY_BACKOFF_MS: u64 = 1_000;
 
 /// Appends the records atomically and returns the offset of the last one.
 pub fn append(log: &mut dyn CoordinatorLog, records: &[OffsetsRecord]) -> Result<Offset, AppendError> {
     log.append(encode_all(records)?)
 }
 
-pub fn encode_all(records: &[OffsetsRecord]) -> Result<Vec<LogRecord>, AppendError> {
+pub(crate) fn encode_all(records: &[OffsetsRecord]) -> Result<Vec<LogRecord>, AppendError> {
     let mut writer = Writer::for_values(2 * records.len());
     collect_batch(records.iter().map(|record| record.encode(&mut writer)))
 }
 
 /// Converts a failed append to the error code of an offset commit response.
-pub fn commit_error(error: AppendError) -> ErrorCode {
+pub(crate) fn commit_error(error: AppendError) -> ErrorCode {
     match error {
         AppendError::TooLarge => ErrorCode::InvalidCommitOffsetSize,
         other => other.code(),

@@ -1,7 +1,7 @@
 //! Defines [`TxnRequest`], dispatches requests to the transaction coordinator, and delays those that arrive while a
 //! transaction is ending.
 
-use super::env::{DelayedReply, Env, Response};
+use super::env::{DelayedTxnReply, Env, TxnResponse};
 use super::shard::TxnCoordinatorShard;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
@@ -22,7 +22,7 @@ const MAX_WAITING: usize = 16;
 
 /// A request that has not received its response yet.
 #[derive(Debug)]
-pub struct PendingRequest {
+pub(crate) struct PendingRequest {
     pub request_id: RequestId,
     /// The time at which the request stops waiting and fails.
     pub deadline: Millis,
@@ -33,12 +33,18 @@ impl TxnCoordinatorShard {
     /// Handles InitProducerId, aborting any transaction that the previous producer left open.
     ///
     /// Requests without a transactional ID need no coordinator and are handled directly by any broker.
-    pub fn init_producer_id(&mut self, env: &mut Env<'_>, version: i16, body: &InitProducerIdRequest, id: RequestId) {
+    pub(crate) fn init_producer_id(
+        &mut self,
+        env: &mut Env<'_>,
+        version: i16,
+        body: &InitProducerIdRequest,
+        id: RequestId,
+    ) {
         self.submit(env, id, TxnRequest::InitProducerId(version, body.clone()));
     }
 
     /// Handles AddPartitionsToTxn for one transaction. The caller converts requests older than version 4 to this form.
-    pub fn add_partitions(
+    pub(crate) fn add_partitions(
         &mut self,
         env: &mut Env<'_>,
         version: i16,
@@ -49,12 +55,18 @@ impl TxnCoordinatorShard {
     }
 
     /// Handles AddOffsetsToTxn. The `__consumer_offsets` topic must already exist.
-    pub fn add_offsets(&mut self, env: &mut Env<'_>, version: i16, body: &AddOffsetsToTxnRequest, id: RequestId) {
+    pub(crate) fn add_offsets(
+        &mut self,
+        env: &mut Env<'_>,
+        version: i16,
+        body: &AddOffsetsToTxnRequest,
+        id: RequestId,
+    ) {
         self.submit(env, id, TxnRequest::AddOffsets(version, body.clone()));
     }
 
     /// Handles EndTxn, which commits or aborts the producer's transaction.
-    pub fn end_txn(&mut self, env: &mut Env<'_>, version: i16, body: &EndTxnRequest, id: RequestId) {
+    pub(crate) fn end_txn(&mut self, env: &mut Env<'_>, version: i16, body: &EndTxnRequest, id: RequestId) {
         self.submit(env, id, TxnRequest::EndTxn(version, body.clone()));
     }
 
@@ -71,24 +83,24 @@ impl TxnCoordinatorShard {
             entry.waiting.push(pending);
         } else {
             let response = result.unwrap_or_else(|code| pending.request.error_response(code));
-            env.replies.push(DelayedReply { request_id: pending.request_id, response, after: self.written_at(&id) });
+            env.replies.push(DelayedTxnReply { request_id: pending.request_id, response, after: self.written_at(&id) });
         }
         self.reschedule(&id, env.now);
     }
 
-    fn dispatch(&mut self, env: &mut Env<'_>, id: &Text, request: &TxnRequest) -> Result<Response, ErrorCode> {
+    fn dispatch(&mut self, env: &mut Env<'_>, id: &Text, request: &TxnRequest) -> Result<TxnResponse, ErrorCode> {
         if id.is_empty() {
             return Err(ErrorCode::InvalidRequest);
         }
         match request {
             TxnRequest::InitProducerId(_, body) => {
-                self.handle_init_producer_id(env, id, body).map(Response::InitProducerId)
+                self.handle_init_producer_id(env, id, body).map(TxnResponse::InitProducerId)
             }
             TxnRequest::AddPartitions(version, body) => {
-                self.handle_add_partitions(env, id, *version, body).map(Response::AddPartitions)
+                self.handle_add_partitions(env, id, *version, body).map(TxnResponse::AddPartitions)
             }
-            TxnRequest::AddOffsets(_, body) => self.handle_add_offsets(env, id, body).map(Response::AddOffsets),
-            TxnRequest::EndTxn(version, body) => self.handle_end_txn(env, id, *version, body).map(Response::EndTxn),
+            TxnRequest::AddOffsets(_, body) => self.handle_add_offsets(env, id, body).map(TxnResponse::AddOffsets),
+            TxnRequest::EndTxn(version, body) => self.handle_end_txn(env, id, *version, body).map(TxnResponse::EndTxn),
         }
     }
 
@@ -105,14 +117,14 @@ impl TxnCoordinatorShard {
         let Some(entry) = self.by_id.get_mut(id) else { return };
         for expired in entry.waiting.extract_if(.., |pending| pending.deadline <= env.now) {
             let response = expired.request.error_response(ErrorCode::ConcurrentTransactions);
-            env.replies.push(DelayedReply { request_id: expired.request_id, response, after: None });
+            env.replies.push(DelayedTxnReply { request_id: expired.request_id, response, after: None });
         }
     }
 }
 
 /// A request to the transaction coordinator, with its API version.
 #[derive(Clone, Debug)]
-pub enum TxnRequest {
+pub(crate) enum TxnRequest {
     InitProducerId(i16, InitProducerIdRequest),
     AddPartitions(i16, AddPartitionsToTxnTransaction),
     AddOffsets(i16, AddOffsetsToTxnRequest),
@@ -133,17 +145,19 @@ impl TxnRequest {
     }
 
     /// Builds an error response, with a code that the request's version supports.
-    pub fn error_response(&self, code: ErrorCode) -> Response {
+    pub fn error_response(&self, code: ErrorCode) -> TxnResponse {
         let error_code = self.code_for_version(code);
         match self {
-            Self::InitProducerId(..) => Response::InitProducerId(InitProducerIdResponse {
+            Self::InitProducerId(..) => TxnResponse::InitProducerId(InitProducerIdResponse {
                 error_code,
                 producer_epoch: -1,
                 ..Default::default()
             }),
-            Self::AddPartitions(_, request) => Response::AddPartitions(build_result(request, |_, _| error_code)),
-            Self::AddOffsets(..) => Response::AddOffsets(AddOffsetsToTxnResponse { error_code, ..Default::default() }),
-            Self::EndTxn(..) => Response::EndTxn(EndTxnResponse { error_code, ..Default::default() }),
+            Self::AddPartitions(_, request) => TxnResponse::AddPartitions(build_result(request, |_, _| error_code)),
+            Self::AddOffsets(..) => {
+                TxnResponse::AddOffsets(AddOffsetsToTxnResponse { error_code, ..Default::default() })
+            }
+            Self::EndTxn(..) => TxnResponse::EndTxn(EndTxnResponse { error_code, ..Default::default() }),
         }
     }
 
@@ -158,7 +172,7 @@ impl TxnRequest {
 }
 
 /// Builds an AddPartitionsToTxn result by calling `code_for` for each requested partition.
-pub fn build_result(
+pub(crate) fn build_result(
     request: &AddPartitionsToTxnTransaction,
     code_for: impl Fn(&Text, i32) -> ErrorCode,
 ) -> AddPartitionsToTxnResult {

@@ -26,16 +26,16 @@ pub struct Env<'a> {
     /// The allocator of unused producer IDs. It returns `None` if the broker currently has none left.
     pub new_producer_id: &'a mut dyn FnMut() -> Option<ProducerId>,
     /// The responses that this step produces, including those to earlier requests.
-    pub replies: &'a mut Vec<DelayedReply>,
+    pub replies: &'a mut Vec<DelayedTxnReply>,
     /// The markers that the caller must write to the partitions of ending transactions.
     pub markers: &'a mut Vec<MarkerRequest>,
 }
 
 /// A possibly delayed response from the transaction coordinator.
-pub type DelayedReply = coordinator::DelayedReply<Response>;
+pub type DelayedTxnReply = coordinator::DelayedReply<TxnResponse>;
 
 #[derive(Clone, PartialEq, Debug)]
-pub enum Response {
+pub enum TxnResponse {
     InitProducerId(InitProducerIdResponse),
     /// The result for one transaction. The caller converts it to the format of the request's version.
     AddPartitions(AddPartitionsToTxnResult),

@@ -78,6 +78,6 @@ fn next_metadata(
 }
 
 /// Allocates a producer ID. If none is available, returns a retriable error while the broker fetches more.
-pub fn allocate_id(env: &mut Env<'_>) -> Result<ProducerId, ErrorCode> {
+pub(crate) fn allocate_id(env: &mut Env<'_>) -> Result<ProducerId, ErrorCode> {
     (env.new_producer_id)().ok_or(ErrorCode::CoordinatorLoadInProgress)
 }

@@ -68,7 +68,7 @@ impl TxnCoordinatorShard {
     }
 
     /// Returns the state name of each transactional ID.
-    pub fn states(&self) -> Vec<&'static str> {
+    pub(crate) fn states(&self) -> Vec<&'static str> {
         self.by_id.values().map(|entry| entry.transaction.state.name()).collect()
     }
 

@@ -9,14 +9,14 @@ use crate::record::TxnOutcome;
 use crate::wire::{ErrorCode, Text};
 
 /// The first transaction version that bumps the producer epoch at the end of every transaction (KIP-890).
-pub const TXN_VERSION_2: i16 = 2;
+pub(crate) const TXN_VERSION_2: i16 = 2;
 
 /// The timeout value of a transaction that never times out and must be ended by its producer (KIP-939).
 const NO_TIMEOUT: i32 = i32::MAX;
 
 /// The persistent state of a transactional ID: its producer and its current or most recent transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TxnMetadata {
+pub(crate) struct TxnMetadata {
     pub producer: ProducerIdAndEpoch,
     /// The producer ID before the last transition. It differs from the current ID only right after epoch exhaustion.
     pub previous_id: ProducerId,
@@ -36,7 +36,7 @@ pub struct TxnMetadata {
 
 /// The classification of a valid EndTxn request as a first attempt or a retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EndAttempt {
+pub(crate) enum EndAttempt {
     First,
     /// A retry, sent because the response to the first attempt was lost or delayed.
     Retry,
@@ -213,7 +213,7 @@ impl TxnMetadata {
 }
 
 /// The highest epoch given to a producer. The next one is reserved for the marker that fences that producer.
-pub const MAX_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
+pub(crate) const MAX_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
 /// The ID and epoch of the producer that owns a transactional ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -229,19 +229,19 @@ impl ProducerIdAndEpoch {
     }
 
     /// Returns the same ID with the next epoch.
-    pub fn bump(self) -> Self {
+    pub(crate) fn bump(self) -> Self {
         Self { epoch: ProducerEpoch(self.epoch.0.saturating_add(1)), ..self }
     }
 
     /// Returns whether all epochs are used up, so that the next bump needs a new producer ID.
-    pub fn is_exhausted(self) -> bool {
+    pub(crate) fn is_exhausted(self) -> bool {
         self.epoch >= MAX_EPOCH
     }
 }
 
 /// The state of a transactional ID's current or most recent transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TxnState {
+pub(crate) enum TxnState {
     /// The producer has not started a transaction yet.
     Empty,
     Ongoing,

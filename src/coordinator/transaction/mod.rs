@@ -32,7 +32,7 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
-pub use dispatch::build_result;
-pub use env::{DelayedReply, Env, MarkerRequest, Response, TransactionSettings};
+pub(crate) use dispatch::build_result;
+pub use env::{DelayedTxnReply, Env, MarkerRequest, TransactionSettings, TxnResponse};
 pub use listing::TransactionFilter;
 pub use shard::TxnCoordinatorShard;

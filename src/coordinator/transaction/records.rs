@@ -16,7 +16,7 @@ pub use crate::wire::internal_topics::transaction_state::TransactionRecord;
 const NONE: i8 = -1;
 
 /// Builds the record for a transactional ID, or a tombstone if no metadata is given.
-pub fn to_record(id: &Text, transaction: Option<&TxnMetadata>) -> TransactionRecord {
+pub(crate) fn to_record(id: &Text, transaction: Option<&TxnMetadata>) -> TransactionRecord {
     TransactionRecord::TransactionLog(TransactionLogKey { transactional_id: id.clone() }, transaction.map(to_value))
 }
 
@@ -53,7 +53,7 @@ fn group_by_topic(partitions: &BTreeSet<(Text, i32)>) -> Vec<PartitionsSchema> {
 }
 
 /// Converts a record value to transaction metadata. Returns `None` for a state that Kafka never writes.
-pub fn from_value(value: TransactionLogValue) -> Option<TxnMetadata> {
+pub(crate) fn from_value(value: TransactionLogValue) -> Option<TxnMetadata> {
     let topics = value.transaction_partitions.into_iter().flatten();
     let partitions = topics.flat_map(|PartitionsSchema { topic, partition_ids, .. }| {
         partition_ids.into_iter().map(move |partition| (topic.clone(), partition))

@@ -72,20 +72,20 @@ pub struct DirtyRange {
 
 impl DirtyRange {
     /// Returns the dirty share of the bytes that a pass would read, in parts per million.
-    pub fn dirty_ppm(&self) -> u32 {
+    pub(crate) fn dirty_ppm(&self) -> u32 {
         let total = u128::from(self.clean_bytes + self.dirty_bytes).max(1);
         (u128::from(self.dirty_bytes) * 1_000_000 / total) as u32
     }
 
     /// Returns whether the log is dirty enough to compact, or is overdue for compaction.
-    pub fn should_compact(&self, config: &CleanerConfig) -> bool {
+    pub(crate) fn should_compact(&self, config: &CleanerConfig) -> bool {
         self.dirty_bytes > 0 && (self.is_overdue || self.dirty_ppm() > config.min_dirty_ppm)
     }
 }
 
 /// A producer's last batch, which compaction retains to preserve the producer's sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LastBatch {
+pub(crate) struct LastBatch {
     pub epoch: ProducerEpoch,
     /// The batch's last offset, or `None` if only a transaction marker is known for the producer.
     pub last_offset: Option<Offset>,
@@ -93,7 +93,7 @@ pub struct LastBatch {
 
 /// The settings and producer state that the log's owner supplies to a compaction pass.
 #[derive(Clone, Debug)]
-pub struct CleanerInput {
+pub(crate) struct CleanerInput {
     pub now: WallMillis,
     /// The memory limit of the offset map (Kafka's `log.cleaner.dedupe.buffer.size`).
     pub max_map_bytes: usize,
@@ -107,7 +107,7 @@ pub struct CleanerInput {
 impl Log {
     /// Returns the range to compact below `bound`. Below `bound`, all records must be committed and all transactions
     /// complete.
-    pub fn dirty_range(
+    pub(crate) fn dirty_range(
         &mut self,
         config: &CleanerConfig,
         bound: Offset,
@@ -141,31 +141,31 @@ impl Log {
     }
 
     /// Returns the offset up to which the log has been compacted.
-    pub fn cleaned_to(&self) -> Offset {
+    pub(crate) fn cleaned_to(&self) -> Offset {
         self.cleaned_to
     }
 
     /// Returns the offset below which compaction, including an unfinished pass, may have removed records. A caller that
     /// truncates below this offset must discard the rest of the log too.
-    pub fn compacted_to(&self) -> Offset {
+    pub(crate) fn compacted_to(&self) -> Offset {
         self.cleaned_to.max(self.cleaning_to)
     }
 
     /// Restores the compacted offset from the log directory's cleaner checkpoint.
-    pub fn set_cleaned_to(&mut self, offset: Offset) {
+    pub(crate) fn set_cleaned_to(&mut self, offset: Offset) {
         self.cleaned_to = offset.min(self.log_end);
         self.cleaning_to = self.cleaned_to;
     }
 
     /// Assumes, after opening a compacted topic's log, that an unfinished pass reached the active segment. The cleaner
     /// checkpoint only records completed passes.
-    pub fn assume_compacted(&mut self) {
+    pub(crate) fn assume_compacted(&mut self) {
         self.cleaning_to = self.cleaning_to.max(self.active_base());
     }
 
     /// Records a pass whose swaps all completed, and returns whether the compacted offset advanced. Ignores the pass if
     /// the log was truncated during it, because the scanned offsets may now hold different records.
-    pub fn finish_compaction(&mut self, pass: &Compaction, cleaned_to: Offset) -> bool {
+    pub(crate) fn finish_compaction(&mut self, pass: &Compaction, cleaned_to: Offset) -> bool {
         let has_advanced = self.generation == pass.generation && cleaned_to > self.cleaned_to;
         if has_advanced {
             self.cleaned_to = cleaned_to;

@@ -47,7 +47,7 @@ pub enum CompactionStep {
 impl Log {
     /// Starts a compaction pass. The recovery point must be durably checkpointed first, because compaction leaves
     /// offset gaps, and recovery treats a gap above the recovery point as corruption.
-    pub fn begin_compaction(&mut self, dirty: &DirtyRange, input: CleanerInput) -> Result<Compaction, LogError> {
+    pub(crate) fn begin_compaction(&mut self, dirty: &DirtyRange, input: CleanerInput) -> Result<Compaction, LogError> {
         self.check_usable()?;
         let dirty = DirtyRange { until: dirty.until.min(self.active_base()), ..*dirty }; // in case of a truncation
         let sources = self.segments_with_ends().filter(|(_, next)| *next <= dirty.until); // later ones may be truncated

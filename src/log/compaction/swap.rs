@@ -55,7 +55,7 @@ impl CleanedSegment {
 impl Log {
     /// Renames a cleaned segment to `.swap`. Call `sync` on the segment next, and then `finish_swap`. Returns `false`
     /// if the source segments have changed.
-    pub fn stage_swap(&mut self, cleaned: &mut CleanedSegment) -> Result<bool, LogError> {
+    pub(crate) fn stage_swap(&mut self, cleaned: &mut CleanedSegment) -> Result<bool, LogError> {
         self.check_usable()?;
         let from = self.dir.with_suffix(CLEANED);
         if self.find_sources(cleaned).is_none() {
@@ -75,7 +75,7 @@ impl Log {
 
     /// Swaps in a staged segment and returns the replaced files for later deletion. Cancels the swap and returns `None`
     /// if the source segments have changed.
-    pub fn finish_swap(&mut self, cleaned: CleanedSegment) -> Result<Option<DeletedFiles>, LogError> {
+    pub(crate) fn finish_swap(&mut self, cleaned: CleanedSegment) -> Result<Option<DeletedFiles>, LogError> {
         self.check_usable()?;
         let Some(index) = self.find_sources(&cleaned) else {
             self.cancel_swap()?;
@@ -100,7 +100,7 @@ impl Log {
     }
 
     /// Deletes the staged swap files. Otherwise, the next startup would swap them in even if the log has changed.
-    pub fn cancel_swap(&mut self) -> Result<(), LogError> {
+    pub(crate) fn cancel_swap(&mut self) -> Result<(), LogError> {
         self.guard_removal(Self::drop_staged)
     }
 

@@ -14,8 +14,8 @@ fn epochs(entries: &[(i32, i64)]) -> EpochCache {
     epochs
 }
 
-fn end(epoch: i32, end: i64) -> Option<EpochEnd> {
-    Some(EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) })
+fn end(epoch: i32, end: i64) -> Option<LogEpochEnd> {
+    Some(LogEpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) })
 }
 
 #[test]

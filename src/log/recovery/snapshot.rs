@@ -46,7 +46,7 @@ impl Log {
     }
 
     /// Writes the producer state as of offset `at`, which must not be before the latest snapshot.
-    pub fn write_snapshot_at(&mut self, at: Offset, producers: &[ProducerEntry]) -> Result<(), LogError> {
+    pub(crate) fn write_snapshot_at(&mut self, at: Offset, producers: &[ProducerEntry]) -> Result<(), LogError> {
         self.check_usable()?;
         // Store the transaction index first, because recovery does not replay markers before the snapshot.
         self.guard_write(|log| {

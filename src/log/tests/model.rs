@@ -12,8 +12,8 @@ use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::log::{
-    EpochEnd, LastShutdown, Log, LogError, LogOptions, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadLocation,
-    ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams, TimestampSearch, TruncatedTail,
+    LastShutdown, Log, LogEpochEnd, LogError, LogOptions, LogRead, LogSlice, ProducerEntry, ProducerVisitor,
+    ReadLocation, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams, TimestampSearch, TruncatedTail,
 };
 use crate::record::{AbortedTransaction, Batch, BatchBuilder, BatchHeader, EndTxnMarker, TxnOutcome};
 
@@ -472,7 +472,7 @@ impl Model {
         }
         let last = self.batches.values().last().map(|batch| batch.header().leader_epoch);
         if let Some(epoch) = last.filter(|epoch| self.log.epochs().last().is_some_and(|last| last.epoch == *epoch)) {
-            assert_eq!(self.log.epoch_end(epoch), Some(EpochEnd { epoch, end: self.end }));
+            assert_eq!(self.log.epoch_end(epoch), Some(LogEpochEnd { epoch, end: self.end }));
         }
         for pair in self.log.epochs().windows(2) {
             assert!(pair[0].epoch < pair[1].epoch && pair[0].start <= pair[1].start, "{pair:?}");

@@ -10,7 +10,8 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
 use crate::log::{
-    AbortedSearch, EpochEnd, Log, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest, TimestampSearch,
+    AbortedSearch, Log, LogEpochEnd, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest,
+    TimestampSearch,
 };
 use crate::partition::effects::PostUnlock;
 use crate::partition::state::{Partition, PartitionInner};
@@ -49,14 +50,14 @@ pub struct FetchResult {
     pub last_stable_offset: Offset,
     pub log_start: Offset,
     /// The point where the consumer's log diverges from this log. If set, no records are returned.
-    pub diverging: Option<EpochEnd>,
+    pub diverging: Option<LogEpochEnd>,
     /// The partition's counters, to which the caller adds the bytes that it sends.
     pub traffic: Arc<Traffic>,
 }
 
 impl FetchResult {
     /// Returns the offset up to which a consumer with this isolation level may read.
-    pub fn readable_end(&self, isolation: Isolation) -> Offset {
+    pub(crate) fn readable_end(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::ReadUncommitted => self.high_watermark,
             Isolation::ReadCommitted => self.last_stable_offset,
@@ -64,7 +65,7 @@ impl FetchResult {
     }
 
     /// Returns whether a disk lookup is pending, in which case a worker must call `complete`.
-    pub fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         matches!(self.records, ReadLocation::Cold(_)) || !self.search.is_empty()
     }
 
@@ -176,7 +177,7 @@ impl Partition {
     }
 
     /// Returns the log start offset and its leader epoch, for ListOffsets(EARLIEST).
-    pub fn earliest_offset(&self) -> Result<(Offset, LeaderEpoch), PartitionError> {
+    pub(crate) fn earliest_offset(&self) -> Result<(Offset, LeaderEpoch), PartitionError> {
         let state = self.lock();
         let leader = state.role.as_leader(state.leader_hint)?;
         let start = state.log.log_start();
@@ -218,7 +219,7 @@ impl Partition {
         &self,
         current: Option<LeaderEpoch>,
         epoch: LeaderEpoch,
-    ) -> Result<Option<EpochEnd>, PartitionError> {
+    ) -> Result<Option<LogEpochEnd>, PartitionError> {
         let state = self.lock();
         let leader = state.role.as_leader(state.leader_hint)?;
         check_epoch(current, leader.leader_epoch())?;
@@ -282,7 +283,7 @@ fn check_epoch(requested: Option<LeaderEpoch>, current: LeaderEpoch) -> Result<(
 
 /// Returns where a consumer's log diverges from `log`, given the epoch of its last record before `offset`. Fails with
 /// `OffsetOutOfRange` if `offset` is below the log start or `epoch` is newer than all epochs in the log.
-fn find_divergence(epoch: LeaderEpoch, offset: Offset, log: &Log) -> Result<Option<EpochEnd>, PartitionError> {
+fn find_divergence(epoch: LeaderEpoch, offset: Offset, log: &Log) -> Result<Option<LogEpochEnd>, PartitionError> {
     let end = log.epoch_end(epoch).filter(|_| offset >= log.log_start()).ok_or(PartitionError::OffsetOutOfRange)?;
     Ok((end.epoch < epoch || end.end < offset).then_some(end))
 }

@@ -32,7 +32,7 @@ impl WatchQueue {
     }
 
     /// Waits for a watch to fire. May return spuriously, with no tags queued.
-    pub async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         self.notify.notified().await;
     }
 

@@ -32,17 +32,17 @@ impl Lease {
     }
 
     /// Waits for the next renewal, which shows that this broker and the active controller can reach each other.
-    pub async fn wait_for_renewal(&self) {
+    pub(crate) async fn wait_for_renewal(&self) {
         self.renewed.notified().await;
     }
 
     /// Returns whether the lease has been granted and has not expired.
-    pub fn is_held(&self, now: Millis) -> bool {
+    pub(crate) fn is_held(&self, now: Millis) -> bool {
         let until = self.expires_at.load(Ordering::Relaxed);
         until != u64::MAX && now.0 < until
     }
 
-    pub fn is_expired(&self, now: Millis) -> bool {
+    pub(crate) fn is_expired(&self, now: Millis) -> bool {
         now.0 >= self.expires_at.load(Ordering::Relaxed)
     }
 }

@@ -19,7 +19,7 @@ use crate::replica::follower::{DataAction, DataHeader, Watermarks};
 use crate::replica::verifications::Verifications;
 
 /// The next records and watermarks to send on a replication stream.
-pub struct OutgoingData {
+pub(crate) struct OutgoingData {
     pub leader_epoch: LeaderEpoch,
     pub base_offset: Offset,
     pub marks: Watermarks,
@@ -33,7 +33,7 @@ type PendingPull = (LogRead, ReadRequest, OutgoingData);
 impl Partition {
     /// Handles a follower's request to open a stream. On success, also returns the leader epochs of the records to
     /// send.
-    pub fn on_open(
+    pub(crate) fn on_open(
         self: &Arc<Self>,
         from: FollowerId,
         open: &OpenRequest,
@@ -56,7 +56,7 @@ impl Partition {
         })
     }
 
-    pub fn on_ack(self: &Arc<Self>, from: NodeId, ack: &Ack) {
+    pub(crate) fn on_ack(self: &Arc<Self>, from: NodeId, ack: &Ack) {
         let now = self.context.now();
         self.with_state(|state, after| match &mut state.role {
             Role::Leading(leader) => leader.core.on_ack(from, ack, now, &mut leader.effects),
@@ -65,7 +65,7 @@ impl Partition {
     }
 
     /// Removes a stream that the follower closed or whose connection ended.
-    pub fn on_follower_stream_closed(self: &Arc<Self>, stream: StreamId) {
+    pub(crate) fn on_follower_stream_closed(self: &Arc<Self>, stream: StreamId) {
         let now = self.context.now();
         self.with_state(|state, _| {
             if let Role::Leading(leader) = &mut state.role {
@@ -76,12 +76,16 @@ impl Partition {
     }
 
     /// Returns whether the stream's follower is being added by a reassignment and is not yet in sync.
-    pub fn is_being_added(&self, stream: StreamId) -> bool {
+    pub(crate) fn is_being_added(&self, stream: StreamId) -> bool {
         matches!(&self.lock().role, Role::Leading(leader) if leader.core.is_being_added(stream, self.context.now()))
     }
 
     /// Returns the next data to send on `stream`, or `None` if the stream is closed or up to date.
-    pub fn pull(self: &Arc<Self>, stream: StreamId, max_bytes: usize) -> Result<Option<OutgoingData>, PartitionError> {
+    pub(crate) fn pull(
+        self: &Arc<Self>,
+        stream: StreamId,
+        max_bytes: usize,
+    ) -> Result<Option<OutgoingData>, PartitionError> {
         let Some((reading, request, data)) = self.begin_pull(stream, max_bytes)? else { return Ok(None) };
         let records = self.finish_read(reading, request)?;
         if let ReadOutcome::Ready(slice) = &records {
@@ -112,7 +116,7 @@ impl Partition {
     }
 
     /// Records that `stream` has been sent everything before `end`, and queues it again if more remains.
-    pub fn mark_sent(self: &Arc<Self>, stream: StreamId, end: Offset) {
+    pub(crate) fn mark_sent(self: &Arc<Self>, stream: StreamId, end: Offset) {
         self.with_state(|state, after| {
             if let Role::Leading(leader) = &mut state.role
                 && let Some(open) = leader.streams.iter_mut().find(|open| open.id == stream)
@@ -131,7 +135,7 @@ impl Partition {
     }
 
     /// Makes this replica discard its log and replicate it again, once a leader confirms that it has a complete copy.
-    pub fn require_fresh_copy(&self) {
+    pub(crate) fn require_fresh_copy(&self) {
         self.lock().follower().core.require_fresh_copy();
     }
 
@@ -175,7 +179,7 @@ impl Partition {
         })
     }
 
-    pub fn on_watermarks(self: &Arc<Self>, stream: StreamId, marks: Watermarks) {
+    pub(crate) fn on_watermarks(self: &Arc<Self>, stream: StreamId, marks: Watermarks) {
         self.with_state(|state, _| {
             if let Role::Following(follower) = &mut state.role {
                 follower.core.on_watermarks(stream, marks, &mut follower.effects);
@@ -184,7 +188,7 @@ impl Partition {
     }
 
     /// Notifies the follower state machine that its stream ended or was rejected by the leader.
-    pub fn on_leader_stream_closed(self: &Arc<Self>, stream: StreamId) {
+    pub(crate) fn on_leader_stream_closed(self: &Arc<Self>, stream: StreamId) {
         self.with_state(|state, _| {
             if let Role::Following(follower) = &mut state.role {
                 follower.core.on_stream_closed(stream, &mut follower.effects);
@@ -252,7 +256,7 @@ impl Partition {
     }
 
     /// Notifies the follower state machine that truncating or resetting the log failed.
-    pub fn on_truncation_failed(self: &Arc<Self>) {
+    pub(crate) fn on_truncation_failed(self: &Arc<Self>) {
         self.with_state(|state, _| {
             if let Role::Following(follower) = &mut state.role {
                 follower.core.on_truncation_failed(&mut follower.effects);

@@ -20,14 +20,14 @@ pub struct Suspects(watch::Sender<BTreeMap<NodeId, Millis>>);
 
 impl Suspects {
     /// Records that a connection to `node` dropped.
-    pub fn on_disconnected(&self, node: NodeId, now: Millis) {
+    pub(crate) fn on_disconnected(&self, node: NodeId, now: Millis) {
         self.0.send_modify(|lost| {
             lost.insert(node, now);
         });
     }
 
     /// Clears the suspicion of `node` after a successful connection.
-    pub fn on_connected(&self, node: NodeId) {
+    pub(crate) fn on_connected(&self, node: NodeId) {
         self.0.send_if_modified(|lost| lost.remove(&node).is_some());
     }
 
@@ -43,7 +43,7 @@ impl Suspects {
     }
 
     /// Returns a receiver that is notified whenever a connection to a broker drops or is restored.
-    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<NodeId, Millis>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<NodeId, Millis>> {
         self.0.subscribe()
     }
 }

@@ -42,7 +42,7 @@ struct RateLimit {
 
 impl ReassignmentThrottle {
     /// Updates this broker's send rates from the metadata image.
-    pub fn on_metadata(&self, image: &Image, me: NodeId) {
+    pub(crate) fn on_metadata(&self, image: &Image, me: NodeId) {
         let configs = image.configs();
         let leader_rate = configs.throttle_rate(me, LEADER_THROTTLED_RATE).map(|rate| (LimitScope::All, rate));
         let follower_rates = image.nodes().iter().filter_map(|node| {
@@ -63,12 +63,12 @@ impl ReassignmentThrottle {
     }
 
     /// Returns whether any rate limit is configured.
-    pub fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Relaxed)
     }
 
     /// Returns when the leader may next send to follower `to`, or `None` if it may send now.
-    pub fn throttled_until(&self, to: NodeId) -> Option<Instant> {
+    pub(crate) fn throttled_until(&self, to: NodeId) -> Option<Instant> {
         let limits = self.limits();
         let used_until =
             [LimitScope::All, LimitScope::Follower(to)].into_iter().filter_map(|it| limits.get(&it)?.used_until);
@@ -76,7 +76,7 @@ impl ReassignmentThrottle {
     }
 
     /// Charges `bytes` sent to follower `to` against the rate limits.
-    pub fn record_sent(&self, to: NodeId, bytes: usize) {
+    pub(crate) fn record_sent(&self, to: NodeId, bytes: usize) {
         let mut limits = self.limits();
         for receiver in [LimitScope::All, LimitScope::Follower(to)] {
             limits.entry(receiver).and_modify(|limit| limit.spend(bytes));

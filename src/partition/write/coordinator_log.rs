@@ -60,7 +60,11 @@ impl Partition {
     }
 
     /// Like [`Self::append_in_epoch`], but ignores the topic's `max.message.bytes`.
-    pub fn append_any_size(self: &Arc<Self>, epoch: LeaderEpoch, batch: Batch) -> Result<Offset, PartitionError> {
+    pub(crate) fn append_any_size(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        batch: Batch,
+    ) -> Result<Offset, PartitionError> {
         self.append_checked(epoch, batch, |_, _| Ok(()))
     }
 

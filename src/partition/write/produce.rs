@@ -44,7 +44,7 @@ impl Partition {
     }
 
     /// Rejects a batch with a retriable error unless all earlier batches of its producer are known to be in the log.
-    pub fn check_order(&self, batch: &Batch) -> Result<(), PartitionError> {
+    pub(crate) fn check_order(&self, batch: &Batch) -> Result<(), PartitionError> {
         self.lock().check_order(batch)
     }
 

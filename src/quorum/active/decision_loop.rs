@@ -47,7 +47,7 @@ pub struct CommittedReply {
 
 /// The reason why a command failed or has an unknown outcome.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum SubmitError {
+pub enum DecisionError {
     /// This controller is not the active one, so the command was not executed.
     #[error("this controller is not active{}", .leader.as_ref().map(|at| format!("; try {at}")).unwrap_or_default())]
     NotActive { leader: Option<String> },
@@ -59,7 +59,7 @@ pub enum SubmitError {
     Unknown(String),
 }
 
-impl From<ProposeError> for SubmitError {
+impl From<ProposeError> for DecisionError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { leader } => Self::NotActive { leader },
@@ -84,7 +84,7 @@ pub struct ControllerConfig {
 pub(crate) struct PendingCommand {
     pub command: Command,
     pub origin: RecordOrigin,
-    pub responder: Option<oneshot::Sender<Result<CommittedReply, SubmitError>>>,
+    pub responder: Option<oneshot::Sender<Result<CommittedReply, DecisionError>>>,
 }
 
 impl PendingCommand {
@@ -93,7 +93,7 @@ impl PendingCommand {
         Self { command, origin: internal_origin(api), responder: None }
     }
 
-    fn respond(self, result: Result<CommittedReply, SubmitError>) {
+    fn respond(self, result: Result<CommittedReply, DecisionError>) {
         // The send fails only if the caller is no longer waiting.
         let _ = self.responder.map(|waiting| waiting.send(result));
     }
@@ -292,7 +292,7 @@ impl DecisionLoop {
             pending.respond(match &committed {
                 Ok(index) => match reply {
                     Ok(reply) => Ok(CommittedReply { reply, index: *index }),
-                    Err(rejection) => Err(SubmitError::Rejected { rejection, index: *index }),
+                    Err(rejection) => Err(DecisionError::Rejected { rejection, index: *index }),
                 },
                 Err(error) => Err(error.clone().into()),
             });
@@ -305,8 +305,8 @@ impl DecisionLoop {
         timeout(self.quorum.commit_timeout(), self.quorum.catch_up(leader_term)).await.map_err(timed_out)?
     }
 
-    fn not_active(&self) -> SubmitError {
-        SubmitError::NotActive { leader: self.quorum.leader().map(|member| member.address) }
+    fn not_active(&self) -> DecisionError {
+        DecisionError::NotActive { leader: self.quorum.leader().map(|member| member.address) }
     }
 }
 

@@ -19,7 +19,7 @@ use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
 
 /// Spawns the maintenance tasks, which idle while another controller is active. Dropping them stops them.
-pub fn spawn_maintenance(world: &World, controller: &Controller, settings: &ResolvedConfig) -> Vec<Task> {
+pub(crate) fn spawn_maintenance(world: &World, controller: &Controller, settings: &ResolvedConfig) -> Vec<Task> {
     let spawn = |name, task| world.executor.spawn_essential(name, task);
     let internal_topics = InternalTopicExpander { controller: controller.clone(), settings: settings.clone() };
     let mut tasks = vec![

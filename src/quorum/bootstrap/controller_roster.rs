@@ -16,12 +16,12 @@ pub struct Roster {
 
 impl Roster {
     /// Returns the controller with the given directory id.
-    pub fn by_directory(&self, directory: DirectoryId) -> Option<&Member> {
+    pub(crate) fn by_directory(&self, directory: DirectoryId) -> Option<&Member> {
         self.controllers.iter().find(|member| member.directory == directory)
     }
 
     /// Returns this directory's position in the order in which the initial voters try to initialize Raft.
-    pub fn position_of(&self, directory: DirectoryId) -> usize {
+    pub(crate) fn position_of(&self, directory: DirectoryId) -> usize {
         self.controllers.iter().take_while(|member| member.directory != directory).count()
     }
 
@@ -33,21 +33,16 @@ impl Roster {
     }
 
     /// Replaces the address of the controller with the given directory id.
-    pub fn with_address(mut self, directory: DirectoryId, address: &str) -> Self {
+    pub(crate) fn with_address(mut self, directory: DirectoryId, address: &str) -> Self {
         for member in self.controllers.iter_mut().filter(|member| member.directory == directory) {
             address.clone_into(&mut member.address);
         }
         self
     }
-
-    /// Updates the controllers' addresses from `members`.
-    pub fn with_addresses_of(self, members: &[Member]) -> Self {
-        members.iter().fold(self, |roster, member| roster.with_address(member.directory, &member.address))
-    }
 }
 
 impl Member {
-    pub fn to_message(&self) -> proto::Member {
+    pub(crate) fn to_message(&self) -> proto::Member {
         proto::Member {
             node_id: self.node.0,
             directory_id: encode_uuid(self.directory.0),
@@ -55,7 +50,7 @@ impl Member {
         }
     }
 
-    pub fn from_message(message: &proto::Member) -> Option<Self> {
+    pub(crate) fn from_message(message: &proto::Member) -> Option<Self> {
         let directory = decode_directory(&message.directory_id)?;
         Some(Self { node: NodeId(message.node_id), directory, address: message.address.clone() })
     }

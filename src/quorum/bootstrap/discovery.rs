@@ -73,7 +73,7 @@ pub enum BootstrapState {
 
 /// The result of cluster discovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Discovery {
+pub(crate) enum Discovery {
     /// This node is an initial voter in a bootstrap plan.
     Plan(Roster),
     /// The cluster already exists. `node` is this node's id, if the cluster has already assigned one.
@@ -82,7 +82,7 @@ pub enum Discovery {
 
 /// The result of checking whether the seeds belong to the same cluster as this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SeedCheck {
+pub(crate) enum SeedCheck {
     /// A seed belongs to the same cluster, and reported these controllers.
     SameCluster(Roster),
     /// The seeds belong to another cluster. `seed` is one of them.
@@ -98,7 +98,7 @@ pub type PersistPlan = Box<dyn Fn(&Roster) -> io::Result<()> + Send + Sync>;
 
 /// Finds or creates this node's cluster, and responds to probes from other nodes. Clones share their state.
 #[derive(Clone)]
-pub struct Bootstrap {
+pub(crate) struct Bootstrap {
     me: LocalNode,
     persist: Arc<PersistPlan>,
     state: Arc<watch::Sender<BootstrapState>>,

@@ -16,7 +16,7 @@ use crate::quorum::raft::types::Member;
 use crate::rpc::controller as proto;
 
 /// Requests a node id from the cluster, retrying until it succeeds. A directory always gets the same id.
-pub async fn allocate_node_id(world: &World, roster: &Roster, directory: DirectoryId) -> NodeId {
+pub(crate) async fn allocate_node_id(world: &World, roster: &Roster, directory: DirectoryId) -> NodeId {
     let addresses: Vec<String> = roster.controllers.iter().map(|member| member.address.clone()).collect();
     let controllers = Seeds::new(world, &addresses);
     let mut wait_log = WaitLogger::default();
@@ -54,7 +54,7 @@ async fn request_node_id(peer: &Peer, cluster: ClusterIdentity, directory: Direc
 ///
 /// `runs_raft` means that the node can be added as a learner. Returns whether there is a voter slot for the node, or
 /// `None` if no active controller was reached.
-pub async fn request_join(
+pub(crate) async fn request_join(
     world: &World,
     cluster: ClusterIdentity,
     mut addresses: Vec<String>,
@@ -110,7 +110,7 @@ impl WaitLogger {
 /// from the quorum or never added, so it sends a join request as well.
 ///
 /// Only a seed's own address is trusted, because its addresses for other nodes may be as stale as ours.
-pub async fn follow_controllers(world: World, bootstrap: Bootstrap, quorum: Quorum) {
+pub(crate) async fn follow_controllers(world: World, bootstrap: Bootstrap, quorum: Quorum) {
     loop {
         if quorum.is_participating() {
             bootstrap.update_controllers(quorum.voters());

@@ -74,7 +74,7 @@ fn voters(membership: &Membership<RaftId, Member>) -> Vec<Member> {
 }
 
 /// Fills an empty store with a snapshot of `image` in which `voter` is the only member of the quorum.
-pub fn create_store(store: &dyn Store, image: &Image, voter: &Member) -> io::Result<()> {
+pub(crate) fn create_store(store: &dyn Store, image: &Image, voter: &Member) -> io::Result<()> {
     let id = voter.raft_id();
     let last = LogId::new(LeaderId { term: 1, node_id: id }, image.applied().0);
     let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, voter.clone())]));
@@ -131,7 +131,7 @@ impl Backup {
 /// Probes `addresses`, and returns the newest recovery of cluster `ours` that this node has missed, if any.
 ///
 /// This waits for all replies, because former voters would otherwise only confirm each other.
-pub async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTreeSet<String>) -> Option<Roster> {
+pub(crate) async fn find_recovery(world: &World, ours: ClusterIdentity, addresses: BTreeSet<String>) -> Option<Roster> {
     let peers = Seeds::new(world, &Vec::from_iter(addresses));
     let probes = peers.iter().map(|peer| timeout(SEED_TIMEOUT, peer.probe()));
     let rosters = join_all(probes).await.into_iter().filter_map(|reply| match reply {

@@ -63,7 +63,7 @@ impl Seeds {
 
 impl Seed {
     /// Requests the seed's identity and cluster state.
-    pub async fn probe(&self) -> Result<State, String> {
+    pub(crate) async fn probe(&self) -> Result<State, String> {
         let address = &self.address;
         let send = |channel| async { ControllerClient::new(channel).probe(proto::ProbeRequest {}).await };
         match call(&self.peer, send).await {

@@ -4,9 +4,8 @@
 //! interpreted in `controller/liveness.rs`.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

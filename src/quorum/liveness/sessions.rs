@@ -37,27 +37,27 @@ use proto::session_request::Message;
 
 /// The id of one session stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct StreamId(pub u64);
+pub(crate) struct SessionId(pub u64);
 
 /// An event from a session stream. Opening the stream counts as its first heartbeat.
 pub(crate) enum SessionEvent {
     Heartbeat(StreamInfo),
     Unreachable { reporter: NodeId, nodes: Vec<NodeId> },
     Reachable { nodes: Vec<NodeId> },
-    Closed { node: NodeId, stream: StreamId, graceful: bool },
+    Closed { node: NodeId, stream: SessionId, graceful: bool },
 }
 
 /// A session stream's id, and the node identity from its `Hello` message.
 #[derive(Clone)]
 pub(crate) struct StreamInfo {
     node: NodeId,
-    stream: StreamId,
+    stream: SessionId,
     epoch: BrokerEpoch,
     address: Arc<str>,
 }
 
 /// A port probe of a node whose session stream broke.
-type PortProbe = BoxFuture<'static, (NodeId, StreamId, PortStatus)>;
+type PortProbe = BoxFuture<'static, (NodeId, SessionId, PortStatus)>;
 
 /// The task that processes the events of all session streams on one controller.
 pub(crate) struct SessionMonitor {
@@ -170,7 +170,7 @@ impl SessionMonitor {
         &self,
         state: &MonitorState,
         node: NodeId,
-        stream: StreamId,
+        stream: SessionId,
         delay: Duration,
     ) -> Option<PortProbe> {
         let current = state.streams.get(&node).filter(|current| current.stream == stream)?;
@@ -270,12 +270,12 @@ impl MonitorState {
         Millis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn is_current_stream(&self, node: NodeId, stream: StreamId) -> bool {
+    fn is_current_stream(&self, node: NodeId, stream: SessionId) -> bool {
         self.streams.get(&node).is_some_and(|current| current.stream == stream)
     }
 
     /// Records the result of a port probe. Returns whether it shows that the node is dead.
-    fn on_port_probe(&mut self, node: NodeId, stream: StreamId, status: PortStatus) -> bool {
+    fn on_port_probe(&mut self, node: NodeId, stream: SessionId, status: PortStatus) -> bool {
         debug!(event = "session.probed", %node, %status, "probed the port of a disconnected node");
         if !self.is_current_stream(node, stream) {
             return false; // the node has already reconnected
@@ -306,7 +306,7 @@ pub(crate) struct Session<S> {
     pub events: mpsc::Sender<SessionEvent>,
     /// The nodes that have missed heartbeats, which the brokers are requested to probe.
     pub suspects: SuspectsReceiver,
-    pub stream: StreamId,
+    pub stream: SessionId,
     pub session_timeout: Duration,
     pub cluster: ClusterIdentity,
     /// Set once the node has sent `Hello`.

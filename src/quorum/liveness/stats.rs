@@ -11,10 +11,10 @@ use crate::controller::liveness::FenceReason;
 
 /// The failover times since this controller started, grouped by how the failure was detected. Clones share them.
 #[derive(Clone, Default)]
-pub struct FailoverStats(Arc<Mutex<BTreeMap<FenceReason, FailoverTimes>>>);
+pub(crate) struct FailoverStats(Arc<Mutex<BTreeMap<FenceReason, FailoverTimes>>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct FailoverTimes {
+pub(crate) struct FailoverTimes {
     pub count: u64,
     /// The sum of the times from last contact with a node until the new leaders were committed.
     pub total: Duration,

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{ChangeMembers, Instant as _};
 use tokio::time::Instant;
 
 use super::voter_policy::MemberStatus;
@@ -64,7 +63,7 @@ impl Quorum {
     }
 
     /// Returns all voters with their current addresses.
-    pub fn voters(&self) -> Vec<Member> {
+    pub(crate) fn voters(&self) -> Vec<Member> {
         self.progress().into_iter().filter(|member| member.is_voter).map(|voter| voter.member).collect()
     }
 
@@ -78,18 +77,18 @@ impl Quorum {
     }
 
     /// Returns whether this node is a voter.
-    pub fn is_voter(&self) -> bool {
+    pub(crate) fn is_voter(&self) -> bool {
         self.raft.voter_ids().any(|voter| voter == self.me)
     }
 
     /// Returns a description, including the address, of each voter to which there is no connection.
-    pub fn unreachable_voters(&self) -> Vec<String> {
+    pub(crate) fn unreachable_voters(&self) -> Vec<String> {
         let voters = self.other_voters().into_iter().filter(|voter| !voter.peer.is_connected());
         voters.map(|PeerVoter { id, address, .. }| format!("node {} at {address}", id.node())).collect()
     }
 
     /// Records member addresses that were learned outside of Raft.
-    pub fn update_addresses(&self, members: &[Member]) {
+    pub(crate) fn update_addresses(&self, members: &[Member]) {
         for member in members {
             self.connections.record_address(member.raft_id(), member.address.clone());
         }

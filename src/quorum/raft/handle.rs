@@ -130,7 +130,7 @@ impl Quorum {
     }
 
     /// Limits the feature level that this node advertises.
-    pub fn with_max_level(self, max_level: FeatureLevel) -> Self {
+    pub(crate) fn with_max_level(self, max_level: FeatureLevel) -> Self {
         Self { max_level, ..self }
     }
 
@@ -211,7 +211,7 @@ impl Quorum {
     }
 
     /// Waits until a quorum has confirmed this node's leadership and all earlier commits have been applied.
-    pub async fn catch_up(&self, leader_term: LeaderTerm) -> Result<(), ProposeError> {
+    pub(crate) async fn catch_up(&self, leader_term: LeaderTerm) -> Result<(), ProposeError> {
         let leader = self.leader_id(leader_term)?;
         let read = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
         let read = read.map_err(|_| self.not_leader())?;
@@ -237,7 +237,7 @@ impl Quorum {
     }
 
     /// Returns the leader with its current address.
-    pub fn leader(&self) -> Option<Member> {
+    pub(crate) fn leader(&self) -> Option<Member> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
@@ -253,14 +253,14 @@ impl Quorum {
     }
 
     /// Returns whether a quorum has acknowledged this node as leader after `since`. Always true for a sole voter.
-    pub fn confirmed_since(&self, since: Instant) -> bool {
+    pub(crate) fn confirmed_since(&self, since: Instant) -> bool {
         let is_alone = self.raft.voter_ids().eq([self.me]);
         let acked_at = self.raft.as_leader().ok().and_then(|leader| leader.last_quorum_acked());
         is_alone || acked_at.is_some_and(|acked_at| acked_at.elapsed() < since.elapsed())
     }
 
     /// Returns whether this node is the leader and a quorum has recently acknowledged that.
-    pub fn is_confirmed_leader(&self) -> bool {
+    pub(crate) fn is_confirmed_leader(&self) -> bool {
         let window = MAX_QUORUM_ACK_AGE + self.slack();
         let is_confirmed = || Instant::now().checked_sub(window).is_some_and(|since| self.confirmed_since(since));
         self.leader_term().is_leader && is_confirmed()
@@ -268,7 +268,7 @@ impl Quorum {
 
     /// Returns whether this node is a confirmed leader or has had recent contact with the leader. Knowing the leader is
     /// not enough, because an unreachable node remembers its last leader indefinitely.
-    pub fn is_participating(&self) -> bool {
+    pub(crate) fn is_participating(&self) -> bool {
         let window = MAX_VOTER_SILENCE + self.slack();
         if self.leader_term().is_leader {
             self.is_confirmed_leader()
@@ -292,11 +292,11 @@ impl Quorum {
     }
 
     /// Returns this node's Raft id.
-    pub fn me(&self) -> RaftId {
+    pub(crate) fn me(&self) -> RaftId {
         self.me
     }
 
-    pub fn myself(&self) -> &Member {
+    pub(crate) fn myself(&self) -> &Member {
         &self.myself
     }
 
@@ -351,7 +351,7 @@ impl Quorum {
     }
 
     /// Handles an AppendEntries request from the leader.
-    pub async fn on_append(&self, request: proto::AppendRequest) -> Result<proto::AppendReply, tonic::Status> {
+    pub(crate) async fn on_append(&self, request: proto::AppendRequest) -> Result<proto::AppendReply, tonic::Status> {
         self.accept_request(&request.cluster_id, request.to, request.vote.as_ref(), &request.sender_address)?;
         let committed = request.committed.as_ref().map_or(0, |committed| committed.index);
         let request = codec::decode_append(request).map_err(invalid_request)?;
@@ -370,7 +370,7 @@ impl Quorum {
     }
 
     /// Handles a vote request from a candidate.
-    pub async fn on_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
+    pub(crate) async fn on_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
         self.accept_request(&request.cluster_id, request.to, request.vote.as_ref(), &request.sender_address)?;
         let mut request = codec::decode_vote_request(request).map_err(invalid_request)?;
         // This flag overrides openraft's leader lease, which is far longer than ours.
@@ -386,7 +386,7 @@ impl Quorum {
     /// Handles a pre-vote without waiting for the disk.
     ///
     /// The candidate's term is ignored. If it is too low, the candidate learns ours in the real election.
-    pub fn on_pre_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
+    pub(crate) fn on_pre_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
         self.accept_request(&request.cluster_id, request.to, request.vote.as_ref(), &request.sender_address)?;
         let request = codec::decode_vote_request(request).map_err(invalid_request)?;
         let (vote, last) = self.log.vote_and_last_id();
@@ -406,7 +406,7 @@ impl Quorum {
     }
 
     /// Installs a snapshot from the leader, which has purged the entries that this node needs.
-    pub async fn on_install(
+    pub(crate) async fn on_install(
         &self,
         parts: impl Stream<Item = Result<proto::InstallPart, tonic::Status>> + Unpin,
     ) -> Result<proto::InstallReply, tonic::Status> {
@@ -417,7 +417,10 @@ impl Quorum {
     }
 
     /// Handles a leadership transfer request from the outgoing leader.
-    pub async fn on_transfer(&self, request: proto::TransferRequest) -> Result<proto::TransferReply, tonic::Status> {
+    pub(crate) async fn on_transfer(
+        &self,
+        request: proto::TransferRequest,
+    ) -> Result<proto::TransferReply, tonic::Status> {
         check_recipient(self.cluster, self.me, &request.cluster_id, request.to)?;
         if request.target == self.me.0 {
             self.connections.timeouts.lock().on_election(Instant::now());

@@ -29,7 +29,7 @@ use crate::base::disk::{Disk, File, OpenMode};
 use crate::rpc::raft as proto;
 
 /// The name of the hard state file, which is stored next to the metadata store's directory.
-pub const HARD_STATE_FILE: &str = "hard_state";
+pub(crate) const HARD_STATE_FILE: &str = "hard_state";
 
 const SLOT_BYTES: usize = 4096;
 const MAGIC: u32 = 0xd041_f100;

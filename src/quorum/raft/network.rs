@@ -161,7 +161,11 @@ fn transfer_timeout(bytes: usize, min_bytes_per_second: u64) -> Duration {
 }
 
 /// Makes one RPC. Every failure is reported as `Unreachable`, so that Raft backs off before it retries.
-async fn call<T, F>(peer: &Peer, max_wait: Duration, call: impl FnOnce(Client) -> F) -> Result<T, Unreachable<Types>>
+async fn call<T, F>(
+    peer: &Peer,
+    max_wait: Duration,
+    call: impl FnOnce(RaftPeerClient) -> F,
+) -> Result<T, Unreachable<Types>>
 where
     F: Future<Output = Result<tonic::Response<T>, Status>>,
 {
@@ -169,9 +173,9 @@ where
     result.map_err(|error| Unreachable::new(&error))
 }
 
-type Client = RaftClient<Channel>;
+type RaftPeerClient = RaftClient<Channel>;
 
-fn client(channel: Channel) -> Client {
+fn client(channel: Channel) -> RaftPeerClient {
     RaftClient::new(channel)
         .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
@@ -248,7 +252,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         // The stream is polled only when the connection has capacity, so each poll shows progress.
         let parts = codec::encode_install(self.to, &vote, snapshot, &self.connections.sender)
             .inspect(move |_| progress.send_replace(()));
-        let install = |mut client: Client| async move { client.install(stream::iter(parts)).await };
+        let install = |mut client: RaftPeerClient| async move { client.install(stream::iter(parts)).await };
         let bulk = self.bulk();
         let reply = tokio::select! {
             biased;

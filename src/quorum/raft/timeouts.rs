@@ -66,7 +66,7 @@ impl Timeouts {
     }
 
     /// Returns the extra time that a deadline needs on this hardware.
-    pub fn slack(&self, now: Instant) -> Duration {
+    pub(crate) fn slack(&self, now: Instant) -> Duration {
         let (peak, observed_at) = self.peak;
         let remaining = LATENCY_MEMORY.saturating_sub(now - observed_at);
         2 * peak.mul_f64(remaining.div_duration_f64(LATENCY_MEMORY))
@@ -78,7 +78,7 @@ impl Timeouts {
     }
 
     /// Records a latency. One sample at most doubles the election timeout, so a single pause has a limited effect.
-    pub fn record_latency(&mut self, latency: Duration, now: Instant) {
+    pub(crate) fn record_latency(&mut self, latency: Duration, now: Instant) {
         let slack = self.slack(now);
         let latency = latency.min(self.min_election / 2 + slack).min(MAX_LATENCY);
         if 2 * latency >= slack && !Mutant::FixedRaftTimeouts.is_enabled() {
@@ -87,7 +87,7 @@ impl Timeouts {
     }
 
     /// Records that the leader of `term` is alive, which may be this node.
-    pub fn on_leader_contact(&mut self, term: u64, now: Instant) {
+    pub(crate) fn on_leader_contact(&mut self, term: u64, now: Instant) {
         if let Some((_, previous)) = self.leader_contact.filter(|(previous_term, _)| *previous_term == term) {
             self.record_latency((now - previous).saturating_sub(self.heartbeat_interval), now);
         }
@@ -95,13 +95,13 @@ impl Timeouts {
     }
 
     /// Records that this node has started an election or granted a vote.
-    pub fn on_election(&mut self, now: Instant) {
+    pub(crate) fn on_election(&mut self, now: Instant) {
         (self.leader_contact, self.timer_start) = (None, now);
         self.elections += 1;
     }
 
     /// Returns whether the last contact with a leader is so recent that this node must not vote to replace it.
-    pub fn has_live_leader(&self, now: Instant) -> bool {
+    pub(crate) fn has_live_leader(&self, now: Instant) -> bool {
         self.leader_contact.is_some_and(|(_, at)| now - at < (self.min_election + self.slack(now)) * 2 / 3)
     }
 
@@ -109,7 +109,7 @@ impl Timeouts {
     ///
     /// `sync_latency` is the duration of the last write to the Raft log, of which an election needs several in a row.
     /// `jitter` is a random number from 0 to 1, which keeps voters from starting elections at the same time.
-    pub fn election_deadline(&self, sync_latency: Duration, jitter: f64, now: Instant) -> Instant {
+    pub(crate) fn election_deadline(&self, sync_latency: Duration, jitter: f64, now: Instant) -> Instant {
         let timeout = match (self.leader_contact, self.elections) {
             (Some(_), _) => self.min_election,
             (None, _) if Mutant::FixedRaftTimeouts.is_enabled() => self.min_election / 2,

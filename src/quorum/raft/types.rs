@@ -40,7 +40,7 @@ impl RaftId {
         Self(u64::from(node.0.cast_unsigned()) << 32 | u64::from(folded))
     }
 
-    pub fn node(self) -> NodeId {
+    pub(crate) fn node(self) -> NodeId {
         NodeId(((self.0 >> 32) as u32).cast_signed())
     }
 }
@@ -73,7 +73,7 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn raft_id(&self) -> RaftId {
+    pub(crate) fn raft_id(&self) -> RaftId {
         RaftId::new(self.node, self.directory)
     }
 }

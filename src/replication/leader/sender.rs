@@ -55,13 +55,13 @@ pub(super) struct FrameSender {
 struct ColdReadResult {
     stream: StreamId,
     partition: Arc<Partition>,
-    header: DataHeader,
+    header: OutgoingHeader,
     result: Result<LogSlice, LogError>,
 }
 
 /// The metadata that accompanies the records in a Data frame.
 #[derive(Clone, Copy)]
-struct DataHeader {
+struct OutgoingHeader {
     /// Whether the records count against the reassignment throttle.
     is_throttled: bool,
     leader_epoch: LeaderEpoch,
@@ -225,7 +225,7 @@ impl FrameSender {
         pulled: OutgoingData,
     ) -> Option<proto::LeaderFrame> {
         let OutgoingData { leader_epoch, base_offset, marks, records } = pulled;
-        let header = DataHeader { is_throttled, leader_epoch, base_offset, marks };
+        let header = OutgoingHeader { is_throttled, leader_epoch, base_offset, marks };
         match records {
             ReadOutcome::Ready(slice) if slice.size == 0 => {
                 self.marks.insert(handle, marks);
@@ -240,7 +240,7 @@ impl FrameSender {
         }
     }
 
-    fn data_frame(&mut self, handle: StreamHandle, header: DataHeader, slice: LogSlice) -> proto::LeaderFrame {
+    fn data_frame(&mut self, handle: StreamHandle, header: OutgoingHeader, slice: LogSlice) -> proto::LeaderFrame {
         if header.is_throttled {
             self.leader.context.copy_throttle.record_sent(self.connection.follower.id, slice.size);
         }
@@ -261,7 +261,7 @@ impl FrameSender {
         &mut self,
         stream: StreamId,
         partition: Arc<Partition>,
-        header: DataHeader,
+        header: OutgoingHeader,
         start_cold_read: ColdRead,
     ) {
         self.reading.insert(stream, false);

@@ -10,7 +10,7 @@ use crate::base::ids::MetadataIndex;
 use crate::base::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::controller::codec;
 use crate::metadata::record::RecordOrigin;
-use crate::quorum::{Bootstrap, CommittedReply, Controller, Member, SetOnce, SubmitError};
+use crate::quorum::{Bootstrap, CommittedReply, Controller, DecisionError, Member, SetOnce};
 use crate::rpc::controller as proto;
 use proto::controller_server::ControllerServer;
 use proto::submit_reply::Result as Outcome;
@@ -21,7 +21,7 @@ struct ControllerService {
 }
 
 /// Creates the controller service for the peer port.
-pub fn service(
+pub(crate) fn service(
     bootstrap: Bootstrap,
     controller: SetOnce<Controller>,
 ) -> ControllerServer<impl proto::controller_server::Controller> {
@@ -110,14 +110,14 @@ impl ControllerService {
     }
 }
 
-fn to_submit_reply(outcome: Result<CommittedReply, SubmitError>) -> proto::SubmitReply {
+fn to_submit_reply(outcome: Result<CommittedReply, DecisionError>) -> proto::SubmitReply {
     let (index, result) = match outcome {
         Ok(CommittedReply { reply, index }) => (index.0, codec::encode_reply(&reply)),
-        Err(SubmitError::Rejected { rejection, index }) => {
+        Err(DecisionError::Rejected { rejection, index }) => {
             (index.0, Outcome::Rejection(codec::encode_rejection(&rejection)))
         }
-        Err(SubmitError::NotActive { leader }) => (0, Outcome::NotActive(not_active(leader))),
-        Err(SubmitError::Unknown(message)) => (0, Outcome::UnknownOutcome(proto::UnknownOutcome { message })),
+        Err(DecisionError::NotActive { leader }) => (0, Outcome::NotActive(not_active(leader))),
+        Err(DecisionError::Unknown(message)) => (0, Outcome::UnknownOutcome(proto::UnknownOutcome { message })),
     };
     proto::SubmitReply { index, result: Some(result) }
 }

@@ -16,7 +16,7 @@ struct HealthService {
 }
 
 /// Creates the health service. It reports the node's readiness for each name in `services` and for the empty name.
-pub fn service(health: Health, services: &'static [&'static str]) -> HealthServer<impl Service> {
+pub(crate) fn service(health: Health, services: &'static [&'static str]) -> HealthServer<impl Service> {
     HealthServer::new(HealthService { health, services })
 }
 

@@ -12,7 +12,11 @@ pub mod peer;
 
 /// Returns the gRPC services of the control lane, which nodes call on each other. The services are available
 /// immediately, and return an error until the quorum or the controller has started.
-pub fn control_services(bootstrap: Bootstrap, quorum: SetOnce<Quorum>, controller: SetOnce<Controller>) -> Router {
+pub(crate) fn control_services(
+    bootstrap: Bootstrap,
+    quorum: SetOnce<Quorum>,
+    controller: SetOnce<Controller>,
+) -> Router {
     let observer = bootstrap.clone();
     let raft = peer::raft_service(quorum, move |cluster, address| observer.record_call(cluster, address));
     Server::builder().add_service(raft).add_service(controller::service(bootstrap, controller))

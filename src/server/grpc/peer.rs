@@ -24,7 +24,7 @@ struct PeerService {
 }
 
 /// Creates the inter-broker service for the peer port.
-pub fn kafka_service(broker: SetOnce<PeerRequestHandler>) -> PeerServer<impl Peer> {
+pub(crate) fn kafka_service(broker: SetOnce<PeerRequestHandler>) -> PeerServer<impl Peer> {
     PeerServer::new(PeerService { broker })
         .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
@@ -84,7 +84,7 @@ struct ReplicationService {
 }
 
 /// Creates the replication service for the peer port.
-pub fn replication_service(leader: SetOnce<Arc<ReplicationLeader>>) -> ReplicationServer<impl Replication> {
+pub(crate) fn replication_service(leader: SetOnce<Arc<ReplicationLeader>>) -> ReplicationServer<impl Replication> {
     ReplicationServer::new(ReplicationService { leader })
         .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_REPLICATION_MESSAGE_BYTES)

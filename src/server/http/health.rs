@@ -4,11 +4,10 @@
 //! otherwise 503 with the unmet conditions. A degraded node that still serves clients is ready, and lists its problems.
 //! Otherwise a supervisor would restart it needlessly, or stall a rolling update.
 
-use axum::Json;
-use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
+use axum::{Json, Router};
 use serde::Serialize;
 
 use crate::telemetry::{Condition, Health};
@@ -23,7 +22,7 @@ struct HealthResponse {
     degraded: Vec<&'static str>,
 }
 
-pub fn routes(health: Health) -> Router {
+pub(crate) fn routes(health: Health) -> Router {
     Router::new().route("/livez", get(livez)).route("/readyz", get(readyz)).with_state(health)
 }
 

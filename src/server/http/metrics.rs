@@ -61,7 +61,7 @@ struct MetricSources {
     scrapes: Arc<Semaphore>,
 }
 
-pub fn routes(admin: AdminServices, world: &World) -> Router {
+pub(crate) fn routes(admin: AdminServices, world: &World) -> Router {
     let worker = world.executor.worker("metrics");
     let sources = MetricSources { admin, disk: Arc::clone(&world.disk), worker, scrapes: Arc::new(Semaphore::new(1)) };
     Router::new().route("/metrics", get(scrape)).with_state(sources)
@@ -104,7 +104,7 @@ const PAGE_BYTES: u64 = 4096;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Writes the process metrics. Omits any that cannot be read, for example on a system without `/proc`.
-pub fn write_process(disk: &dyn Disk, out: &mut Exposition) {
+pub(crate) fn write_process(disk: &dyn Disk, out: &mut Exposition) {
     let mut version = out.gauge("dohle_build_info", "The Dohle version, as a label.");
     version.sample(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
     if let Ok(descriptors) = disk.list(Path::new("/proc/self/fd")) {
@@ -133,7 +133,7 @@ fn read_numbers(disk: &dyn Disk, path: &str) -> Option<Vec<u64>> {
 const QUANTILES: [(&str, u64); 6] =
     [("0.50", 500), ("0.75", 750), ("0.95", 950), ("0.98", 980), ("0.99", 990), ("0.999", 999)];
 
-pub fn write_requests(port: &PortMetrics, out: &mut Exposition) {
+pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
     let by_api = port.times.by_api();
     let mut count = out.counter("kafka_network_requestmetrics_requests_total", "Completed requests.");
     by_api.iter().for_each(|(api, times)| count.sample(&[("request", api)], times.count));
@@ -163,7 +163,7 @@ fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
-pub fn write_topics(broker: &Broker, image: &Image, out: &mut Exposition) {
+pub(crate) fn write_topics(broker: &Broker, image: &Image, out: &mut Exposition) {
     let partitions = broker.partitions();
     write_traffic(&partitions, broker.traffic_of_deleted(), out);
     write_logs(&partitions, image, out);
@@ -229,7 +229,7 @@ fn write_logs(partitions: &[Arc<Partition>], image: &Image, out: &mut Exposition
 /// Consumer lag is not reported, because the log end offsets may be on other brokers. `docs/monitor.md` shows how to
 /// compute it in Prometheus.
 #[derive(Default)]
-pub struct CoordinatorSnapshot {
+pub(crate) struct CoordinatorSnapshot {
     groups: Vec<ListedGroup>,
     offsets: Vec<(OffsetCommitKey, i64)>,
     states: Vec<&'static str>,
@@ -245,7 +245,10 @@ impl CoordinatorSnapshot {
     }
 }
 
-pub fn write_coordinators(CoordinatorSnapshot { groups, offsets, states }: CoordinatorSnapshot, out: &mut Exposition) {
+pub(crate) fn write_coordinators(
+    CoordinatorSnapshot { groups, offsets, states }: CoordinatorSnapshot,
+    out: &mut Exposition,
+) {
     let mut metric =
         out.gauge("kafka_server_group_coordinator_metrics_group_count", "Groups that this broker coordinates.");
     for ((protocol, state), count) in count_by_key(groups.into_iter().map(|it| (it.group_type, it.group_state))) {

@@ -97,7 +97,7 @@ pub enum Resource<'a> {
 }
 
 /// Proof that a request was authorized and its forbidden parts were rejected. Only this module can create one.
-pub struct Authorized(());
+pub(crate) struct Authorized(());
 
 /// The cluster metadata, restricted to the topics on which the client has the permission that its request needs.
 pub struct MetadataView {
@@ -121,7 +121,7 @@ impl Permission {
         Self::Required(operation, ResourceType::Group)
     }
 
-    pub const fn cluster(operation: Operation) -> Self {
+    pub(crate) const fn cluster(operation: Operation) -> Self {
         Self::Required(operation, ResourceType::Cluster)
     }
 }
@@ -131,12 +131,12 @@ impl ClientAccess {
         Self { authorizer, client }
     }
 
-    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.authorizer.allows(self.client, operation, resource)
     }
 
     /// Replaces each item that the client may not access with an authorization error.
-    pub fn authorize<T>(
+    pub(crate) fn authorize<T>(
         &self,
         permission: Permission,
         items: Vec<Result<T, ApiError>>,
@@ -151,7 +151,7 @@ impl ClientAccess {
     }
 
     /// Authorizes a request for a single resource.
-    pub fn authorize_one(&self, permission: Permission, resource: Resource<'_>) -> Result<Authorized, ApiError> {
+    pub(crate) fn authorize_one(&self, permission: Permission, resource: Resource<'_>) -> Result<Authorized, ApiError> {
         if self.has_permission(permission, resource) { Ok(Authorized(())) } else { Err(resource.denied_error()) }
     }
 
@@ -199,16 +199,16 @@ impl MetadataView {
         }
     }
 
-    pub fn topic_by_name(&self, name: &Text) -> Option<&Topic> {
+    pub(crate) fn topic_by_name(&self, name: &Text) -> Option<&Topic> {
         self.topic(TopicRef::Name(name)).ok()
     }
 
-    pub fn topic_by_id(&self, id: TopicId) -> Option<&Topic> {
+    pub(crate) fn topic_by_id(&self, id: TopicId) -> Option<&Topic> {
         self.topic(TopicRef::Id(id.0)).ok()
     }
 
     /// Returns the topics that the client may see, sorted by name.
-    pub fn topics(&self) -> impl Iterator<Item = &Topic> {
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.image.topics().iter_by_name().filter(|topic| self.is_visible(&topic.name))
     }
 
@@ -219,24 +219,24 @@ impl MetadataView {
             .has_permission(self.permission, if is_cluster_api { Resource::Cluster } else { Resource::Topic(topic) })
     }
 
-    pub fn nodes(&self) -> &Nodes {
+    pub(crate) fn nodes(&self) -> &Nodes {
         self.image.nodes()
     }
 
-    pub fn cluster(&self) -> &Cluster {
+    pub(crate) fn cluster(&self) -> &Cluster {
         self.image.cluster()
     }
 
-    pub fn configs(&self) -> &Configs {
+    pub(crate) fn configs(&self) -> &Configs {
         self.image.configs()
     }
 
-    pub fn applied(&self) -> MetadataIndex {
+    pub(crate) fn applied(&self) -> MetadataIndex {
         self.image.applied()
     }
 
     /// Returns the bit set of operations that the client may perform on `resource`.
-    pub fn authorized_operations(&self, resource: Resource<'_>) -> i32 {
+    pub(crate) fn authorized_operations(&self, resource: Resource<'_>) -> i32 {
         let possible = match resource {
             Resource::Topic(_) | Resource::TopicId(_) => TOPIC,
             Resource::Group(_) => GROUP,
@@ -261,4 +261,4 @@ const TRANSACTIONAL_ID: &[Operation] = &[Write, Describe];
 const CLUSTER: &[Operation] = &[Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite];
 
 /// The value returned when the client did not request its authorized operations.
-pub const NOT_REQUESTED: i32 = i32::MIN;
+pub(crate) const NOT_REQUESTED: i32 = i32::MIN;

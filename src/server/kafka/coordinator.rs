@@ -12,14 +12,14 @@ use futures_util::future::join_all;
 use super::auth::{Operation, Permission, Resource, ResourceType};
 use super::request::context::RequestContext;
 use crate::broker::{HostedCoordinator, Shard};
-use crate::coordinator::group::{Env, GroupCoordinatorShard, Response};
+use crate::coordinator::group::{Env, GroupCoordinatorShard, GroupResponse};
 use crate::coordinator::transaction::{self, TxnCoordinatorShard};
 use crate::coordinator::{Reply, RequestId};
 use crate::wire::ErrorCode;
 
 impl RequestContext {
     /// Runs `act` on the group's coordinator. The future resolves once the result is committed.
-    pub fn call_group<T, F>(&self, group: &str, act: F) -> impl Future<Output = Result<T, ErrorCode>> + use<T, F>
+    pub(crate) fn call_group<T, F>(&self, group: &str, act: F) -> impl Future<Output = Result<T, ErrorCode>> + use<T, F>
     where
         T: Send + 'static,
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
@@ -28,33 +28,33 @@ impl RequestContext {
     }
 
     /// Like `call_group`, for requests that the coordinator may complete much later.
-    pub fn call_group_deferred<F>(
+    pub(crate) fn call_group_deferred<F>(
         &self,
         group: &str,
         act: F,
-    ) -> impl Future<Output = Result<Response, ErrorCode>> + use<F>
+    ) -> impl Future<Output = Result<GroupResponse, ErrorCode>> + use<F>
     where
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>, RequestId) + Send + 'static,
     {
         ready(self.group_coordinator(group).map(|shard| shard.submit_deferred(act))).try_flatten()
     }
 
-    pub fn group_coordinator(&self, group: &str) -> Result<Arc<Shard<GroupCoordinatorShard>>, ErrorCode> {
+    pub(crate) fn group_coordinator(&self, group: &str) -> Result<Arc<Shard<GroupCoordinatorShard>>, ErrorCode> {
         self.authorize_one(Resource::Group(group)).map_err(|error| error.code)?;
         self.listener_context().raw_broker().coordinator(group)
     }
 
     /// Returns the client's address in Java's format, with a leading slash, as Kafka's tools display it.
-    pub fn client_host(&self) -> String {
+    pub(crate) fn client_host(&self) -> String {
         format!("/{}", self.client.address.ip().to_canonical())
     }
 
     /// Runs `act` on the coordinator of a transactional id. The response may be delayed until the transaction ends.
-    pub fn call_txn_coordinator<F>(
+    pub(crate) fn call_txn_coordinator<F>(
         &self,
         transactional_id: &str,
         act: F,
-    ) -> impl Future<Output = Result<transaction::Response, ErrorCode>> + use<F>
+    ) -> impl Future<Output = Result<transaction::TxnResponse, ErrorCode>> + use<F>
     where
         F: FnOnce(&mut TxnCoordinatorShard, &mut transaction::Env<'_>, RequestId) + Send + 'static,
     {
@@ -62,7 +62,7 @@ impl RequestContext {
     }
 
     /// Returns the coordinator of a transactional id, after checking that the client has `permission` on that id.
-    pub fn txn_coordinator(
+    pub(crate) fn txn_coordinator(
         &self,
         transactional_id: &str,
         permission: Permission,
@@ -72,7 +72,7 @@ impl RequestContext {
     }
 
     /// Runs `list` on every local coordinator of type `C`. Returns the authorized items and the first error, if any.
-    pub async fn list_coordinators<C: HostedCoordinator, T, F: Future<Output = Result<Vec<T>, ErrorCode>>>(
+    pub(crate) async fn list_coordinators<C: HostedCoordinator, T, F: Future<Output = Result<Vec<T>, ErrorCode>>>(
         &self,
         list: impl Fn(Arc<Shard<C>>) -> F,
         resource: impl Fn(&T) -> Resource<'_>,
@@ -85,4 +85,4 @@ impl RequestContext {
 }
 
 /// The permission that a producer needs on its transactional id, in addition to any other that its request needs.
-pub const TXN_WRITE: Permission = Permission::Required(Operation::Write, ResourceType::TransactionalId);
+pub(crate) const TXN_WRITE: Permission = Permission::Required(Operation::Write, ResourceType::TransactionalId);

@@ -99,7 +99,7 @@ apis! {
 }
 
 /// The request handler of one client connection.
-pub struct Dispatcher {
+pub(crate) struct Dispatcher {
     client: Rc<Client>,
     /// The produce requests collected for execution as one group.
     produces: Vec<(RequestContext, ProduceRequest)>,
@@ -247,7 +247,7 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(400);
 /// producer looks up the new one only when a connection attempt fails or any of its connections opens or closes. Once
 /// it stops reconnecting, it hangs (seen in 2.12 and 2.16). So the broker closes the producer's connection, which every
 /// client must tolerate. It does so only if no request is in flight and a broker was lost recently.
-pub enum StallDetector {
+pub(crate) enum StallDetector {
     Idle,
     /// The producer has sent AddOffsetsToTxn.
     AddingOffsets,

@@ -91,11 +91,11 @@ impl KafkaPort {
     }
 
     /// Returns the handler for Kafka requests that other brokers send over gRPC.
-    pub fn peer_handler(&self) -> &PeerRequestHandler {
+    pub(crate) fn peer_handler(&self) -> &PeerRequestHandler {
         &self.peer_handler
     }
 
-    pub fn metrics(&self) -> &PortMetrics {
+    pub(crate) fn metrics(&self) -> &PortMetrics {
         &self.metrics
     }
 }

@@ -63,11 +63,11 @@ impl ListenerContext {
     }
 
     /// Returns the broker without an authorization check. Handlers must use `RequestContext::broker` instead.
-    pub fn raw_broker(&self) -> &Broker {
+    pub(crate) fn raw_broker(&self) -> &Broker {
         &self.broker
     }
 
-    pub fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         self.broker.node()
     }
 
@@ -75,12 +75,12 @@ impl ListenerContext {
         self.broker.settings()
     }
 
-    pub fn world(&self) -> &World {
+    pub(crate) fn world(&self) -> &World {
         self.broker.world()
     }
 
     /// Returns a copy of this context for the given listener.
-    pub fn for_listener(&self, listener: String, is_address_guessed: bool) -> Self {
+    pub(crate) fn for_listener(&self, listener: String, is_address_guessed: bool) -> Self {
         Self { listener, is_address_guessed, ..self.clone() }
     }
 }
@@ -103,7 +103,7 @@ impl DecompressionPool {
         }
     }
 
-    pub async fn decompress(&self, batch: DeferredBatch) -> Result<Batch, RecordError> {
+    pub(crate) async fn decompress(&self, batch: DeferredBatch) -> Result<Batch, RecordError> {
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len();
         // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
         let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));

@@ -37,7 +37,7 @@ impl RequestErrors {
         }
     }
 
-    pub fn counts(&self) -> BTreeMap<(ApiKey, ErrorCode), u64> {
+    pub(crate) fn counts(&self) -> BTreeMap<(ApiKey, ErrorCode), u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -62,7 +62,7 @@ type ByApi = BTreeMap<i16, ApiTimes>;
 
 /// The request count and latencies of one API.
 #[derive(Clone, Default)]
-pub struct ApiTimes {
+pub(crate) struct ApiTimes {
     pub count: u64,
     pub total: Duration,
     /// The start of the current window.
@@ -76,13 +76,13 @@ impl RequestTimes {
         Self((0..reactors).map(|_| Mutex::default()).collect())
     }
 
-    pub fn for_reactor(&self, reactor: usize) -> ReactorTimes {
+    pub(crate) fn for_reactor(&self, reactor: usize) -> ReactorTimes {
         assert!(reactor < self.0.len(), "reactor index out of range");
         ReactorTimes { all: self.clone(), reactor }
     }
 
     /// Returns the statistics of each API that was used, summed over all reactors.
-    pub fn by_api(&self) -> BTreeMap<ApiKey, ApiTimes> {
+    pub(crate) fn by_api(&self) -> BTreeMap<ApiKey, ApiTimes> {
         let now = Instant::now();
         let mut sums: BTreeMap<ApiKey, ApiTimes> = BTreeMap::new();
         for reactor in &*self.0 {
@@ -99,7 +99,7 @@ impl RequestTimes {
 
 impl ReactorTimes {
     /// Records the latency of requests that have just completed, given their API keys and arrival times.
-    pub fn record_completed(&self, requests: impl Iterator<Item = (i16, Instant)>) {
+    pub(crate) fn record_completed(&self, requests: impl Iterator<Item = (i16, Instant)>) {
         let mut requests = requests.peekable();
         if requests.peek().is_none() {
             return;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use dohle::config::problem::has_errors;
 use dohle::config::{NodeConfig, RawSetting};
 use dohle::host;
-use dohle::node::Node;
+use dohle::node::RunningNode;
 use dohle::server::kafka::listener::{BoundListener, KafkaPort};
 use dohle::server::kafka::{AllowAll, Authorizer, Operation, Resource};
 use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
@@ -137,18 +137,18 @@ fn node_with_secrets(authorizer: impl Authorizer) -> (impl Sized, [String; 2]) {
     ((closed_port, open_port, node, data, runtime), [open, closed])
 }
 
-async fn start(data: &TempDir) -> Node {
+async fn start(data: &TempDir) -> RunningNode {
     let mut flags = vec![RawSetting::flag("--data-dir", data.path().to_str().unwrap())];
     flags.extend(["--listen", "--peer-listen", "--admin-listen"].map(|flag| RawSetting::flag(flag, "127.0.0.1:0")));
     let (config, problems) = NodeConfig::load(None, [], &flags);
     assert!(!has_errors(&problems), "{problems:?}");
-    let node = Node::start(&host::world(), &config).await.unwrap();
+    let node = RunningNode::start(&host::world(), &config).await.unwrap();
     node.ready().await;
     node
 }
 
 /// Opens another Kafka port on the node and returns it with its address.
-async fn add_port(node: &Node, authorizer: Arc<dyn Authorizer>) -> (KafkaPort, String) {
+async fn add_port(node: &RunningNode, authorizer: Arc<dyn Authorizer>) -> (KafkaPort, String) {
     let broker = node.broker().expect("the node is a broker");
     let listener = broker.world().network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

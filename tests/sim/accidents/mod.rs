@@ -12,7 +12,7 @@ use dohle::base::ids::{NodeId, PartitionIndex, TopicId};
 use dohle::client::ClientError;
 use dohle::controller::{
     AdoptStrays, AlterReassignments, Command, CreatePartitions, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind,
-    NewPartitions, NewTopic, Reassignment, TopicRef,
+    NewPartitions, NewTopic, Reassignment, TopicNameOrId,
 };
 use dohle::metadata::Image;
 use dohle::quorum::{Backup, StoredMetadata};
@@ -319,7 +319,7 @@ fn directory_operations_hang(cluster: &mut TestCluster<'_>) -> Outcome {
     let gates: Vec<_> = cluster.hosts.all.iter().map(|host| host.machine.directory_gate.clone()).collect();
     for _ in 0..cluster.rng.between(1, 3) {
         gates.iter().for_each(|gate| gate.close());
-        let topics = vec![TopicRef::Name(NAME.to_owned())];
+        let topics = vec![TopicNameOrId::Name(NAME.to_owned())];
         cluster.submit(Command::DeleteTopics(DeleteTopics { topics, validate_only: false }))?;
         // Unblock one node, so that it may be opening a log when the topic is deleted again.
         gates[cluster.random_below(VOTERS)].open();

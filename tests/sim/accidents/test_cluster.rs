@@ -11,7 +11,7 @@ use dohle::base::disk::Disk;
 use dohle::base::ids::{NodeId, Offset, PartitionIndex};
 use dohle::broker::ControllerLink;
 use dohle::client::{
-    ClientError, ClientRuntime, Cluster, Consumer, Producer, ProducerOptions, TopicPartition, TopicSpec,
+    ClientError, ClientRuntime, Consumer, KafkaCluster, Producer, ProducerOptions, TopicPartition, TopicSpec,
 };
 use dohle::controller::Command;
 use dohle::metadata::Image;
@@ -167,9 +167,9 @@ impl TestCluster<'_> {
         Machine::new("client", &self.rng.fork(), &self.trace).boot_process()
     }
 
-    pub fn client(&self) -> Cluster {
+    pub fn client(&self) -> KafkaCluster {
         let running = NAMES.iter().zip(&self.hosts.all).filter(|(_, host)| host.broker().is_some());
-        Cluster::new(
+        KafkaCluster::new(
             ClientRuntime::from(&self.new_world()),
             running.map(|(name, _)| format!("{name}:9092")).collect(),
             "test",
@@ -179,7 +179,7 @@ impl TestCluster<'_> {
     fn run_client<T: 'static>(
         &mut self,
         description: &str,
-        task: impl AsyncFnOnce(Cluster) -> Result<T, ClientError> + 'static,
+        task: impl AsyncFnOnce(KafkaCluster) -> Result<T, ClientError> + 'static,
     ) -> Outcome<T> {
         let client = self.client();
         self.hosts

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dohle::base::ids::PartitionIndex;
-use dohle::client::{ClientError, Connection};
+use dohle::client::{BrokerConnection, ClientError};
 use dohle::wire::consumer_protocol::{ConsumerAssignment, PROTOCOL_TYPE};
 use dohle::wire::messages::heartbeat::HeartbeatRequest;
 use dohle::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
@@ -26,7 +26,7 @@ const SUBSCRIPTION: Bytes = Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\xff\xff\x
 
 impl Member<'_> {
     /// Joins the next generation, then fetches the committed offsets of the assigned partitions.
-    pub async fn join_classic(&mut self, coordinator: Connection) -> Result<GroupSession, ClientError> {
+    pub async fn join_classic(&mut self, coordinator: BrokerConnection) -> Result<GroupSession, ClientError> {
         let joined = self.join(&coordinator).await?;
         let assigned = self.sync(&coordinator, &joined).await?;
         let positions = self.fetch_offsets(&coordinator, &assigned).await?;
@@ -34,7 +34,7 @@ impl Member<'_> {
     }
 
     /// Sends JoinGroup and waits for the next generation. Retries if the response only assigns a member id (KIP-394).
-    async fn join(&mut self, coordinator: &Connection) -> Result<JoinGroupResponse, ClientError> {
+    async fn join(&mut self, coordinator: &BrokerConnection) -> Result<JoinGroupResponse, ClientError> {
         loop {
             let protocol = JoinGroupRequestProtocol { name: ROUND_ROBIN, metadata: SUBSCRIPTION, ..Default::default() };
             let request = JoinGroupRequest {
@@ -57,7 +57,7 @@ impl Member<'_> {
 
     async fn sync(
         &self,
-        coordinator: &Connection,
+        coordinator: &BrokerConnection,
         joined: &JoinGroupResponse,
     ) -> Result<Vec<PartitionIndex>, ClientError> {
         let generation = joined.generation_id;

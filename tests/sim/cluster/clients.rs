@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::{
-    ClientError, ClientRuntime, Cluster as Client, Consumer, Producer, ProducerOptions, TopicPartition, TopicSpec,
+    ClientError, ClientRuntime, Consumer, KafkaCluster as Client, Producer, ProducerOptions, TopicPartition, TopicSpec,
 };
 use dohle::wire::Text;
 use futures_util::StreamExt;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use dohle::base::ids::PartitionIndex;
-use dohle::client::{ClientError, Connection};
+use dohle::client::{BrokerConnection, ClientError};
 use dohle::wire::Text;
 use dohle::wire::messages::consumer_group_heartbeat::{Assignment, ConsumerGroupHeartbeatRequest, TopicPartitions};
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ enum HeartbeatFields {
 
 impl Member<'_> {
     /// Joins the group with a new member id. Partitions are assigned in later heartbeats.
-    pub async fn join_kip848(&mut self, coordinator: Connection) -> Result<GroupSession, ClientError> {
+    pub async fn join_kip848(&mut self, coordinator: BrokerConnection) -> Result<GroupSession, ClientError> {
         self.id = format!("seat-{}-{:x}", self.slot, self.rng.next_u64()).as_str().into();
         let mut session = GroupSession { coordinator, generation: JOIN_EPOCH, positions: Positions::new() };
         self.heartbeat_kip848(&mut session).await?;

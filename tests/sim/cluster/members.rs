@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex, Uuid};
-use dohle::client::{ClientError, Cluster as Client, Connection, Consumer, FetchedRecords, TopicPartition};
+use dohle::client::{BrokerConnection, ClientError, Consumer, FetchedRecords, KafkaCluster as Client, TopicPartition};
 use dohle::wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
 use dohle::wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -100,7 +100,7 @@ pub(super) struct Member<'a> {
 
 /// A member's state for one stay in the group, from joining until it must rejoin.
 pub(super) struct GroupSession {
-    pub coordinator: Connection,
+    pub coordinator: BrokerConnection,
     /// The group generation (classic protocol) or the member epoch (KIP-848).
     pub generation: i32,
     pub positions: Positions,
@@ -156,7 +156,7 @@ impl<'a> Member<'a> {
         TxnWriter::init(self.cluster, self.client, self.rng, id.as_str().into(), *self.rng.pick(&TXN_TIMEOUTS_MS)).await
     }
 
-    pub async fn find_coordinator(&self) -> Result<Connection, ClientError> {
+    pub async fn find_coordinator(&self) -> Result<BrokerConnection, ClientError> {
         let found = find_coordinator(self.client, GROUP_KEY_TYPE, &GROUP).await?;
         self.client.refresh(&[Text::from_static(TOPIC)]).await?;
         self.client.dial(found).await
@@ -165,7 +165,7 @@ impl<'a> Member<'a> {
     /// Fetches the committed offsets of these partitions, retrying briefly while a transactional commit is pending.
     pub async fn fetch_offsets(
         &self,
-        coordinator: &Connection,
+        coordinator: &BrokerConnection,
         assigned: &[PartitionIndex],
     ) -> Result<Positions, ClientError> {
         let deadline = Instant::now() + SESSION_TIMEOUT / 2;
@@ -181,7 +181,7 @@ impl<'a> Member<'a> {
 
     async fn fetch_offsets_once(
         &self,
-        coordinator: &Connection,
+        coordinator: &BrokerConnection,
         assigned: &[PartitionIndex],
     ) -> Result<Positions, ClientError> {
         let topic = OffsetFetchRequestTopics {

@@ -15,7 +15,7 @@ use dohle::controller::{
 };
 use dohle::metadata::configs::QUORUM_MEMBER;
 use dohle::metadata::record::RecordOrigin;
-use dohle::node::Node;
+use dohle::node::RunningNode;
 use dohle::quorum::{Controller, SetOnce};
 use tokio::sync::{Notify, mpsc};
 
@@ -152,7 +152,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
 
 async fn run_node(host: &NodeHost, plan: &Plan, world: &World, stop: &Notify) -> Result<(), String> {
     let config = config(host.name, plan);
-    let starting = Node::start(world, &config);
+    let starting = RunningNode::start(world, &config);
     let node = tokio::select! {
         biased;
         started = starting => started.map_err(|error| error.to_string())?,

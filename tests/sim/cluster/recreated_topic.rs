@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use dohle::base::ids::{Offset, PartitionIndex, TopicId};
-use dohle::client::{ClientError, Cluster as Client, Producer, TopicSpec};
+use dohle::client::{ClientError, KafkaCluster as Client, Producer, TopicSpec};
 use dohle::record::Batch;
 use dohle::wire::Text;
 use dohle::wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};

@@ -60,12 +60,12 @@ pub(crate) struct CheckpointEntry {
 
 impl CheckpointEntry {
     /// Returns whether the checkpoint shows durable records, which must therefore still be on disk.
-    pub fn has_durable_records(&self) -> bool {
+    pub(crate) fn has_durable_records(&self) -> bool {
         self.recovery_point > self.log_start
     }
 
     /// Returns false if these offsets are known to belong to another topic with the same name.
-    pub fn may_belong_to(&self, topic: TopicId) -> bool {
+    pub(crate) fn may_belong_to(&self, topic: TopicId) -> bool {
         self.topic_fingerprint.is_none_or(|known| known == fingerprint(topic))
     }
 }

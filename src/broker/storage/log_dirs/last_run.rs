@@ -69,7 +69,7 @@ impl LogDirs {
     }
 
     /// Returns the index and hash of the latest metadata that this broker is known to have applied.
-    pub fn metadata_position(&self) -> Option<(MetadataIndex, StateHash)> {
+    pub(crate) fn metadata_position(&self) -> Option<(MetadataIndex, StateHash)> {
         let run = self.last_run();
         (run.metadata_index > 0).then(|| (MetadataIndex(run.metadata_index), StateHash(run.metadata_hash)))
     }

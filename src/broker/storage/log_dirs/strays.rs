@@ -24,7 +24,7 @@ use crate::partition::PartitionError;
 impl LogDirs {
     /// Deletes or sets aside every replica that `image` does not assign to node `me`. Directories for which `is_in_use`
     /// returns true are skipped.
-    pub fn remove_unassigned(
+    pub(crate) fn remove_unassigned(
         &self,
         image: &Image,
         me: NodeId,
@@ -90,7 +90,7 @@ impl LogDirs {
     ///
     /// A replica whose log has reached `leader_epoch` is newer than the metadata. It stays where it is, because
     /// replication could truncate it.
-    pub fn restore_stray(
+    pub(crate) fn restore_stray(
         &self,
         (topic, name, index): (TopicId, &str, PartitionIndex),
         leader_epoch: LeaderEpoch,
@@ -114,7 +114,7 @@ impl LogDirs {
     }
 
     /// Returns the path of a stray replica with records, if this broker has no other log for its partition.
-    pub fn find_stray_instead_of_log(
+    pub(crate) fn find_stray_instead_of_log(
         &self,
         (topic, name, index): (TopicId, &str, PartitionIndex),
     ) -> Result<Option<PathBuf>, PartitionError> {
@@ -130,7 +130,7 @@ impl LogDirs {
     }
 
     /// Returns whether [`Self::review_strays`] has work to do, and clears the flag. The caller must then run it.
-    pub fn take_stray_review(&self, image: &Image) -> bool {
+    pub(crate) fn take_stray_review(&self, image: &Image) -> bool {
         let is_purged = |strays: &Arc<Strays>| strays.keys().any(|topic| image.topics().was_deleted(*topic));
         self.are_strays_changed.swap(false, Ordering::Relaxed) || self.strays.borrow().as_ref().is_some_and(is_purged)
     }

@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::lookup::host;
 use crate::base::ids::Offset;
-use crate::cli::console::Table;
-use crate::client::{ClientError, Cluster, GroupView, MemberView, OffsetSpec, TopicPartition};
+use crate::cli::console::TextTable;
+use crate::client::{ClientError, GroupView, KafkaCluster, MemberView, OffsetSpec, TopicPartition};
 use crate::wire::Text;
 
 /// The timeout for fetching log end offsets from leaders. Offsets that do not arrive in time are shown as unknown.
@@ -34,7 +34,7 @@ pub(super) struct GroupDetails {
     pub(super) coordinator: String,
     pub(super) partitions: Vec<PartitionLag>,
     /// Members with no assigned partitions.
-    pub(super) idle_members: Vec<MemberInfo>,
+    pub(super) idle_members: Vec<MemberSummary>,
 }
 
 #[derive(Serialize)]
@@ -46,11 +46,11 @@ pub(super) struct PartitionLag {
     pub(super) end_offset: Option<i64>,
     pub(super) lag: Option<i64>,
     /// The member that the partition is assigned to.
-    pub(super) member: Option<MemberInfo>,
+    pub(super) member: Option<MemberSummary>,
 }
 
 #[derive(Clone, Serialize)]
-pub(super) struct MemberInfo {
+pub(super) struct MemberSummary {
     pub(super) member_id: String,
     pub(super) instance_id: Option<String>,
     pub(super) client_id: String,
@@ -60,20 +60,20 @@ pub(super) struct MemberInfo {
 /// The log end offset of each partition, or `None` where it is unknown.
 pub(super) type EndOffsets = BTreeMap<TopicPartition, Option<Offset>>;
 
-pub(super) async fn summarize(cluster: &Cluster, groups: &[GroupView]) -> Result<Vec<GroupSummary>, ClientError> {
+pub(super) async fn summarize(cluster: &KafkaCluster, groups: &[GroupView]) -> Result<Vec<GroupSummary>, ClientError> {
     let ends = fetch_ends(cluster, groups).await?;
     let mut summaries: Vec<GroupSummary> = groups.iter().map(|group| GroupSummary::new(group, &ends)).collect();
     summaries.sort_by(|a, b| a.group.cmp(&b.group));
     Ok(summaries)
 }
 
-pub(super) async fn describe(cluster: &Cluster, group: GroupView) -> Result<GroupDetails, ClientError> {
+pub(super) async fn describe(cluster: &KafkaCluster, group: GroupView) -> Result<GroupDetails, ClientError> {
     let ends = fetch_ends(cluster, std::slice::from_ref(&group)).await?;
     Ok(GroupDetails::new(&group, &ends))
 }
 
 /// Fetches the end offsets of all topics that the groups are assigned or have committed to. Skips deleted topics.
-async fn fetch_ends(cluster: &Cluster, groups: &[GroupView]) -> Result<EndOffsets, ClientError> {
+async fn fetch_ends(cluster: &KafkaCluster, groups: &[GroupView]) -> Result<EndOffsets, ClientError> {
     let assigned = groups.iter().flat_map(|group| &group.members).flat_map(|member| &member.assigned);
     let partitions = groups.iter().flat_map(|group| group.committed.keys()).chain(assigned);
     let topics: BTreeSet<Text> = partitions.map(|partition| partition.topic.clone()).collect();
@@ -83,7 +83,10 @@ async fn fetch_ends(cluster: &Cluster, groups: &[GroupView]) -> Result<EndOffset
 }
 
 /// Returns all partitions of `topics`, ignoring topics that do not exist.
-pub(super) async fn list_partitions(cluster: &Cluster, topics: Vec<Text>) -> Result<Vec<TopicPartition>, ClientError> {
+pub(super) async fn list_partitions(
+    cluster: &KafkaCluster,
+    topics: Vec<Text>,
+) -> Result<Vec<TopicPartition>, ClientError> {
     cluster.refresh(&topics).await?;
     let mut partitions = Vec::new();
     for topic in topics {
@@ -115,7 +118,7 @@ impl GroupDetails {
     pub(super) fn new(group: &GroupView, ends: &EndOffsets) -> Self {
         let mut owners = BTreeMap::new();
         for member in &group.members {
-            owners.extend(member.assigned.iter().map(|partition| (partition, MemberInfo::new(member))));
+            owners.extend(member.assigned.iter().map(|partition| (partition, MemberSummary::new(member))));
         }
         let partitions: BTreeSet<&TopicPartition> = ends.keys().chain(group.committed.keys()).collect();
         let partition = |key: &TopicPartition| {
@@ -134,12 +137,12 @@ impl GroupDetails {
             assignor: group.assignor.to_string(),
             coordinator: group.coordinator.clone(),
             partitions: partitions.into_iter().map(partition).collect(),
-            idle_members: group.members.iter().filter(|m| m.assigned.is_empty()).map(MemberInfo::new).collect(),
+            idle_members: group.members.iter().filter(|m| m.assigned.is_empty()).map(MemberSummary::new).collect(),
         }
     }
 }
 
-impl MemberInfo {
+impl MemberSummary {
     fn new(member: &MemberView) -> Self {
         Self {
             member_id: member.id.to_string(),
@@ -151,7 +154,7 @@ impl MemberInfo {
 }
 
 pub(super) fn format_list(groups: &[GroupSummary]) -> String {
-    let mut table = Table::new(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"]);
+    let mut table = TextTable::new(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"]);
     for GroupSummary { group, r#type, state, members, lag } in groups {
         table.push([group.clone(), (*r#type).into(), state.clone(), members.to_string(), number(*lag)]);
     }
@@ -165,7 +168,7 @@ pub(super) fn number(number: Option<i64>) -> String {
 
 pub(super) fn format_group(group: &GroupDetails) -> String {
     let GroupDetails { summary, assignor, coordinator, partitions, idle_members } = group;
-    let mut info = Table::default();
+    let mut info = TextTable::default();
     info.push(["group".into(), summary.group.clone()]);
     info.push(["type".into(), summary.r#type.into()]);
     info.push(["state".into(), summary.state.clone()]);
@@ -173,8 +176,16 @@ pub(super) fn format_group(group: &GroupDetails) -> String {
     info.push(["coordinator".into(), coordinator.clone()]);
     info.push(["members".into(), summary.members.to_string()]);
     info.push(["lag".into(), number(summary.lag)]);
-    let mut table =
-        Table::new(["TOPIC", "PARTITION", "CURRENT-OFFSET", "LOG-END-OFFSET", "LAG", "CLIENT-ID", "HOST", "MEMBER-ID"]);
+    let mut table = TextTable::new([
+        "TOPIC",
+        "PARTITION",
+        "CURRENT-OFFSET",
+        "LOG-END-OFFSET",
+        "LAG",
+        "CLIENT-ID",
+        "HOST",
+        "MEMBER-ID",
+    ]);
     for PartitionLag { topic, partition, committed, end_offset: end, lag, member } in partitions {
         let [client, host, member] = member_cells(member.as_ref());
         let [committed, end, lag] = [*committed, *end, *lag].map(number);
@@ -189,7 +200,7 @@ pub(super) fn format_group(group: &GroupDetails) -> String {
 }
 
 /// Returns the table cells for a member's client id, host and member id.
-fn member_cells(member: Option<&MemberInfo>) -> [String; 3] {
+fn member_cells(member: Option<&MemberSummary>) -> [String; 3] {
     let unassigned = || ["-".to_owned(), String::new(), String::new()];
     member.cloned().map_or_else(unassigned, |member| [member.client_id, member.host, member.member_id])
 }

@@ -2,18 +2,18 @@
 
 use crate::cli::Exit;
 use crate::cli::admin::target::{CliError, RETRY_TIMEOUT, not_found};
-use crate::client::{Cluster, Coordinator, GroupView, MemberView};
+use crate::client::{Coordinator, GroupView, KafkaCluster, MemberView};
 use crate::wire::Text;
 
 /// Describes the group, or returns `None` if it does not exist.
-pub(super) async fn find(cluster: &Cluster, id: &str) -> Result<Option<GroupView>, CliError> {
+pub(super) async fn find(cluster: &KafkaCluster, id: &str) -> Result<Option<GroupView>, CliError> {
     let id = Text::from(id);
     let ids = std::slice::from_ref(&id);
     let found = cluster.with_coordinator(&id, RETRY_TIMEOUT, async |coordinator| coordinator.describe(ids).await);
     Ok(found.await?.pop())
 }
 
-pub(super) async fn require_group(cluster: &Cluster, id: &str) -> Result<GroupView, CliError> {
+pub(super) async fn require_group(cluster: &KafkaCluster, id: &str) -> Result<GroupView, CliError> {
     match find(cluster, id).await? {
         Some(group) => Ok(group),
         None => {

@@ -17,7 +17,7 @@ use super::render;
 use super::target::{AdminClient, CliError, RETRY_TIMEOUT, connect_kafka};
 use crate::base::World;
 use crate::cli::Output;
-use crate::client::{Cluster, Coordinator, GroupView};
+use crate::client::{Coordinator, GroupView, KafkaCluster};
 use lookup::{ensure_inactive, require_group};
 
 #[derive(Subcommand)]
@@ -95,18 +95,18 @@ pub(super) async fn run(
 struct DeletedGroup {
     group: String,
     /// The offsets that the group had committed.
-    offsets: Vec<CommittedOffset>,
+    offsets: Vec<GroupOffset>,
 }
 
 #[derive(Serialize)]
-struct CommittedOffset {
+struct GroupOffset {
     topic: String,
     partition: i32,
     offset: i64,
 }
 
 /// Deletes the groups, after checking that all of them exist and have no members.
-async fn delete_groups(cluster: &Cluster, ids: &[String]) -> Result<Vec<DeletedGroup>, CliError> {
+async fn delete_groups(cluster: &KafkaCluster, ids: &[String]) -> Result<Vec<DeletedGroup>, CliError> {
     let mut groups = Vec::new();
     for id in ids {
         let group = require_group(cluster, id).await?;
@@ -121,7 +121,7 @@ async fn delete_groups(cluster: &Cluster, ids: &[String]) -> Result<Vec<DeletedG
 
 impl DeletedGroup {
     fn new(group: &GroupView) -> Self {
-        let offsets = group.committed.iter().map(|(partition, offset)| CommittedOffset {
+        let offsets = group.committed.iter().map(|(partition, offset)| GroupOffset {
             topic: partition.topic.to_string(),
             partition: partition.index.0,
             offset: offset.0,

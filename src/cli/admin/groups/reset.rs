@@ -12,8 +12,8 @@ use crate::base::ids::{Offset, PartitionIndex};
 use crate::cli::Exit;
 use crate::cli::admin::calendar;
 use crate::cli::admin::target::{CliError, RETRY_TIMEOUT};
-use crate::cli::console::Table;
-use crate::client::{Cluster, Coordinator, OffsetSpec, TopicPartition};
+use crate::cli::console::TextTable;
+use crate::client::{Coordinator, KafkaCluster, OffsetSpec, TopicPartition};
 use crate::wire::Text;
 
 #[derive(Args, Clone, PartialEq, Eq, Debug)]
@@ -118,7 +118,7 @@ pub(super) struct LogRange {
     pub(super) offset_at_time: Option<i64>,
 }
 
-pub(super) async fn run(cluster: &Cluster, args: &ResetArgs, now: WallMillis) -> Result<ResetResult, CliError> {
+pub(super) async fn run(cluster: &KafkaCluster, args: &ResetArgs, now: WallMillis) -> Result<ResetResult, CliError> {
     let group = match args.scope.all_topics {
         true => Some(require_group(cluster, &args.group).await?),
         false => find(cluster, &args.group).await?,
@@ -136,7 +136,7 @@ pub(super) async fn run(cluster: &Cluster, args: &ResetArgs, now: WallMillis) ->
 }
 
 async fn fetch_ranges(
-    cluster: &Cluster,
+    cluster: &KafkaCluster,
     partitions: &[TopicPartition],
     timestamp: Option<WallMillis>,
 ) -> Result<BTreeMap<TopicPartition, LogRange>, CliError> {
@@ -154,7 +154,7 @@ async fn fetch_ranges(
     Ok(starts.into_iter().map(log).collect())
 }
 
-async fn execute(cluster: &Cluster, group: &str, changes: &[OffsetChange]) -> Result<(), CliError> {
+async fn execute(cluster: &KafkaCluster, group: &str, changes: &[OffsetChange]) -> Result<(), CliError> {
     let offset = |change: &OffsetChange| {
         let partition = TopicPartition::new(&Text::from(change.topic.as_str()), PartitionIndex(change.partition));
         (partition, Offset(change.after))
@@ -167,7 +167,7 @@ async fn execute(cluster: &Cluster, group: &str, changes: &[OffsetChange]) -> Re
 impl ResetScope {
     async fn partitions(
         &self,
-        cluster: &Cluster,
+        cluster: &KafkaCluster,
         committed: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<Vec<TopicPartition>, CliError> {
         if self.all_topics && committed.is_empty() {
@@ -242,7 +242,7 @@ impl ResetTarget {
 
 pub(super) fn format_reset(reset: &ResetResult) -> String {
     let ResetResult { group, executed, is_new_group, partitions } = reset;
-    let mut table = Table::new(["TOPIC", "PARTITION", "OLD-OFFSET", "NEW-OFFSET", "LAG"]);
+    let mut table = TextTable::new(["TOPIC", "PARTITION", "OLD-OFFSET", "NEW-OFFSET", "LAG"]);
     for OffsetChange { topic, partition, before, after, lag } in partitions {
         table.push([topic.clone(), partition.to_string(), number(*before), after.to_string(), lag.to_string()]);
     }

@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::ids::{PartitionIndex, TopicId};
 
-pub use spec::{GroupSpec, MemberSpec, TopicPartition};
+pub use spec::{GroupSpec, MemberSpec, TopicIdPartition};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Assignor {
+pub(crate) enum Assignor {
     /// Keeps the members' partition counts within one of each other and moves as few partitions as possible.
     Uniform,
     /// Gives each member a contiguous range of every topic, so co-partitioned topics stay on the same member.
@@ -39,7 +39,7 @@ impl Assignor {
     }
 
     /// Returns the partitions assigned to each member, in the order of `spec.members`.
-    pub fn assign(self, spec: &GroupSpec<'_>) -> Vec<BTreeSet<TopicPartition>> {
+    pub fn assign(self, spec: &GroupSpec<'_>) -> Vec<BTreeSet<TopicIdPartition>> {
         let pools = TopicPool::build_all(spec);
         match self {
             Self::Uniform => uniform::assign(spec, pools),
@@ -71,7 +71,7 @@ impl TopicPool {
         pools.filter(|pool| !pool.members.is_empty()).collect()
     }
 
-    pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
+    pub fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> {
         self.topics.iter().flat_map(|(topic, count)| partition_range(*topic, 0..*count))
     }
 
@@ -80,8 +80,8 @@ impl TopicPool {
     }
 }
 
-fn partition_range(topic: TopicId, indexes: std::ops::Range<usize>) -> impl Iterator<Item = TopicPartition> {
-    indexes.map(move |index| TopicPartition { topic, partition: PartitionIndex(index as i32) })
+fn partition_range(topic: TopicId, indexes: std::ops::Range<usize>) -> impl Iterator<Item = TopicIdPartition> {
+    indexes.map(move |index| TopicIdPartition { topic, partition: PartitionIndex(index as i32) })
 }
 
 /// Groups topics and their partition counts by the indexes of the subscriptions that include them.

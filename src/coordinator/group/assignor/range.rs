@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::spec::{GroupSpec, TopicPartition};
+use super::spec::{GroupSpec, TopicIdPartition};
 use super::{TopicPool, partition_range};
 
-pub(super) fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<TopicPartition>> {
+pub(super) fn assign(spec: &GroupSpec<'_>, pools: &[TopicPool]) -> Vec<BTreeSet<TopicIdPartition>> {
     let mut assigned = vec![BTreeSet::new(); spec.members.len()];
     for pool in pools {
         let members = sort_members(spec, &pool.members);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::ids::{PartitionIndex, TopicId};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct TopicPartition {
+pub struct TopicIdPartition {
     pub topic: TopicId,
     pub partition: PartitionIndex,
 }
@@ -25,5 +25,5 @@ pub struct MemberSpec<'a> {
     pub subscription: usize,
     pub instance_id: Option<&'a str>,
     /// The member's previous target assignment.
-    pub partitions: &'a BTreeSet<TopicPartition>,
+    pub partitions: &'a BTreeSet<TopicIdPartition>,
 }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Assignor, GroupSpec, MemberSpec, TopicPartition};
+use super::{Assignor, GroupSpec, MemberSpec, TopicIdPartition};
 use crate::base::ids::{TopicId, Uuid};
 
-type Assignments = Vec<BTreeSet<TopicPartition>>;
+type Assignments = Vec<BTreeSet<TopicIdPartition>>;
 
 fn topic(number: u16) -> TopicId {
     let mut id = [0; 16];

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::TopicPool;
-use super::spec::{GroupSpec, TopicPartition};
+use super::spec::{GroupSpec, TopicIdPartition};
 
 /// The maximum number of balancing passes over all pools. One pass is enough if the pools share no members; otherwise
 /// each pass roughly halves the remaining imbalance.
 const MAX_ROUNDS: usize = 16;
 
-pub(super) fn assign(spec: &GroupSpec<'_>, mut pools: Vec<TopicPool>) -> Vec<BTreeSet<TopicPartition>> {
+pub(super) fn assign(spec: &GroupSpec<'_>, mut pools: Vec<TopicPool>) -> Vec<BTreeSet<TopicIdPartition>> {
     // Assign the pools with the most partitions per member first, because they are the most constrained.
     pools.sort_by_key(|pool| std::cmp::Reverse(pool.partition_count() / pool.members.len()));
     let mut owners = previous_owners(spec);
@@ -29,7 +29,7 @@ pub(super) fn assign(spec: &GroupSpec<'_>, mut pools: Vec<TopicPool>) -> Vec<BTr
 }
 
 /// Maps each partition to its previous owner, if that member is still subscribed to the topic.
-fn previous_owners(spec: &GroupSpec<'_>) -> BTreeMap<TopicPartition, usize> {
+fn previous_owners(spec: &GroupSpec<'_>) -> BTreeMap<TopicIdPartition, usize> {
     let mut owners = BTreeMap::new();
     for (member, subscriber) in spec.members.iter().enumerate() {
         let topics = &spec.subscriptions[subscriber.subscription];
@@ -44,12 +44,12 @@ fn previous_owners(spec: &GroupSpec<'_>) -> BTreeMap<TopicPartition, usize> {
 /// count across all pools.
 struct PoolBuilder<'a> {
     members: &'a [usize],
-    assigned: BTreeMap<usize, Vec<TopicPartition>>,
-    unassigned: Vec<TopicPartition>,
+    assigned: BTreeMap<usize, Vec<TopicIdPartition>>,
+    unassigned: Vec<TopicIdPartition>,
 }
 
 impl<'a> PoolBuilder<'a> {
-    fn new(pool: &'a TopicPool, new: &mut BTreeMap<TopicPartition, usize>, loads: &mut [usize]) -> Self {
+    fn new(pool: &'a TopicPool, new: &mut BTreeMap<TopicIdPartition, usize>, loads: &mut [usize]) -> Self {
         let mut builder = Self { members: &pool.members, assigned: BTreeMap::new(), unassigned: Vec::new() };
         for partition in pool.partitions() {
             match new.remove(&partition) {
@@ -60,7 +60,7 @@ impl<'a> PoolBuilder<'a> {
         builder
     }
 
-    fn assign(&mut self, partition: TopicPartition, member: usize, loads: &mut [usize]) {
+    fn assign(&mut self, partition: TopicIdPartition, member: usize, loads: &mut [usize]) {
         self.assigned.entry(member).or_default().push(partition);
         loads[member] += 1;
     }
@@ -105,7 +105,7 @@ impl<'a> PoolBuilder<'a> {
     }
 }
 
-fn merge(builders: Vec<PoolBuilder<'_>>, member_count: usize) -> Vec<BTreeSet<TopicPartition>> {
+fn merge(builders: Vec<PoolBuilder<'_>>, member_count: usize) -> Vec<BTreeSet<TopicIdPartition>> {
     let mut members = vec![Vec::new(); member_count];
     for (member, partitions) in builders.into_iter().flat_map(|builder| builder.assigned) {
         members[member].extend(partitions);

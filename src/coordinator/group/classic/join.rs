@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::member::{ClassicMember, ParkedRequest, identity_bytes, join_error, protocol_bytes};
 use super::{ClassicGroup, ClassicState, select_protocol};
 use crate::base::limits::{MAX_KAFKA_STRING_BYTES, MAX_PENDING_GROUP_MEMBERS};
-use crate::coordinator::group::env::{ClientInfo, DelayedReply, Env, Response};
+use crate::coordinator::group::env::{ClientInfo, DelayedGroupReply, Env, GroupResponse};
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use crate::wire::{ErrorCode, Text};
@@ -29,14 +29,14 @@ pub struct JoinContext<'a> {
 }
 
 impl JoinContext<'_> {
-    pub fn reject(&self, error: ErrorCode, responses: &mut Vec<DelayedReply>) {
+    pub(crate) fn reject(&self, error: ErrorCode, responses: &mut Vec<DelayedGroupReply>) {
         self.respond(join_error(self.request.member_id.clone(), error), responses);
     }
 
-    fn respond(&self, response: JoinGroupResponse, responses: &mut Vec<DelayedReply>) {
-        responses.push(DelayedReply {
+    fn respond(&self, response: JoinGroupResponse, responses: &mut Vec<DelayedGroupReply>) {
+        responses.push(DelayedGroupReply {
             request_id: self.request_id,
-            response: Response::JoinGroup(response),
+            response: GroupResponse::JoinGroup(response),
             after: None,
         });
     }
@@ -139,9 +139,9 @@ impl ClassicGroup {
         self.check_member(id, join.request.group_instance_id.as_ref())?;
         if self.can_skip_rebalance(join.request) {
             let response = self.join_response(id);
-            env.replies.push(DelayedReply {
+            env.replies.push(DelayedGroupReply {
                 request_id: join.request_id,
-                response: Response::JoinGroup(response),
+                response: GroupResponse::JoinGroup(response),
                 after: self.written_at,
             });
             return Ok(());
@@ -241,9 +241,9 @@ impl ClassicGroup {
             response.leader = old_leader.unwrap_or_default();
             response.members.clear();
         }
-        env.replies.push(DelayedReply {
+        env.replies.push(DelayedGroupReply {
             request_id: join.request_id,
-            response: Response::JoinGroup(response),
+            response: GroupResponse::JoinGroup(response),
             after: self.written_at,
         });
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
-use crate::coordinator::group::env::{ClientInfo, DelayedReply, Response};
+use crate::coordinator::group::env::{ClientInfo, DelayedGroupReply, GroupResponse};
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use crate::coordinator::group::records::MemberMetadata;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
@@ -64,7 +64,7 @@ impl ClassicMember {
     }
 
     /// Restores a member from the group's record, which stores only the selected protocol.
-    pub fn from_record(recorded: MemberMetadata, protocol: &Text) -> Self {
+    pub(crate) fn from_record(recorded: MemberMetadata, protocol: &Text) -> Self {
         let rebalance = Some(recorded.rebalance_timeout).filter(|timeout| *timeout >= 0);
         Self {
             instance_id: recorded.group_instance_id,
@@ -86,7 +86,7 @@ impl ClassicMember {
     }
 
     /// Builds the member's entry in the group's record.
-    pub fn to_record(&self, id: &Text, protocol: &Text, assignment: Bytes) -> MemberMetadata {
+    pub(crate) fn to_record(&self, id: &Text, protocol: &Text, assignment: Bytes) -> MemberMetadata {
         MemberMetadata {
             member_id: id.clone(),
             group_instance_id: self.instance_id.clone(),
@@ -102,7 +102,7 @@ impl ClassicMember {
 
     /// Updates the timeouts and protocols from a JoinGroup request. The rebalance timeout defaults to the session
     /// timeout in versions that lack it.
-    pub fn update(&mut self, request: &JoinGroupRequest) {
+    pub(crate) fn update(&mut self, request: &JoinGroupRequest) {
         let rebalance = Some(request.rebalance_timeout_ms).filter(|timeout| *timeout >= 0);
         self.session_timeout_ms = request.session_timeout_ms;
         self.rebalance_timeout_ms = rebalance.unwrap_or(request.session_timeout_ms);
@@ -116,12 +116,12 @@ impl ClassicMember {
             + self.assignment.len()
     }
 
-    pub fn supports(&self, protocol: &Text) -> bool {
+    pub(crate) fn supports(&self, protocol: &Text) -> bool {
         self.protocols.iter().any(|supported| supported.name == *protocol)
     }
 
     /// Returns the protocol in `candidates` that the member prefers most.
-    pub fn vote(&self, candidates: &[&Text]) -> Option<&Text> {
+    pub(crate) fn vote(&self, candidates: &[&Text]) -> Option<&Text> {
         self.protocols.iter().map(|supported| &supported.name).find(|name| candidates.contains(name))
     }
 
@@ -131,62 +131,62 @@ impl ClassicMember {
         found.map(|supported| supported.metadata.clone()).unwrap_or_default()
     }
 
-    pub fn is_joining(&self) -> bool {
+    pub(crate) fn is_joining(&self) -> bool {
         matches!(self.parked, Some(ParkedRequest::Join(_)))
     }
 
     /// Extends the session to at least one session timeout from `now`. Never shortens it.
-    pub fn extend_session(&mut self, now: Millis) {
+    pub(crate) fn extend_session(&mut self, now: Millis) {
         self.session_deadline = self.session_deadline.max(now.plus(self.session_timeout_ms.max(0) as u64));
     }
 
     /// Resets the session to expire one session timeout from `now`, even if that shortens it.
-    pub fn restart_session(&mut self, now: Millis) {
+    pub(crate) fn restart_session(&mut self, now: Millis) {
         self.session_deadline = Millis::default();
         self.extend_session(now);
     }
 
     /// Returns when the session expires. An established member does not expire while its request is parked, because it
     /// cannot send heartbeats then.
-    pub fn expires_at(&self) -> Option<Millis> {
+    pub(crate) fn expires_at(&self) -> Option<Millis> {
         let can_expire = self.is_new || self.parked.is_none() && !Mutant::SilentMemberKept.is_enabled();
         can_expire.then_some(self.session_deadline)
     }
 
     /// Parks `request`. An already parked request is rejected, because the client must have lost its connection.
-    pub fn park(&mut self, request: ParkedRequest, responses: &mut Vec<DelayedReply>) {
+    pub(crate) fn park(&mut self, request: ParkedRequest, responses: &mut Vec<DelayedGroupReply>) {
         self.reject_parked(ErrorCode::RebalanceInProgress, responses);
         self.parked = Some(request);
     }
 
     /// Responds to the parked request, if any, with `error_code`.
-    pub fn reject_parked(&mut self, error_code: ErrorCode, responses: &mut Vec<DelayedReply>) {
+    pub(crate) fn reject_parked(&mut self, error_code: ErrorCode, responses: &mut Vec<DelayedGroupReply>) {
         responses.extend(self.parked.take().map(|parked| parked.into_error(error_code)));
     }
 }
 
 impl ParkedRequest {
-    pub fn into_error(self, error_code: ErrorCode) -> DelayedReply {
+    pub(crate) fn into_error(self, error_code: ErrorCode) -> DelayedGroupReply {
         let (to, response) = match self {
-            Self::Join(to) => (to, Response::JoinGroup(join_error(Text::default(), error_code))),
-            Self::Sync(to) => (to, Response::SyncGroup(SyncGroupResponse { error_code, ..Default::default() })),
+            Self::Join(to) => (to, GroupResponse::JoinGroup(join_error(Text::default(), error_code))),
+            Self::Sync(to) => (to, GroupResponse::SyncGroup(SyncGroupResponse { error_code, ..Default::default() })),
         };
-        DelayedReply { request_id: to, response, after: None }
+        DelayedGroupReply { request_id: to, response, after: None }
     }
 }
 
 /// Estimates the memory of a member without its id, protocols and assignment.
-pub fn identity_bytes(client_id: &[u8], instance_id: Option<&Text>) -> usize {
+pub(crate) fn identity_bytes(client_id: &[u8], instance_id: Option<&Text>) -> usize {
     MEMBER_OVERHEAD_BYTES + client_id.len() + instance_id.map_or(0, |id| id.as_bytes().len())
 }
 
 /// Estimates the memory of a member's protocols.
-pub fn protocol_bytes(protocols: &[JoinGroupRequestProtocol]) -> usize {
+pub(crate) fn protocol_bytes(protocols: &[JoinGroupRequestProtocol]) -> usize {
     protocols.iter().map(|it| ENTRY_OVERHEAD_BYTES + it.name.as_bytes().len() + it.metadata.len()).sum()
 }
 
 /// Builds a JoinGroup error response.
-pub fn join_error(member_id: Text, error_code: ErrorCode) -> JoinGroupResponse {
+pub(crate) fn join_error(member_id: Text, error_code: ErrorCode) -> JoinGroupResponse {
     JoinGroupResponse { member_id, error_code, protocol_name: None, ..Default::default() }
 }
 

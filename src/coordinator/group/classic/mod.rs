@@ -29,7 +29,7 @@ use bytes::Bytes;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
-use crate::coordinator::group::env::DelayedReply;
+use crate::coordinator::group::env::DelayedGroupReply;
 use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::group::offsets::TopicsInUse;
 use crate::wire::consumer_protocol::{ConsumerSubscription, PROTOCOL_TYPE};
@@ -39,10 +39,10 @@ use crate::wire::{ErrorCode, Text};
 
 pub use join::JoinContext;
 pub use member::ClassicMember;
-pub use rebalance::leave_result;
+pub(crate) use rebalance::leave_result;
 
 /// A group that uses the classic protocol. A group with no members and no protocol type only stores offsets.
-pub struct ClassicGroup {
+pub(crate) struct ClassicGroup {
     id: Text,
     /// The protocol type shared by all members, such as `consumer` or `connect`.
     protocol_type: Option<Text>,
@@ -213,7 +213,7 @@ impl ClassicGroup {
 
     /// Builds `REBALANCE_IN_PROGRESS` responses to all parked requests, so that their members rejoin after the group
     /// has been replaced.
-    pub fn rejoin_responses(&self) -> Vec<DelayedReply> {
+    pub fn rejoin_responses(&self) -> Vec<DelayedGroupReply> {
         let waiting = self.members.values().filter_map(|member| member.parked);
         waiting.map(|parked| parked.into_error(ErrorCode::RebalanceInProgress)).collect()
     }

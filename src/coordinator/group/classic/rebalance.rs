@@ -7,7 +7,7 @@ use super::member::{ClassicMember, ParkedRequest};
 use super::{ClassicGroup, ClassicState, InitialDelay, select_protocol};
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
-use crate::coordinator::group::env::{DelayedReply, Env, Response};
+use crate::coordinator::group::env::{DelayedGroupReply, Env, GroupResponse};
 use crate::wire::messages::leave_group::{MemberIdentity, MemberResponse};
 use crate::wire::{ErrorCode, Text};
 
@@ -80,9 +80,9 @@ impl ClassicGroup {
         self.sync_deadline = Some(env.now.plus(self.rebalance_timeout_ms()));
         let joining = self.ids_where(ClassicMember::is_joining);
         for id in &joining {
-            let response = Response::JoinGroup(self.join_response(id));
+            let response = GroupResponse::JoinGroup(self.join_response(id));
             if let Some(ParkedRequest::Join(to)) = self.members.get_mut(id).and_then(|member| member.parked.take()) {
-                env.replies.push(DelayedReply { request_id: to, response, after: None });
+                env.replies.push(DelayedGroupReply { request_id: to, response, after: None });
             }
         }
         for member in self.members.values_mut() {
@@ -222,7 +222,7 @@ impl ClassicGroup {
 }
 
 /// Builds one member's entry in a LeaveGroup response.
-pub fn leave_result(identity: &MemberIdentity, result: Result<(), ErrorCode>) -> MemberResponse {
+pub(crate) fn leave_result(identity: &MemberIdentity, result: Result<(), ErrorCode>) -> MemberResponse {
     MemberResponse {
         member_id: identity.member_id.clone(),
         group_instance_id: identity.group_instance_id.clone(),

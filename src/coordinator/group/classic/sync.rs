@@ -8,7 +8,7 @@ use super::member::ParkedRequest;
 use super::{ClassicGroup, ClassicState};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
-use crate::coordinator::group::env::{DelayedReply, Env, Response};
+use crate::coordinator::group::env::{DelayedGroupReply, Env, GroupResponse};
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::messages::heartbeat::HeartbeatRequest;
 use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
@@ -82,13 +82,13 @@ impl ClassicGroup {
             let Some(ParkedRequest::Sync(to)) = member.parked else { continue };
             member.parked = None;
             member.restart_session(env.now);
-            let response = Response::SyncGroup(SyncGroupResponse {
+            let response = GroupResponse::SyncGroup(SyncGroupResponse {
                 protocol_type: self.protocol_type.clone(),
                 protocol_name: self.protocol.clone(),
                 assignment: member.assignment.clone(),
                 ..Default::default()
             });
-            env.replies.push(DelayedReply { request_id: to, response, after: self.written_at });
+            env.replies.push(DelayedGroupReply { request_id: to, response, after: self.written_at });
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::codec::{decode_target, encode_target};
 use super::member::{CurrentAssignment, MemberInfo};
 use crate::base::clock::WallMillis;
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::wire::Text;
 use crate::wire::internal_topics::consumer_offsets::{
     OffsetsRecord, consumer_group_current_member_assignment::ConsumerGroupCurrentMemberAssignmentKey,
@@ -22,7 +22,7 @@ pub enum Change {
     Assignment(Option<AssignmentEpoch>),
     Regex(Text, Option<ResolvedRegex>),
     Member(Text, Option<MemberInfo>),
-    Target(Text, Option<BTreeSet<TopicPartition>>),
+    Target(Text, Option<BTreeSet<TopicIdPartition>>),
     Current(Text, Option<CurrentAssignment>),
 }
 
@@ -67,7 +67,7 @@ impl Change {
         }
     }
 
-    pub fn to_record(&self, group: &Text) -> OffsetsRecord {
+    pub(crate) fn to_record(&self, group: &Text) -> OffsetsRecord {
         let group_id = group.clone();
         match self {
             Self::Group(value) => {
@@ -97,7 +97,7 @@ impl Change {
     }
 
     /// Converts a record to its group id and change. Returns `None` for all other record types.
-    pub fn from_record(record: &OffsetsRecord) -> Option<(&Text, Self)> {
+    pub(crate) fn from_record(record: &OffsetsRecord) -> Option<(&Text, Self)> {
         Some(match record {
             OffsetsRecord::ConsumerGroupMetadata(key, value) => {
                 (&key.group_id, Self::Group(value.as_ref().map(Into::into)))
@@ -122,7 +122,7 @@ impl Change {
     }
 
     /// Returns whether the change is a tombstone. Replaying a tombstone does not need to create the group.
-    pub fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         matches!(
             self,
             Self::Group(None)

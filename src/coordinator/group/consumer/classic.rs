@@ -19,7 +19,7 @@ use super::member::{ClassicMetadata, ConsumerMember, MemberInfo, MemberState, Su
 use super::validation::GroupError;
 use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::leave_result;
 use crate::coordinator::group::{ClientInfo, Env, MigrationPolicy};
 use crate::metadata::Image;
@@ -141,7 +141,11 @@ impl ConsumerGroup {
         Ok(Reply { response, after: self.sessions.written_at(&id) })
     }
 
-    pub fn classic_heartbeat(&mut self, env: &mut Env<'_>, request: &HeartbeatRequest) -> Result<(), GroupError> {
+    pub(crate) fn classic_heartbeat(
+        &mut self,
+        env: &mut Env<'_>,
+        request: &HeartbeatRequest,
+    ) -> Result<(), GroupError> {
         let instance_id = request.group_instance_id.as_ref();
         let id = self.check_generation(&request.member_id, instance_id, request.generation_id)?;
         self.renew_session(env, &id);
@@ -151,7 +155,7 @@ impl ConsumerGroup {
     }
 
     /// Handles LeaveGroup, sent by a leaving member or by an admin client.
-    pub fn leave_group(
+    pub(crate) fn leave_group(
         &mut self,
         env: &mut Env<'_>,
         members: &[MemberIdentity],
@@ -190,7 +194,7 @@ impl ConsumerGroup {
     /// Returns whether rejoining would move the member closer to its target assignment.
     fn needs_rejoin(&self, id: &Text) -> bool {
         let ConsumerMember { target, current, .. } = &self.state.members[id];
-        let has_other_owner = |partition: &TopicPartition| {
+        let has_other_owner = |partition: &TopicIdPartition| {
             !current.assigned.contains_key(partition) && self.state.index.owner(partition).is_some()
         };
         match current.state {
@@ -210,7 +214,7 @@ impl ConsumerGroup {
 
 impl ClassicMetadata {
     /// Returns the member's preferred protocol. Members need not agree on one, because the coordinator assigns.
-    pub fn protocol(&self) -> Option<&Text> {
+    pub(crate) fn protocol(&self) -> Option<&Text> {
         self.protocols.first().map(|(name, _)| name)
     }
 
@@ -242,13 +246,13 @@ fn info_from_join(
 }
 
 /// Resolves a topic name and partition indexes to partitions. Returns none if the topic does not exist.
-pub fn resolve_partitions(image: &Image, topic: &str, indexes: &[i32]) -> Vec<TopicPartition> {
+pub(crate) fn resolve_partitions(image: &Image, topic: &str, indexes: &[i32]) -> Vec<TopicIdPartition> {
     image.topics().named(topic).map_or_else(Vec::new, |topic| to_partitions(topic.id.0, indexes).collect())
 }
 
 /// Encodes `partitions` in the consumer protocol's assignment format, as a classic group leader would.
-pub fn encode_assignment<'a>(
-    partitions: impl Iterator<Item = &'a TopicPartition>,
+pub(crate) fn encode_assignment<'a>(
+    partitions: impl Iterator<Item = &'a TopicIdPartition>,
     classic: Option<&ClassicMetadata>,
     image: &Image,
 ) -> Bytes {

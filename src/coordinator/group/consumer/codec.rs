@@ -11,7 +11,7 @@ use super::change::{AssignmentEpoch, GroupEpoch, ResolvedRegex};
 use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::wire::Text;
 use crate::wire::internal_topics::consumer_offsets::{
     consumer_group_current_member_assignment::{ConsumerGroupCurrentMemberAssignmentValue, TopicPartitions},
@@ -140,7 +140,7 @@ impl From<&ConsumerGroupCurrentMemberAssignmentValue> for CurrentAssignment {
     }
 }
 
-fn encode_epochs(partitions: &BTreeMap<TopicPartition, i32>) -> Vec<TopicPartitions> {
+fn encode_epochs(partitions: &BTreeMap<TopicIdPartition, i32>) -> Vec<TopicPartitions> {
     let mut epochs = partitions.values().copied();
     let topics = group_by_topic(partitions.keys()).into_iter().map(|(topic_id, partitions)| TopicPartitions {
         topic_id,
@@ -152,7 +152,7 @@ fn encode_epochs(partitions: &BTreeMap<TopicPartition, i32>) -> Vec<TopicPartiti
 }
 
 /// Maps each partition to its assignment epoch. Records from before Kafka 4.3 have none, so the member epoch is used.
-fn decode_epochs(topics: &[TopicPartitions], member_epoch: i32) -> BTreeMap<TopicPartition, i32> {
+fn decode_epochs(topics: &[TopicPartitions], member_epoch: i32) -> BTreeMap<TopicIdPartition, i32> {
     let partitions = topics.iter().flat_map(|topic| {
         let epochs = topic.assignment_epochs.as_deref().unwrap_or_default();
         let epoch = move |index: usize| epochs.get(index).copied().unwrap_or(member_epoch.max(0));
@@ -162,7 +162,7 @@ fn decode_epochs(topics: &[TopicPartitions], member_epoch: i32) -> BTreeMap<Topi
     partitions.collect()
 }
 
-pub fn encode_target(partitions: &BTreeSet<TopicPartition>) -> ConsumerGroupTargetAssignmentMemberValue {
+pub(crate) fn encode_target(partitions: &BTreeSet<TopicIdPartition>) -> ConsumerGroupTargetAssignmentMemberValue {
     let topic_partitions = group_by_topic(partitions.iter());
     let topic_partitions = topic_partitions.into_iter().map(|(topic_id, partitions)| TopicWithPartitions {
         topic_id,
@@ -175,14 +175,14 @@ pub fn encode_target(partitions: &BTreeSet<TopicPartition>) -> ConsumerGroupTarg
     }
 }
 
-pub fn decode_target(value: &ConsumerGroupTargetAssignmentMemberValue) -> BTreeSet<TopicPartition> {
+pub(crate) fn decode_target(value: &ConsumerGroupTargetAssignmentMemberValue) -> BTreeSet<TopicIdPartition> {
     value.topic_partitions.iter().flat_map(|topic| to_partitions(topic.topic_id, &topic.partitions)).collect()
 }
 
 /// Groups sorted partitions by topic, as the wire format requires.
-pub fn group_by_topic<'a>(partitions: impl Iterator<Item = &'a TopicPartition>) -> Vec<(Uuid, Vec<i32>)> {
+pub(crate) fn group_by_topic<'a>(partitions: impl Iterator<Item = &'a TopicIdPartition>) -> Vec<(Uuid, Vec<i32>)> {
     let mut topics: Vec<(Uuid, Vec<i32>)> = Vec::new();
-    for TopicPartition { topic, partition } in partitions {
+    for TopicIdPartition { topic, partition } in partitions {
         match topics.last_mut() {
             Some((id, partitions)) if *id == topic.0 => partitions.push(partition.0),
             _ => topics.push((topic.0, vec![partition.0])),
@@ -191,7 +191,7 @@ pub fn group_by_topic<'a>(partitions: impl Iterator<Item = &'a TopicPartition>) 
     topics
 }
 
-pub fn to_partitions(topic: Uuid, partitions: &[i32]) -> impl Iterator<Item = TopicPartition> {
+pub(crate) fn to_partitions(topic: Uuid, partitions: &[i32]) -> impl Iterator<Item = TopicIdPartition> {
     let topic = TopicId(topic);
-    partitions.iter().map(move |partition| TopicPartition { topic, partition: PartitionIndex(*partition) })
+    partitions.iter().map(move |partition| TopicIdPartition { topic, partition: PartitionIndex(*partition) })
 }

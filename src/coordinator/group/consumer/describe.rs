@@ -8,7 +8,7 @@ use super::member::ConsumerMember;
 use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
 use crate::coordinator::group::Env;
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::offsets::TopicsInUse;
 use crate::metadata::Image;
 use crate::wire::Text;
@@ -18,7 +18,7 @@ use crate::wire::messages::consumer_group_describe::{
 
 impl ConsumerGroup {
     /// Returns Kafka's name for the group's state, which admin clients display and filter by.
-    pub fn state_name(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         let (state, assignment_epoch) = (&self.state, self.state.assignment.epoch);
         let mut members = state.members.values();
         if state.members.is_empty() {
@@ -47,7 +47,7 @@ impl ConsumerGroup {
     }
 
     /// Returns the topics that the members subscribe to, including topics that do not exist.
-    pub fn topics_in_use(&self) -> TopicsInUse {
+    pub(crate) fn topics_in_use(&self) -> TopicsInUse {
         if self.has_unresolved_pattern() {
             return TopicsInUse::All;
         }
@@ -58,7 +58,7 @@ impl ConsumerGroup {
 
 fn describe_member(id: &Text, member: &ConsumerMember, image: &Image) -> Described {
     let (info, current) = (&member.info, &member.current);
-    let owned: BTreeSet<TopicPartition> = current.owned().copied().collect();
+    let owned: BTreeSet<TopicIdPartition> = current.owned().copied().collect();
     Described {
         member_id: id.clone(),
         instance_id: info.instance_id.clone(),
@@ -76,7 +76,7 @@ fn describe_member(id: &Text, member: &ConsumerMember, image: &Image) -> Describ
 }
 
 /// Builds an assignment that includes topic names. Partitions of deleted topics are omitted.
-fn describe_assignment(partitions: &BTreeSet<TopicPartition>, image: &Image) -> Assignment {
+fn describe_assignment(partitions: &BTreeSet<TopicIdPartition>, image: &Image) -> Assignment {
     let topics = group_by_topic(partitions.iter()).into_iter().filter_map(|(topic_id, partitions)| {
         let topic_name = Text::from(&*image.topics().get(TopicId(topic_id))?.name);
         Some(TopicPartitions { topic_id, topic_name, partitions, ..TopicPartitions::default() })

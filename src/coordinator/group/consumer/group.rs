@@ -9,7 +9,7 @@ use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
 use crate::coordinator::AppendError;
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::{Env, records};
 use crate::metadata::configs::ConfigScope;
 use crate::wire::internal_topics::consumer_offsets::OffsetsRecord;
@@ -56,7 +56,7 @@ impl ConsumerGroup {
     }
 
     /// Activates the group after this broker becomes its coordinator. Every member starts a full session.
-    pub fn activate(&mut self, env: &mut Env<'_>) {
+    pub(crate) fn activate(&mut self, env: &mut Env<'_>) {
         self.state.reindex();
         let mut sessions = MemberSessions::default();
         for (id, member) in &self.state.members {
@@ -91,17 +91,17 @@ impl ConsumerGroup {
     }
 
     /// Records that topics were created, deleted or expanded. The next heartbeat checks if the group is affected.
-    pub fn on_topics_changed(&mut self) {
+    pub(crate) fn on_topics_changed(&mut self) {
         self.topics_changed = true;
     }
 
     /// Returns whether the group has no state in the log, as when it was created for a request that then failed.
-    pub fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.state == GroupState::default()
     }
 
     /// Returns the log offset of the group's latest record.
-    pub fn written_at(&self) -> Option<Offset> {
+    pub(crate) fn written_at(&self) -> Option<Offset> {
         self.written_at
     }
 
@@ -110,18 +110,18 @@ impl ConsumerGroup {
     }
 
     /// Estimates the memory of the data that the members have supplied.
-    pub fn member_bytes(&self) -> usize {
+    pub(crate) fn member_bytes(&self) -> usize {
         self.state.index.bytes()
     }
 
     /// Returns when the retention period starts for an offset committed at `committed`. In an empty group it starts no
     /// earlier than the last target assignment, which was written when the last member left.
-    pub fn retention_start(&self, committed: WallMillis) -> WallMillis {
+    pub(crate) fn retention_start(&self, committed: WallMillis) -> WallMillis {
         if self.is_empty() { committed.max(self.state.assignment.timestamp) } else { committed }
     }
 
     /// Returns the tombstones that delete the group, in the order that Kafka expects.
-    pub fn tombstones(&self) -> Vec<OffsetsRecord> {
+    pub(crate) fn tombstones(&self) -> Vec<OffsetsRecord> {
         let state = &self.state;
         let per_member = |change: fn(Text) -> Change| state.members.keys().cloned().map(change);
         let changes = per_member(|id| Change::Current(id, None)).chain(per_member(|id| Change::Target(id, None)));
@@ -176,7 +176,7 @@ impl ConsumerGroup {
     }
 
     /// Validates the sender of an OffsetCommit or TxnOffsetCommit request. The latter may omit the member id.
-    pub fn check_commit(
+    pub(crate) fn check_commit(
         &self,
         version: i16,
         in_transaction: bool,
@@ -198,7 +198,7 @@ impl ConsumerGroup {
     }
 
     /// Validates the sender of an OffsetFetch request. Admin clients send no member id or epoch.
-    pub fn check_fetch(&self, member_id: Option<&Text>, epoch: i32) -> Result<(), ErrorCode> {
+    pub(crate) fn check_fetch(&self, member_id: Option<&Text>, epoch: i32) -> Result<(), ErrorCode> {
         let Some(id) = member_id.filter(|_| epoch >= 0) else { return Ok(()) };
         let member = self.state.members.get(id).ok_or(ErrorCode::UnknownMemberId)?;
         if member.current.epoch == epoch { Ok(()) } else { Err(stale_epoch(member)) }
@@ -217,7 +217,7 @@ const MEMBER_EPOCH_VERSION: i16 = 9;
 
 /// The partitions for which a client may commit offsets.
 #[derive(Clone, Copy)]
-pub enum CommitPermission<'a> {
+pub(crate) enum CommitPermission<'a> {
     All,
     /// Only the partitions that the member has owned since this older epoch. This allows a commit that was in flight
     /// while the member epoch advanced.
@@ -227,7 +227,7 @@ pub enum CommitPermission<'a> {
 impl CommitPermission<'_> {
     pub fn check(self, topic: TopicId, partition: PartitionIndex) -> Result<(), ErrorCode> {
         let Self::OwnedSince(member, epoch) = self else { return Ok(()) };
-        let (partition, current) = (TopicPartition { topic, partition }, &member.current);
+        let (partition, current) = (TopicIdPartition { topic, partition }, &member.current);
         let assigned_at = current.assigned.get(&partition).or_else(|| current.revoking.get(&partition));
         if assigned_at.is_some_and(|assigned_at| *assigned_at <= epoch) { Ok(()) } else { Err(stale_epoch(member)) }
     }

@@ -11,7 +11,7 @@ use super::codec::{group_by_topic, to_partitions};
 use super::member::{CurrentAssignment, MemberInfo, STATIC_LEAVE_EPOCH, Subscription};
 use super::membership::OwnedPartitions;
 use super::validation::{GroupError, JOIN_EPOCH, LEAVE_EPOCH};
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::{ClientInfo, Env};
 use crate::coordinator::{AppendError, Reply};
 use crate::wire::messages::consumer_group_heartbeat::{
@@ -24,7 +24,12 @@ type HeartbeatReply = Reply<ConsumerGroupHeartbeatResponse>;
 
 impl ConsumerGroup {
     /// Handles a heartbeat that has already passed request validation.
-    pub fn heartbeat(&mut self, env: &mut Env<'_>, client: ClientInfo<'_>, request: &Heartbeat) -> HeartbeatReply {
+    pub(crate) fn heartbeat(
+        &mut self,
+        env: &mut Env<'_>,
+        client: ClientInfo<'_>,
+        request: &Heartbeat,
+    ) -> HeartbeatReply {
         let result = match request.member_epoch {
             LEAVE_EPOCH | STATIC_LEAVE_EPOCH => self.leave(env, request),
             _ => self.join_or_update(env, client, request),
@@ -131,7 +136,7 @@ impl From<GroupError> for ConsumerGroupHeartbeatResponse {
 fn check_epoch(current: &CurrentAssignment, request: &Heartbeat) -> Result<(), GroupError> {
     let epoch = request.member_epoch;
     let missed_response = || {
-        let all_assigned = |owned: BTreeSet<TopicPartition>| owned.iter().all(|it| current.assigned.contains_key(it));
+        let all_assigned = |owned: BTreeSet<TopicIdPartition>| owned.iter().all(|it| current.assigned.contains_key(it));
         epoch == current.previous_epoch && owned_partitions(request).is_some_and(all_assigned)
     };
     if epoch == current.epoch || epoch < current.epoch && missed_response() {

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use crate::wire::Text;
 
 /// The epoch of a static member that has left and may return.
-pub const STATIC_LEAVE_EPOCH: i32 = -2;
+pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// A member of a consumer group. Each field is stored in its own record, so records can be replayed in any order.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct ConsumerMember {
+pub(crate) struct ConsumerMember {
     pub info: MemberInfo,
-    pub target: BTreeSet<TopicPartition>,
+    pub target: BTreeSet<TopicIdPartition>,
     pub current: CurrentAssignment,
 }
 
@@ -87,8 +87,8 @@ pub struct CurrentAssignment {
     pub state: MemberState,
     /// The assigned partitions, each with the epoch in which it was assigned. Offset commits for a partition are
     /// accepted from that epoch onwards.
-    pub assigned: BTreeMap<TopicPartition, i32>,
-    pub revoking: BTreeMap<TopicPartition, i32>,
+    pub assigned: BTreeMap<TopicIdPartition, i32>,
+    pub revoking: BTreeMap<TopicIdPartition, i32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -104,7 +104,7 @@ pub enum MemberState {
 }
 
 impl MemberState {
-    pub fn from_code(code: i8) -> Self {
+    pub(crate) fn from_code(code: i8) -> Self {
         match code {
             0 => Self::Stable,
             1 => Self::UnrevokedPartitions,
@@ -124,12 +124,12 @@ impl MemberState {
 }
 
 impl CurrentAssignment {
-    pub fn is_reconciled_to(&self, assignment_epoch: i32) -> bool {
+    pub(crate) fn is_reconciled_to(&self, assignment_epoch: i32) -> bool {
         self.state == MemberState::Stable && self.epoch == assignment_epoch
     }
 
     /// Returns the partitions that the member may be consuming, including those pending revocation.
-    pub fn owned(&self) -> impl Iterator<Item = &TopicPartition> {
+    pub(crate) fn owned(&self) -> impl Iterator<Item = &TopicIdPartition> {
         self.assigned.keys().chain(self.revoking.keys())
     }
 }

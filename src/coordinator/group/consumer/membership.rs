@@ -13,12 +13,12 @@ use super::reconcile::AssignmentBuilder;
 use super::validation::GroupError;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::log::write_in_chunks;
 use crate::wire::{ErrorCode, Text};
 
 /// The partitions that a member reports as owned, or `None` if the request omits them.
-pub type OwnedPartitions = Option<BTreeSet<TopicPartition>>;
+pub(crate) type OwnedPartitions = Option<BTreeSet<TopicIdPartition>>;
 
 impl ConsumerGroup {
     pub(super) fn static_member(&self, instance_id: Option<&Text>) -> Option<&Text> {

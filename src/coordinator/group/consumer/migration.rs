@@ -7,7 +7,7 @@ use super::ConsumerGroup;
 use super::change::{AssignmentEpoch, Change, GroupEpoch};
 use super::classic::{encode_assignment, resolve_partitions};
 use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::{ClassicGroup, ClassicMember};
 use crate::coordinator::group::records::{GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord};
 use crate::coordinator::group::{Env, MigrationPolicy};
@@ -20,11 +20,16 @@ impl ConsumerGroup {
     ///
     /// # Errors
     /// Returns Kafka's explanation of why the group cannot be upgraded.
-    pub fn upgrade_records(group: &Text, classic: &ClassicGroup, image: &Image) -> Result<Vec<OffsetsRecord>, String> {
+    pub(crate) fn upgrade_records(
+        group: &Text,
+        classic: &ClassicGroup,
+        image: &Image,
+    ) -> Result<Vec<OffsetsRecord>, String> {
         let epoch = classic.generation();
         let members = classic.members().map(|(id, member)| Ok((id, UpgradedMember::from_classic(member, image)?)));
         let members: Vec<(&Text, UpgradedMember)> = members.collect::<Result<_, String>>()?;
-        let mut claimed: BTreeSet<TopicPartition> = members.iter().flat_map(|(_, it)| &it.assigned).copied().collect();
+        let mut claimed: BTreeSet<TopicIdPartition> =
+            members.iter().flat_map(|(_, it)| &it.assigned).copied().collect();
         let with_epoch = |partition| (partition, epoch);
         let mut changes = Vec::new();
         for (id, UpgradedMember { info, assigned, owned }) in members {
@@ -50,7 +55,7 @@ impl ConsumerGroup {
 
     /// Returns the records that downgrade the group to a classic group, or `None` if it cannot be downgraded. A
     /// downgrade requires that only classic members remain.
-    pub fn downgrade(&self, env: &Env<'_>) -> Option<Vec<OffsetsRecord>> {
+    pub(crate) fn downgrade(&self, env: &Env<'_>) -> Option<Vec<OffsetsRecord>> {
         let is_allowed =
             matches!(env.settings.consumer.migration, MigrationPolicy::Bidirectional | MigrationPolicy::Downgrade);
         let members = &self.state.members;
@@ -62,7 +67,7 @@ impl ConsumerGroup {
         let members = members.iter().filter_map(|(id, member)| {
             let classic = member.info.classic.as_ref()?;
             // Include the partitions pending revocation, because the member may still be consuming them.
-            let owned: BTreeSet<TopicPartition> = member.current.owned().copied().collect();
+            let owned: BTreeSet<TopicIdPartition> = member.current.owned().copied().collect();
             Some(MemberMetadata {
                 member_id: id.clone(),
                 group_instance_id: member.info.instance_id.clone(),
@@ -84,7 +89,7 @@ impl ConsumerGroup {
     }
 
     /// Returns the records that downgrade an empty group to a classic group.
-    pub fn downgrade_empty(&self) -> Vec<OffsetsRecord> {
+    pub(crate) fn downgrade_empty(&self) -> Vec<OffsetsRecord> {
         let since = Some(self.state.assignment.timestamp.0).filter(|since| *since > 0);
         self.to_classic_records(GroupMetadataValue {
             current_state_timestamp: since.unwrap_or(-1),
@@ -109,9 +114,9 @@ impl ConsumerGroup {
 struct UpgradedMember {
     info: MemberInfo,
     /// The partitions that the classic leader assigned to the member.
-    assigned: BTreeSet<TopicPartition>,
+    assigned: BTreeSet<TopicIdPartition>,
     /// The partitions that the member owned when it last joined.
-    owned: Vec<TopicPartition>,
+    owned: Vec<TopicIdPartition>,
 }
 
 impl UpgradedMember {

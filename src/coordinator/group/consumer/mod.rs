@@ -32,5 +32,7 @@ mod validation;
 mod tests;
 
 pub use change::Change;
-pub use group::{CommitPermission, ConsumerGroup};
-pub use validation::{GroupError, JOIN_EPOCH, check_heartbeat};
+pub(crate) use group::CommitPermission;
+pub use group::ConsumerGroup;
+pub use validation::GroupError;
+pub(crate) use validation::{JOIN_EPOCH, check_heartbeat};

@@ -17,17 +17,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::member::{CurrentAssignment, MemberState};
 use crate::base::ids::TopicId;
 use crate::base::mutants::Mutant;
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 
 /// The inputs for computing a member's next assignment.
-pub struct AssignmentBuilder<'a> {
+pub(crate) struct AssignmentBuilder<'a> {
     pub current: &'a CurrentAssignment,
-    pub target: &'a BTreeSet<TopicPartition>,
+    pub target: &'a BTreeSet<TopicIdPartition>,
     pub target_epoch: i32,
     /// The partitions that the member reports as owned, or `None` if the request omits them.
-    pub owned: Option<&'a BTreeSet<TopicPartition>>,
+    pub owned: Option<&'a BTreeSet<TopicIdPartition>>,
     pub is_subscribed: &'a dyn Fn(TopicId) -> bool,
-    pub is_free: &'a dyn Fn(&TopicPartition) -> bool,
+    pub is_free: &'a dyn Fn(&TopicIdPartition) -> bool,
 }
 
 impl AssignmentBuilder<'_> {
@@ -46,8 +46,8 @@ impl AssignmentBuilder<'_> {
     }
 
     fn move_to_target(&self) -> CurrentAssignment {
-        let is_subscribed = |partition: &TopicPartition| (self.is_subscribed)(partition.topic);
-        let target: BTreeSet<&TopicPartition> = self.target.iter().filter(|it| is_subscribed(it)).collect();
+        let is_subscribed = |partition: &TopicIdPartition| (self.is_subscribed)(partition.topic);
+        let target: BTreeSet<&TopicIdPartition> = self.target.iter().filter(|it| is_subscribed(it)).collect();
         let (mut assigned, revoking) = split(&self.current.assigned, |partition| target.contains(partition));
         if self.owns_any(&revoking) {
             return self.transition(MemberState::UnrevokedPartitions, self.current.epoch, assigned, revoking);
@@ -83,7 +83,7 @@ impl AssignmentBuilder<'_> {
     }
 
     /// Returns whether the member still owns any of `partitions`. If it sent no list, it is assumed to own them all.
-    fn owns_any(&self, partitions: &BTreeMap<TopicPartition, i32>) -> bool {
+    fn owns_any(&self, partitions: &BTreeMap<TopicIdPartition, i32>) -> bool {
         match self.owned {
             Some(owned) => partitions.keys().any(|partition| owned.contains(partition)),
             None => !partitions.is_empty(),
@@ -94,8 +94,8 @@ impl AssignmentBuilder<'_> {
         &self,
         state: MemberState,
         epoch: i32,
-        assigned: BTreeMap<TopicPartition, i32>,
-        revoking: BTreeMap<TopicPartition, i32>,
+        assigned: BTreeMap<TopicIdPartition, i32>,
+        revoking: BTreeMap<TopicIdPartition, i32>,
     ) -> CurrentAssignment {
         // Keep `previous_epoch` while the epoch is unchanged: the member may have missed every response since.
         let same_epoch = epoch == self.current.epoch;
@@ -104,8 +104,8 @@ impl AssignmentBuilder<'_> {
     }
 }
 
-type PartitionEpochs = BTreeMap<TopicPartition, i32>;
+type PartitionEpochs = BTreeMap<TopicIdPartition, i32>;
 
-fn split(partitions: &PartitionEpochs, keep: impl Fn(&TopicPartition) -> bool) -> (PartitionEpochs, PartitionEpochs) {
+fn split(partitions: &PartitionEpochs, keep: impl Fn(&TopicIdPartition) -> bool) -> (PartitionEpochs, PartitionEpochs) {
     partitions.iter().partition(|(partition, _)| keep(partition))
 }

@@ -9,7 +9,7 @@ use crate::base::time::Millis;
 use crate::wire::Text;
 
 #[derive(Default)]
-pub struct MemberSessions {
+pub(crate) struct MemberSessions {
     members: BTreeMap<Text, MemberSession>,
     /// A lower bound on all deadlines, so that a heartbeat can postpone a deadline without rescanning the members.
     earliest: Option<Millis>,
@@ -17,7 +17,7 @@ pub struct MemberSessions {
 
 /// The in-memory state of a member, which is not stored in the log.
 #[derive(Clone, Copy, Default)]
-pub struct MemberSession {
+pub(crate) struct MemberSession {
     expires_at: Option<Millis>,
     /// The time by which the member must revoke partitions or, with the classic protocol, join or sync.
     rebalance_deadline: Option<Millis>,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::change::{AssignmentEpoch, Change, GroupEpoch, ResolvedRegex};
 use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, Subscription};
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::wire::Text;
 
 #[derive(Clone, PartialEq, Default, Debug)]
-pub struct GroupState {
+pub(crate) struct GroupState {
     pub group: GroupEpoch,
     pub assignment: AssignmentEpoch,
     pub members: BTreeMap<Text, ConsumerMember>,
@@ -20,9 +20,9 @@ pub struct GroupState {
 
 /// Lookup tables derived from a group's members.
 #[derive(Clone, PartialEq, Default, Debug)]
-pub struct MemberIndex {
+pub(crate) struct MemberIndex {
     /// The owner of each partition. A member remains the owner until it confirms the revocation.
-    owners: BTreeMap<TopicPartition, Text>,
+    owners: BTreeMap<TopicIdPartition, Text>,
     /// The member id for each static member's instance id.
     instances: BTreeMap<Text, Text>,
     /// The number of members with each distinct subscription.
@@ -95,7 +95,7 @@ impl GroupState {
 }
 
 impl MemberIndex {
-    pub fn owner(&self, partition: &TopicPartition) -> Option<&Text> {
+    pub fn owner(&self, partition: &TopicIdPartition) -> Option<&Text> {
         self.owners.get(partition)
     }
 

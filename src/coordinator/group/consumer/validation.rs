@@ -11,10 +11,10 @@ use crate::wire::{ErrorCode, Text};
 const CLIENT_MEMBER_ID_VERSION: i16 = 1;
 
 /// The member epoch that requests a join. `LEAVE_EPOCH` similarly requests to leave.
-pub const JOIN_EPOCH: i32 = 0;
-pub const LEAVE_EPOCH: i32 = -1;
+pub(crate) const JOIN_EPOCH: i32 = 0;
+pub(crate) const LEAVE_EPOCH: i32 = -1;
 
-pub fn check_heartbeat(
+pub(crate) fn check_heartbeat(
     version: i16,
     request: &ConsumerGroupHeartbeatRequest,
     settings: &ConsumerSettings,
@@ -91,7 +91,7 @@ impl GroupError {
     }
 
     /// Creates the error for a group that has reached its maximum size.
-    pub fn max_size_reached(max_size: usize) -> Self {
+    pub(crate) fn max_size_reached(max_size: usize) -> Self {
         let message = format!("The consumer group has reached its maximum capacity of {max_size} members.");
         Self::new(ErrorCode::GroupMaxSizeReached, message)
     }

@@ -27,7 +27,7 @@ const MAX_PREALLOCATED_RECORDS: usize = 64;
 
 impl GroupCoordinatorShard {
     /// Handles OffsetCommit. An error in one partition does not prevent the others from being committed.
-    pub fn commit_offsets(
+    pub(crate) fn commit_offsets(
         &mut self,
         env: &mut Env<'_>,
         version: i16,

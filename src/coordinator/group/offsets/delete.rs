@@ -19,7 +19,7 @@ use crate::wire::{ErrorCode, Text};
 
 impl GroupCoordinatorShard {
     /// Deletes an empty group with its offsets.
-    pub fn delete(&mut self, env: &mut Env<'_>, group: &str) -> Reply<ErrorCode> {
+    pub(crate) fn delete(&mut self, env: &mut Env<'_>, group: &str) -> Reply<ErrorCode> {
         let response = match self.by_id.get_key_value(group) {
             None => ErrorCode::GroupIdNotFound,
             Some((_, group)) if !group.is_empty() => ErrorCode::NonEmptyGroup,
@@ -47,7 +47,11 @@ impl GroupCoordinatorShard {
     }
 
     /// Handles OffsetDelete. Offsets of topics that the group subscribes to cannot be deleted.
-    pub fn delete_offsets(&mut self, env: &mut Env<'_>, request: &OffsetDeleteRequest) -> Reply<OffsetDeleteResponse> {
+    pub(crate) fn delete_offsets(
+        &mut self,
+        env: &mut Env<'_>,
+        request: &OffsetDeleteRequest,
+    ) -> Reply<OffsetDeleteResponse> {
         let in_use = match self.validate_offset_delete(&request.group_id) {
             Ok(in_use) => in_use,
             Err(error_code) => return Reply::now(OffsetDeleteResponse { error_code, ..Default::default() }),
@@ -84,7 +88,7 @@ impl GroupCoordinatorShard {
 
     /// Deletes all offsets of deleted topics. If the append fails, the offsets expire later. Until then they are not
     /// returned to clients, even if a new topic has the same name.
-    pub fn on_topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
+    pub(crate) fn on_topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
         let is_deleted = |name: &str, committed: &OffsetCommitValue| {
             topics.iter().any(|(id, deleted)| *deleted == name && !has_stale_topic_id(committed, id.0))
         };

@@ -25,7 +25,7 @@ impl GroupCoordinatorShard {
     ///
     /// With `require_stable`, the client must retry while a transaction has an offset pending. Otherwise a partition's
     /// new owner could start before the offset that the previous owner has just committed.
-    pub fn fetch_offsets(
+    pub(crate) fn fetch_offsets(
         &self,
         env: &Env<'_>,
         version: i16,

@@ -18,7 +18,7 @@ use crate::wire::Text;
 
 /// The offsets of one group.
 #[derive(Default)]
-pub struct GroupOffsets {
+pub(crate) struct GroupOffsets {
     /// The committed offsets. Boxed because a B-tree node has eleven slots, and most topics have fewer partitions.
     by_topic: BTreeMap<Text, BTreeMap<i32, Box<CommittedOffset>>>,
     /// The offsets that take effect if their producer's transaction commits.
@@ -35,7 +35,7 @@ struct CommittedOffset {
 
 /// The topics that a group subscribes to. Their offsets must not be deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TopicsInUse {
+pub(crate) enum TopicsInUse {
     Only(BTreeSet<Text>),
     /// Any topic may be in use, because the members' subscriptions could not be decoded.
     All,

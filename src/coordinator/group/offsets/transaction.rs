@@ -21,7 +21,7 @@ use crate::wire::{DecodeError, ErrorCode, Text};
 
 impl GroupCoordinatorShard {
     /// Handles TxnOffsetCommit. The caller has verified that the group's partition is part of the transaction.
-    pub fn commit_txn_offsets(
+    pub(crate) fn commit_txn_offsets(
         &mut self,
         env: &mut Env<'_>,
         version: i16,
@@ -81,7 +81,11 @@ impl GroupCoordinatorShard {
     }
 
     /// Appends a transaction marker, and commits or discards the producer's pending offsets.
-    pub fn end_transaction(&mut self, env: &mut Env<'_>, marker: &TransactionMarker) -> Result<Offset, AppendError> {
+    pub(crate) fn end_transaction(
+        &mut self,
+        env: &mut Env<'_>,
+        marker: &TransactionMarker,
+    ) -> Result<Offset, AppendError> {
         let log_offset = env.log.append_marker(marker)?;
         self.replay_marker(log_offset, marker.producer, marker.is_commit);
         Ok(log_offset)

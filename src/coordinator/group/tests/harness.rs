@@ -19,11 +19,11 @@ use crate::wire::messages::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const ORDERS: TopicId = TopicId(Uuid([7; 16]));
-pub const TRACES: TopicId = TopicId(Uuid([8; 16]));
+pub(crate) const ORDERS: TopicId = TopicId(Uuid([7; 16]));
+pub(crate) const TRACES: TopicId = TopicId(Uuid([8; 16]));
 const MINUTE: u64 = 60_000;
 
-pub struct TestShard {
+pub(crate) struct TestShard {
     pub groups: GroupCoordinatorShard,
     pub log: TestLog,
     pub now: u64,
@@ -32,7 +32,7 @@ pub struct TestShard {
     image: Image,
     last_id: u8,
     last_request: u64,
-    replies: BTreeMap<RequestId, DelayedReply>,
+    replies: BTreeMap<RequestId, DelayedGroupReply>,
 }
 
 /// The parameters of a test client's JoinGroup request.
@@ -52,7 +52,7 @@ pub fn consumer() -> JoinParams {
 }
 
 /// Returns the join parameters of a newly started static member.
-pub fn static_member(name: &str) -> JoinParams {
+pub(crate) fn static_member(name: &str) -> JoinParams {
     JoinParams { instance_id: Some(name.into()), ..consumer() }
 }
 
@@ -149,15 +149,15 @@ impl TestShard {
     }
 
     /// Takes the response to a request, if it has arrived.
-    pub fn take_response(&mut self, id: RequestId) -> Option<Response> {
+    pub fn take_response(&mut self, id: RequestId) -> Option<GroupResponse> {
         Some(self.replies.remove(&id)?.response)
     }
 
     /// Takes the response to a JoinGroup request, if it has arrived.
     pub fn join_response(&mut self, id: RequestId) -> Option<JoinGroupResponse> {
         match self.take_response(id)? {
-            Response::JoinGroup(response) => Some(response),
-            Response::SyncGroup(response) => panic!("expected a JoinGroup response, got {response:?}"),
+            GroupResponse::JoinGroup(response) => Some(response),
+            GroupResponse::SyncGroup(response) => panic!("expected a JoinGroup response, got {response:?}"),
         }
     }
 
@@ -195,18 +195,18 @@ impl TestShard {
     }
 
     /// Sends a SyncGroup request that must complete immediately, and returns the reply.
-    pub fn sync_now(&mut self, request: &SyncGroupRequest) -> DelayedReply {
+    pub fn sync_now(&mut self, request: &SyncGroupRequest) -> DelayedGroupReply {
         let id = self.send_sync(request);
         self.replies.remove(&id).expect("SyncGroup should complete immediately")
     }
 
     pub fn sync_result(&mut self, id: RequestId) -> Option<Result<Text, ErrorCode>> {
         match self.take_response(id)? {
-            Response::SyncGroup(SyncGroupResponse { error_code: ErrorCode::None, assignment, .. }) => {
+            GroupResponse::SyncGroup(SyncGroupResponse { error_code: ErrorCode::None, assignment, .. }) => {
                 Some(Ok(assignment.try_into().expect("test assignments are member IDs")))
             }
-            Response::SyncGroup(response) => Some(Err(response.error_code)),
-            Response::JoinGroup(response) => panic!("expected a SyncGroup response, got {response:?}"),
+            GroupResponse::SyncGroup(response) => Some(Err(response.error_code)),
+            GroupResponse::JoinGroup(response) => panic!("expected a SyncGroup response, got {response:?}"),
         }
     }
 
@@ -308,7 +308,7 @@ impl TestShard {
     }
 }
 
-pub fn consumer_request(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {
+pub(crate) fn consumer_request(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest {
         group_id: "g".into(),
         member_id: member.into(),
@@ -321,12 +321,12 @@ pub fn consumer_request(member: &str, epoch: i32) -> ConsumerGroupHeartbeatReque
 }
 
 /// Returns the partitions that a heartbeat response assigns to the consumer.
-pub fn assigned_partitions(response: &ConsumerGroupHeartbeatResponse) -> Vec<i32> {
+pub(crate) fn assigned_partitions(response: &ConsumerGroupHeartbeatResponse) -> Vec<i32> {
     let topics = response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
     topics.flat_map(|topic| topic.partitions.clone()).collect()
 }
 
-pub fn commit_request(
+pub(crate) fn commit_request(
     member: Option<&JoinGroupResponse>,
     topic: TopicId,
     partition: i32,
@@ -348,7 +348,7 @@ pub fn commit_request(
 }
 
 /// Builds a coordinator shard by replaying a log from the start.
-pub fn replay_log(records: &[LogEntry]) -> GroupCoordinatorShard {
+pub(crate) fn replay_log(records: &[LogEntry]) -> GroupCoordinatorShard {
     let mut groups = GroupCoordinatorShard::default();
     for LogEntry { offset, origin, record } in records {
         let value = record.value.as_deref();

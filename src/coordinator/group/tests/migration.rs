@@ -6,7 +6,7 @@ use super::harness::*;
 use crate::base::limits::MAX_GROUP_PROTOCOLS;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::{MigrationPolicy, Response};
+use crate::coordinator::group::{GroupResponse, MigrationPolicy};
 use crate::wire::consumer_protocol::ConsumerAssignment;
 use crate::wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::wire::messages::join_group::JoinGroupResponse;
@@ -53,7 +53,7 @@ fn rejoin(shard: &mut TestShard, member: &Text, owned: &[i32]) -> Vec<i32> {
     let id = shard.join(&JoinParams { member: member.clone(), owned: owned.into(), ..consumer() });
     let joined = shard.join_response(id).expect("the join should complete immediately");
     assert_eq!(joined.error_code, ErrorCode::None);
-    let Response::SyncGroup(synced) = shard.sync_now(&sync_request(&joined)).response else {
+    let GroupResponse::SyncGroup(synced) = shard.sync_now(&sync_request(&joined)).response else {
         panic!("expected SyncGroup")
     };
     assert_eq!(synced.error_code, ErrorCode::None);

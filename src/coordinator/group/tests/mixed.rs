@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::harness::*;
 use crate::base::rng::Rng;
-use crate::coordinator::group::Response;
+use crate::coordinator::group::GroupResponse;
 use crate::coordinator::tests::fixtures::for_seeds;
 use crate::coordinator::{AppendError, RequestId};
 use crate::wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription};
@@ -92,23 +92,23 @@ impl TestConsumer {
     fn read_response(&mut self, shard: &mut TestShard) {
         let (Phase::Joining(id) | Phase::Syncing(id)) = self.phase else { return };
         match shard.take_response(id) {
-            Some(Response::JoinGroup(joined)) if joined.error_code == ErrorCode::None => {
+            Some(GroupResponse::JoinGroup(joined)) if joined.error_code == ErrorCode::None => {
                 self.member = joined.member_id.clone();
                 self.epoch = joined.generation_id;
                 self.phase = Phase::Joined(Box::new(joined));
             }
-            Some(Response::JoinGroup(response)) if response.error_code == ErrorCode::MemberIdRequired => {
+            Some(GroupResponse::JoinGroup(response)) if response.error_code == ErrorCode::MemberIdRequired => {
                 self.member = response.member_id;
                 self.phase = Phase::Unjoined;
             }
-            Some(Response::SyncGroup(synced)) if synced.error_code == ErrorCode::None => {
+            Some(GroupResponse::SyncGroup(synced)) if synced.error_code == ErrorCode::None => {
                 let partitions = ConsumerAssignment::decode(synced.assignment).unwrap().partitions;
                 let assigned = partitions.into_iter().flat_map(|(_, partitions)| partitions).collect();
                 let previous = std::mem::replace(&mut self.owned, assigned);
                 self.phase = if previous.is_subset(&self.owned) { Phase::Stable } else { Phase::Unjoined };
             }
-            Some(Response::JoinGroup(response)) => self.handle_error(response.error_code),
-            Some(Response::SyncGroup(response)) => self.handle_error(response.error_code),
+            Some(GroupResponse::JoinGroup(response)) => self.handle_error(response.error_code),
+            Some(GroupResponse::SyncGroup(response)) => self.handle_error(response.error_code),
             None => {}
         }
     }

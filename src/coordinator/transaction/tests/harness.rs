@@ -14,14 +14,14 @@ use crate::metadata::{Image, MetadataRecord};
 use crate::wire::messages::{add_offsets_to_txn::*, add_partitions_to_txn::*, end_txn::*, init_producer_id::*};
 use crate::wire::{ErrorCode, Text};
 
-pub const ID: &str = "copier";
-pub const TIMEOUT_MS: i32 = 60_000;
-pub const DAY: u64 = 24 * 60 * 60 * 1000;
+pub(crate) const ID: &str = "copier";
+pub(crate) const TIMEOUT_MS: i32 = 60_000;
+pub(crate) const DAY: u64 = 24 * 60 * 60 * 1000;
 
 /// The wall-clock time at which each test starts.
 const START_TIME_MS: i64 = 1_700_000_000_000;
 
-pub struct TestShard {
+pub(crate) struct TestShard {
     pub transactions: TxnCoordinatorShard,
     pub log: TestLog,
     /// The high watermark of the log, or `None` if appends are committed immediately.
@@ -36,7 +36,7 @@ pub struct TestShard {
     image: Image,
     settings: TransactionSettings,
     last_request: u64,
-    replies: BTreeMap<RequestId, DelayedReply>,
+    replies: BTreeMap<RequestId, DelayedTxnReply>,
 }
 
 /// The result of a request, with the producer ID and epoch if the response contains them.
@@ -219,10 +219,10 @@ impl TestShard {
             if code.is_error() { Err(code) } else { Ok(Some(producer(id, epoch)).filter(|it| it.id.0 >= 0)) }
         };
         Some(match self.replies.remove(&request_id)?.response {
-            Response::InitProducerId(it) => convert(it.error_code, it.producer_id, it.producer_epoch),
-            Response::EndTxn(it) => convert(it.error_code, it.producer_id, it.producer_epoch),
-            Response::AddOffsets(it) => convert(it.error_code, -1, -1),
-            Response::AddPartitions(it) => {
+            TxnResponse::InitProducerId(it) => convert(it.error_code, it.producer_id, it.producer_epoch),
+            TxnResponse::EndTxn(it) => convert(it.error_code, it.producer_id, it.producer_epoch),
+            TxnResponse::AddOffsets(it) => convert(it.error_code, -1, -1),
+            TxnResponse::AddPartitions(it) => {
                 let partitions = it.topic_results.iter().flat_map(|topic| &topic.results_by_partition);
                 let codes = partitions.map(|partition| partition.partition_error_code);
                 convert(codes.max_by_key(|code| code.is_error()).expect("the request has a partition"), -1, -1)
@@ -262,7 +262,7 @@ impl TestShard {
 }
 
 /// Builds a coordinator shard by replaying a log from the start.
-pub fn replay_log(records: &[LogEntry]) -> TxnCoordinatorShard {
+pub(crate) fn replay_log(records: &[LogEntry]) -> TxnCoordinatorShard {
     let mut transactions = TxnCoordinatorShard::default();
     for LogEntry { offset, record, .. } in records {
         transactions.replay(*offset, &record.key, record.value.as_deref()).expect("valid record");

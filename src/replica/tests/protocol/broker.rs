@@ -3,12 +3,11 @@
 use super::client::{Entry, Request};
 use crate::base::ids::*;
 use crate::base::time::Millis;
-use crate::replica::StreamId;
 use crate::replica::follower::Follower;
 use crate::replica::leader::Leader;
 use crate::replica::producers::{ProducerRow, Producers, Rollback};
 use crate::replica::waiters::ProduceWaiters;
-use crate::replica::{EpochEnd, EpochLookup, LogOffsets};
+use crate::replica::{EpochEnd, EpochLookup, LogOffsets, StreamId};
 
 /// The state that survives a process crash.
 #[derive(Clone, Default)]

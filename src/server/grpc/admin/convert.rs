@@ -3,8 +3,7 @@
 use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
 use crate::base::limits::MAX_VOTER_SILENCE;
 use crate::broker::OfflineReplica;
-use crate::controller::awaited_brokers;
-use crate::controller::supported_levels;
+use crate::controller::{awaited_brokers, supported_levels};
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, QUORUM_MEMBER};
 use crate::metadata::nodes::{Node, NodeState};

@@ -45,9 +45,8 @@ use crate::broker::Broker;
 use crate::metadata::Image;
 use crate::net::{LivenessResult, Prober};
 use crate::quorum::{Controller, Member, SetOnce};
-use crate::rpc::admin as proto;
 use crate::rpc::controller::QuorumState;
-use crate::rpc::{ADMIN_DESCRIPTORS, STALE_HEADER};
+use crate::rpc::{ADMIN_DESCRIPTORS, STALE_HEADER, admin as proto};
 use crate::server::kafka::PortMetrics;
 use crate::telemetry::{Condition, Health};
 pub use events::ChangeCounts;
@@ -93,7 +92,7 @@ pub type QuorumQuery = Box<dyn Fn() -> BoxFuture<'static, Option<QuorumState>> +
 
 /// The implementation of all admin services. Empty until the node has joined its cluster. Clones share their state.
 #[derive(Clone, Default)]
-pub struct AdminServices(Arc<OnceLock<AdminState>>);
+pub(crate) struct AdminServices(Arc<OnceLock<AdminState>>);
 
 /// The state of the admin services once the node has joined its cluster.
 struct AdminState {
@@ -180,7 +179,7 @@ fn broker_addresses(image: &Image) -> String {
 }
 
 /// Returns the routes of the admin services, the gRPC health service and reflection.
-pub fn routes(admin: &AdminServices, health: Health) -> Router {
+pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
     let services = Routes::new(ClusterServer::new(admin.clone()))
         .add_service(NodesServer::new(admin.clone()))
         .add_service(QuorumServer::new(admin.clone()))

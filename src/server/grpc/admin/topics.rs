@@ -9,7 +9,9 @@ use super::{AdminServices, convert};
 use crate::base::ids::TopicId;
 use crate::base::limits::COMMAND_TIMEOUT;
 use crate::broker::SubmitError;
-use crate::controller::{Command, CreateTopics, DeleteTopics, NewTopic, Rejection, RejectionCode, Reply, TopicRef};
+use crate::controller::{
+    Command, CreateTopics, DeleteTopics, NewTopic, Rejection, RejectionCode, Reply, TopicNameOrId,
+};
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::Topic as MetadataTopic;
@@ -47,7 +49,8 @@ impl Topics for AdminServices {
 
     async fn delete(&self, request: Request<DeleteTopicRequest>) -> Result<Response<DeletedTopic>, Status> {
         let origin = origin(&request, "Topics/Delete");
-        let delete = DeleteTopics { topics: vec![TopicRef::Name(request.into_inner().name)], validate_only: false };
+        let delete =
+            DeleteTopics { topics: vec![TopicNameOrId::Name(request.into_inner().name)], validate_only: false };
         let reply = self.submit(&Command::DeleteTopics(delete), &origin).await?;
         to_deleted_topic(reply).map(Response::new)
     }

@@ -6,15 +6,15 @@
 use std::rc::Rc;
 
 use crate::broker::CONSUMER_OFFSETS;
-use crate::coordinator::transaction::Response;
+use crate::coordinator::transaction::TxnResponse;
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
-pub const NEEDS: Permission = Permission::group(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub async fn handle(context: Rc<RequestContext>, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
     let added = add(&context, request).await;
     added.unwrap_or_else(|error_code| AddOffsetsToTxnResponse { error_code, ..Default::default() })
 }
@@ -31,7 +31,7 @@ async fn add(
         transactions.add_offsets(env, version, &request, reply_to);
     });
     match pending.await? {
-        Response::AddOffsets(response) => Ok(response),
+        TxnResponse::AddOffsets(response) => Ok(response),
         other => unreachable!("unexpected response to AddOffsetsToTxn: {other:?}"),
     }
 }

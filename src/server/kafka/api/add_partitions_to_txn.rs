@@ -27,11 +27,11 @@ use crate::wire::{ErrorCode, Text};
 /// The first version that can carry several transactions.
 const MIN_BATCHED_VERSION: i16 = 4;
 
-pub const NEEDS: Permission = Permission::topic(Operation::Write);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Write);
 /// The permission required for v4+ requests, which only brokers send.
 const BROKER_PERMISSION: Permission = Permission::cluster(Operation::ClusterAction);
 
-pub fn handle(
+pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: AddPartitionsToTxnRequest,
 ) -> impl Future<Output = AddPartitionsToTxnResponse> {

@@ -17,9 +17,9 @@ use crate::server::kafka::request::raft_voters::RaftVoter;
 use crate::wire::ErrorCode;
 use crate::wire::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn handle(context: Rc<RequestContext>, request: AddRaftVoterRequest) -> AddRaftVoterResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: AddRaftVoterRequest) -> AddRaftVoterResponse {
     let (error_code, error_message) = error_fields(add(&context, &request).await);
     AddRaftVoterResponse { error_code, error_message, ..Default::default() }
 }

@@ -39,9 +39,9 @@ const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 /// The permission for topics. Groups need the same operation on the group, and brokers need it on the cluster.
-pub const NEEDS: Permission = Permission::topic(Operation::AlterConfigs);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::AlterConfigs);
 
-pub async fn handle(context: Rc<RequestContext>, request: AlterConfigsRequest) -> AlterConfigsResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let changes = request.resources.into_iter().map(|resource| Alteration {
         operations: resource.configs.iter().map(|it| parse_operation(&it.name, SET, it.value.as_deref())).collect(),
         resource_type: resource.resource_type,
@@ -52,7 +52,7 @@ pub async fn handle(context: Rc<RequestContext>, request: AlterConfigsRequest) -
     AlterConfigsResponse { responses, ..Default::default() }
 }
 
-pub async fn handle_incremental(
+pub(crate) async fn handle_incremental(
     context: Rc<RequestContext>,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
@@ -88,7 +88,7 @@ fn parse_operation(name: &Text, code: i8, value: Option<&str>) -> Result<(String
 }
 
 /// The requested configuration changes for one resource.
-pub struct Alteration {
+pub(crate) struct Alteration {
     pub resource_type: i8,
     pub resource_name: Text,
     pub operations: Result<Vec<(String, ConfigOperation)>, ApiError>,
@@ -192,6 +192,6 @@ fn parse_target(resource_type: i8, name: &Text) -> Result<ConfigTarget, ApiError
     }
 }
 
-pub fn invalid(message: impl Into<Text>) -> ApiError {
+pub(crate) fn invalid(message: impl Into<Text>) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message)
 }

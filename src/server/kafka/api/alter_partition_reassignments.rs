@@ -18,9 +18,9 @@ use crate::wire::messages::alter_partition_reassignments::{
     ReassignableTopicResponse,
 };
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn handle(
+pub(crate) async fn handle(
     context: Rc<RequestContext>,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {

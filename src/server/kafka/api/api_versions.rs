@@ -18,9 +18,9 @@ use crate::wire::messages::api_versions::{
 };
 use crate::wire::{ApiKey, ErrorCode, RequestHeader, Text};
 
-pub const NEEDS: Permission = Permission::Public;
+pub(crate) const NEEDS: Permission = Permission::Public;
 
-pub fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
+pub(crate) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
     let version = context.version();
     if version >= 3
         && !(is_valid_name(&request.client_software_name) && is_valid_name(&request.client_software_version))
@@ -64,7 +64,7 @@ fn list_features(cluster: &Cluster, max_level: FeatureLevel) -> Vec<(Feature, i1
 }
 
 /// Builds the header and response for an ApiVersions request with an unsupported version.
-pub fn unsupported_version(correlation_id: i32) -> (RequestHeader, ApiVersionsResponse) {
+pub(crate) fn unsupported_version(correlation_id: i32) -> (RequestHeader, ApiVersionsResponse) {
     let (api, version) = (ApiKey::ApiVersions, 0);
     let response = ApiVersionsResponse {
         error_code: ErrorCode::UnsupportedVersion,

@@ -17,9 +17,9 @@ use crate::wire::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
 };
 
-pub const NEEDS: Permission = Permission::topic(Operation::Alter);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Alter);
 
-pub async fn handle(context: Rc<RequestContext>, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let duplicates = find_duplicates(request.topics.iter().map(|topic| &topic.name));
     let unique: Vec<&CreatePartitionsTopic> =
         request.topics.iter().filter(|topic| !duplicates.contains(&topic.name)).collect();

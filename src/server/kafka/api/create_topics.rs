@@ -29,9 +29,9 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The topic configuration keys that exist in Dohle but not in Kafka.
 const DOHLE_ONLY_KEYS: [&str; 2] = ["compression.validation.enable", "durability"];
 
-pub const NEEDS: Permission = Permission::topic(Operation::Create);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Create);
 
-pub async fn handle(context: Rc<RequestContext>, request: CreateTopicsRequest) -> CreateTopicsResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let items = request.topics.iter().map(new_topic).collect();
     let (items, authorized) = context.authorize(items, |topic: &NewTopic| Resource::Topic(&topic.name));
     let topics = items.iter().flatten().cloned().collect();

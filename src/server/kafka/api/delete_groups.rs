@@ -14,9 +14,12 @@ use crate::server::kafka::request::fields::dedup;
 use crate::wire::Text;
 use crate::wire::messages::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 
-pub const NEEDS: Permission = Permission::group(Operation::Delete);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Delete);
 
-pub fn handle(context: Rc<RequestContext>, request: DeleteGroupsRequest) -> impl Future<Output = DeleteGroupsResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: DeleteGroupsRequest,
+) -> impl Future<Output = DeleteGroupsResponse> {
     let deleted: Vec<_> = dedup(request.groups_names, Text::clone).map(|group| delete(&context, group)).collect();
     async move { DeleteGroupsResponse { results: join_all(deleted).await, ..Default::default() } }
 }

@@ -31,9 +31,9 @@ const HIGH_WATERMARK: i64 = -1;
 /// A partition index with either its deletion in progress or the error that prevented it.
 type PendingDelete = (i32, Result<(Arc<Partition>, DeleteResult), ErrorCode>);
 
-pub const NEEDS: Permission = Permission::topic(Operation::Delete);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Delete);
 
-pub async fn handle(context: Rc<RequestContext>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let deadline = Instant::now() + Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let duplicates = find_duplicates(
         request

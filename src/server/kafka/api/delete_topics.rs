@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use crate::base::ids::TopicId;
 use crate::config::key;
-use crate::controller::{Command, DeleteTopics, DeletedTopic, Reply, TopicRef};
+use crate::controller::{Command, DeleteTopics, DeletedTopic, Reply, TopicNameOrId};
 use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
 use crate::server::kafka::request::context::RequestContext;
@@ -19,9 +19,9 @@ use crate::wire::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
 };
 
-pub const NEEDS: Permission = Permission::topic(Operation::Delete);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Delete);
 
-pub async fn handle(context: Rc<RequestContext>, mut request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, mut request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let by_name = |name| DeleteTopicState { name: Some(name), ..Default::default() };
     request.topics.extend(std::mem::take(&mut request.topic_names).into_iter().map(by_name)); // v1-5 only
     let key = |topic: &DeleteTopicState| (topic.name.clone(), topic.topic_id);
@@ -38,25 +38,25 @@ pub async fn handle(context: Rc<RequestContext>, mut request: DeleteTopicsReques
     DeleteTopicsResponse { responses: responses.collect(), ..Default::default() }
 }
 
-fn parse_topic(topic: &DeleteTopicState) -> Result<TopicRef, ApiError> {
+fn parse_topic(topic: &DeleteTopicState) -> Result<TopicNameOrId, ApiError> {
     match &topic.name {
-        Some(name) if topic.topic_id.is_zero() => Ok(TopicRef::Name(name.to_string())),
-        None if !topic.topic_id.is_zero() => Ok(TopicRef::Id(TopicId(topic.topic_id))),
+        Some(name) if topic.topic_id.is_zero() => Ok(TopicNameOrId::Name(name.to_string())),
+        None if !topic.topic_id.is_zero() => Ok(TopicNameOrId::Id(TopicId(topic.topic_id))),
         Some(_) => Err(ApiError::new(ErrorCode::InvalidRequest, "You may not specify both topic name and topic id.")),
         None => Err(ApiError::new(ErrorCode::InvalidRequest, "Neither topic name nor id were specified.")),
     }
 }
 
-fn to_resource(topic: &TopicRef) -> Resource<'_> {
+fn to_resource(topic: &TopicNameOrId) -> Resource<'_> {
     match topic {
-        TopicRef::Name(name) => Resource::Topic(name),
-        TopicRef::Id(id) => Resource::TopicId(*id),
+        TopicNameOrId::Name(name) => Resource::Topic(name),
+        TopicNameOrId::Id(id) => Resource::TopicId(*id),
     }
 }
 
 async fn delete(
     context: &RequestContext,
-    topics: Vec<TopicRef>,
+    topics: Vec<TopicNameOrId>,
     authorized: Authorized,
     timeout_ms: i32,
 ) -> Result<Vec<DeletedTopic>, ApiError> {

@@ -7,9 +7,9 @@ use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub fn handle(context: &RequestContext, _: DescribeAclsRequest) -> DescribeAclsResponse {
+pub(crate) fn handle(context: &RequestContext, _: DescribeAclsRequest) -> DescribeAclsResponse {
     if let Err(ApiError { code, message }) = context.authorize_one(Resource::Cluster) {
         return DescribeAclsResponse { error_code: code, error_message: Some(message), ..Default::default() };
     }

@@ -5,9 +5,9 @@ use crate::server::kafka::request::api_error::ApiError;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
 
-pub const NEEDS: Permission = Permission::cluster(Operation::DescribeConfigs);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::DescribeConfigs);
 
-pub fn handle(context: &RequestContext, _: DescribeClientQuotasRequest) -> DescribeClientQuotasResponse {
+pub(crate) fn handle(context: &RequestContext, _: DescribeClientQuotasRequest) -> DescribeClientQuotasResponse {
     if let Err(ApiError { code, message }) = context.authorize_one(Resource::Cluster) {
         return DescribeClientQuotasResponse { error_code: code, error_message: Some(message), ..Default::default() };
     }

@@ -16,9 +16,9 @@ use crate::wire::{ErrorCode, Text};
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub fn handle(context: &RequestContext, request: DescribeClusterRequest) -> DescribeClusterResponse {
+pub(crate) fn handle(context: &RequestContext, request: DescribeClusterRequest) -> DescribeClusterResponse {
     if request.endpoint_type != BROKERS {
         return DescribeClusterResponse {
             error_code: match request.endpoint_type {

@@ -39,9 +39,9 @@ const LISTENER_PREFIX: &str = "listener.name.";
 const NODE_ID: &str = "node.id";
 
 /// The permission for topics. Groups need the same operation on the group, and brokers need it on the cluster.
-pub const NEEDS: Permission = Permission::topic(Operation::DescribeConfigs);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::DescribeConfigs);
 
-pub fn handle(context: &RequestContext, mut request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub(crate) fn handle(context: &RequestContext, mut request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let resources = dedup(std::mem::take(&mut request.resources), |it| (it.resource_type, it.resource_name.clone()));
     let describer = ConfigDescriber { context, view: context.view(), request: &request, group_count: Cell::new(0) };
     let results = resources.map(|resource| describer.resource(&resource)).collect();

@@ -22,9 +22,9 @@ use crate::wire::messages::consumer_group_describe::{
 use crate::wire::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup};
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Permission = Permission::group(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 
-pub fn handle(
+pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: DescribeGroupsRequest,
 ) -> impl Future<Output = DescribeGroupsResponse> {
@@ -33,7 +33,7 @@ pub fn handle(
         .map(|groups| DescribeGroupsResponse { groups, ..Default::default() })
 }
 
-pub fn handle_consumer(
+pub(crate) fn handle_consumer(
     context: Rc<RequestContext>,
     request: ConsumerGroupDescribeRequest,
 ) -> impl Future<Output = ConsumerGroupDescribeResponse> {

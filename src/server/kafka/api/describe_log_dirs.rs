@@ -19,9 +19,9 @@ use crate::wire::messages::describe_log_dirs::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub async fn handle(context: Rc<RequestContext>, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let broker = match context.authorize_one(Resource::Cluster) {
         Ok(authorized) => context.broker(&authorized).clone(),
         // Only v3+ responses include the error code. Older clients just get an empty result.

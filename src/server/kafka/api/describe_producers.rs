@@ -14,9 +14,9 @@ use crate::wire::messages::describe_producers::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Permission = Permission::topic(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Read);
 
-pub fn handle(context: &RequestContext, request: DescribeProducersRequest) -> DescribeProducersResponse {
+pub(crate) fn handle(context: &RequestContext, request: DescribeProducersRequest) -> DescribeProducersResponse {
     let topics = dedup(request.topics, |topic| topic.name.clone()).map(|topic| describe_topic(context, topic));
     DescribeProducersResponse { topics: topics.collect(), ..Default::default() }
 }

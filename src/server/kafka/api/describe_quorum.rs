@@ -28,9 +28,9 @@ const TOPIC: &str = "__cluster_metadata";
 /// The controller listener name in the response. This is the name that Kafka clusters usually use.
 const LISTENER: &str = "CONTROLLER";
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub async fn handle(context: Rc<RequestContext>, request: DescribeQuorumRequest) -> DescribeQuorumResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: DescribeQuorumRequest) -> DescribeQuorumResponse {
     let result = describe(&context, &request).await;
     result.unwrap_or_else(|ApiError { code, message }| DescribeQuorumResponse {
         error_code: code,

@@ -21,9 +21,12 @@ use crate::wire::messages::describe_topic_partitions::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Permission = Permission::topic(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 
-pub fn handle(context: &RequestContext, request: DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
+pub(crate) fn handle(
+    context: &RequestContext,
+    request: DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
     let limit = context.listener_context().settings().number(key!("max.request.partition.size.limit"));
     build_page(&context.view(), limit, request)
 }

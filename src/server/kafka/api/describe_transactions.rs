@@ -16,9 +16,9 @@ use crate::wire::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TransactionState,
 };
 
-pub const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
+pub(crate) const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 
-pub fn handle(
+pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: DescribeTransactionsRequest,
 ) -> impl Future<Output = DescribeTransactionsResponse> {

@@ -12,9 +12,9 @@ use crate::wire::messages::describe_user_scram_credentials::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub fn handle(
+pub(crate) fn handle(
     context: &RequestContext,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {

@@ -19,9 +19,9 @@ use crate::wire::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
 };
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn handle(context: Rc<RequestContext>, request: ElectLeadersRequest) -> ElectLeadersResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: ElectLeadersRequest) -> ElectLeadersResponse {
     match elect(&context, &request).await {
         Ok(elected) => ElectLeadersResponse { replica_election_results: to_results(elected), ..Default::default() },
         Err(ApiError { code, .. }) => ElectLeadersResponse { error_code: code, ..Default::default() },

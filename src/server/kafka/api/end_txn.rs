@@ -7,22 +7,22 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::coordinator::transaction::Response;
+use crate::coordinator::transaction::TxnResponse;
 use crate::server::kafka::auth::Permission;
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
-pub const NEEDS: Permission = TXN_WRITE;
+pub(crate) const NEEDS: Permission = TXN_WRITE;
 
-pub fn handle(context: Rc<RequestContext>, request: EndTxnRequest) -> impl Future<Output = EndTxnResponse> {
+pub(crate) fn handle(context: Rc<RequestContext>, request: EndTxnRequest) -> impl Future<Output = EndTxnResponse> {
     let (id, version) = (request.transactional_id.clone(), context.version());
     let ended = context.call_txn_coordinator(&id, move |transactions, env, reply_to| {
         transactions.end_txn(env, version, &request, reply_to);
     });
     async move {
         match ended.await {
-            Ok(Response::EndTxn(response)) => response,
+            Ok(TxnResponse::EndTxn(response)) => response,
             Ok(other) => unreachable!("unexpected response to EndTxn: {other:?}"),
             Err(error_code) => EndTxnResponse { error_code, ..Default::default() },
         }

@@ -31,9 +31,8 @@ use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission};
 use crate::server::kafka::fetch::{FetchParams, FetchPass, FetchSession, PartitionKey, SessionLease};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
-use crate::server::kafka::request::fields;
-use crate::server::kafka::request::partitions;
 use crate::server::kafka::request::partitions::LeaderHints;
+use crate::server::kafka::request::{fields, partitions};
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 use crate::server::kafka::transport::response_queue::ApiResponse;
 use crate::wire::messages::fetch::{
@@ -49,9 +48,9 @@ const FINAL_EPOCH: i32 = -1;
 /// The session epoch of a request that creates a session.
 const INITIAL_EPOCH: i32 = 0;
 
-pub const NEEDS: Permission = Permission::topic(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Read);
 
-pub fn handle(context: RequestContext, request: FetchRequest) -> Result<ApiResponse, DisconnectReason> {
+pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<ApiResponse, DisconnectReason> {
     let mut fetch = match PendingFetch::open(&context, &request) {
         Ok(fetch) => fetch,
         Err(error_code) => {

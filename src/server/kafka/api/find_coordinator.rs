@@ -27,11 +27,11 @@ const TRANSACTION: i8 = 1;
 /// The key type for a share group partition.
 const SHARE: i8 = 2;
 
-pub const NEEDS: Permission = Permission::group(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 /// The permission required to look up the coordinator of a transactional id.
 const TXN_DESCRIBE: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 
-pub async fn handle(context: Rc<RequestContext>, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
     let find = |key| find(&context, request.key_type, key);
     if context.version() >= 4 {
         let coordinators = join_all(dedup(request.coordinator_keys, Text::clone).map(find)).await;

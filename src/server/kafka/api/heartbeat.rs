@@ -10,9 +10,12 @@ use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
-pub const NEEDS: Permission = Permission::group(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub fn handle(context: Rc<RequestContext>, request: HeartbeatRequest) -> impl Future<Output = HeartbeatResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: HeartbeatRequest,
+) -> impl Future<Output = HeartbeatResponse> {
     let group = request.group_id.clone();
     let pending = context.call_group(&group, move |groups, env| groups.heartbeat(env, &request));
     async move { pending.await.unwrap_or_else(|error_code| HeartbeatResponse { error_code, ..Default::default() }) }

@@ -11,7 +11,7 @@
 
 use std::rc::Rc;
 
-use crate::coordinator::transaction::Response;
+use crate::coordinator::transaction::TxnResponse;
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::request::context::RequestContext;
@@ -20,9 +20,9 @@ use crate::wire::{ErrorCode, Text};
 
 const NONE: i64 = -1;
 
-pub const NEEDS: Permission = Permission::cluster(Operation::IdempotentWrite);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::IdempotentWrite);
 
-pub async fn handle(context: Rc<RequestContext>, request: InitProducerIdRequest) -> InitProducerIdResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: InitProducerIdRequest) -> InitProducerIdResponse {
     let has_id = request.producer_id != NONE;
     let has_epoch = i64::from(request.producer_epoch) != NONE;
     let result = match request.transactional_id.clone() {
@@ -60,7 +60,7 @@ async fn init_transactional(
         transactions.init_producer_id(env, version, &request, reply_to);
     });
     match pending.await? {
-        Response::InitProducerId(response) => Ok(response),
+        TxnResponse::InitProducerId(response) => Ok(response),
         other => unreachable!("unexpected response to InitProducerId: {other:?}"),
     }
 }

@@ -7,14 +7,17 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::coordinator::group::{ClientInfo, Response};
+use crate::coordinator::group::{ClientInfo, GroupResponse};
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 
-pub const NEEDS: Permission = Permission::group(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub fn handle(context: Rc<RequestContext>, request: JoinGroupRequest) -> impl Future<Output = JoinGroupResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: JoinGroupRequest,
+) -> impl Future<Output = JoinGroupResponse> {
     let (group, member_id, version) = (request.group_id.clone(), request.member_id.clone(), context.version());
     let (id, host) = (context.header.client_id.clone().unwrap_or_default(), context.client_host());
     let joined = context.call_group_deferred(&group, move |groups, env, reply_to| {
@@ -22,7 +25,7 @@ pub fn handle(context: Rc<RequestContext>, request: JoinGroupRequest) -> impl Fu
     });
     async move {
         match joined.await {
-            Ok(Response::JoinGroup(response)) => response,
+            Ok(GroupResponse::JoinGroup(response)) => response,
             Ok(other) => unreachable!("unexpected response to JoinGroup: {other:?}"),
             Err(error_code) => JoinGroupResponse { error_code, member_id, protocol_name: None, ..Default::default() },
         }

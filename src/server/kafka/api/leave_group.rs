@@ -11,9 +11,12 @@ use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse};
 
-pub const NEEDS: Permission = Permission::group(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub fn handle(context: Rc<RequestContext>, request: LeaveGroupRequest) -> impl Future<Output = LeaveGroupResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: LeaveGroupRequest,
+) -> impl Future<Output = LeaveGroupResponse> {
     let (group, version) = (request.group_id.clone(), context.version());
     let result = context.call_group(&group, move |groups, env| groups.leave(env, version, &request));
     async move { result.await.unwrap_or_else(|error_code| LeaveGroupResponse { error_code, ..Default::default() }) }

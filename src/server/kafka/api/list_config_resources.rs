@@ -15,9 +15,9 @@ use crate::wire::{ErrorCode, Text};
 
 const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 
-pub const NEEDS: Permission = Permission::cluster(Operation::DescribeConfigs);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::DescribeConfigs);
 
-pub fn handle(context: &RequestContext, request: ListConfigResourcesRequest) -> ListConfigResourcesResponse {
+pub(crate) fn handle(context: &RequestContext, request: ListConfigResourcesRequest) -> ListConfigResourcesResponse {
     if let Err(error) = context.authorize_one(Resource::Cluster) {
         return ListConfigResourcesResponse { error_code: error.code, ..Default::default() };
     }

@@ -12,9 +12,9 @@ use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 
-pub const NEEDS: Permission = Permission::group(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 
-pub async fn handle(context: Rc<RequestContext>, request: ListGroupsRequest) -> ListGroupsResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: ListGroupsRequest) -> ListGroupsResponse {
     let request = Arc::new(request);
     let list = |shard: Arc<Shard<GroupCoordinatorShard>>| {
         let request = Arc::clone(&request);

@@ -24,9 +24,8 @@ use crate::log::TimestampMatch;
 use crate::partition::{Isolation, Partition, PartitionError};
 use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::fields;
 use crate::server::kafka::request::fields::find_duplicates;
-use crate::server::kafka::request::partitions;
+use crate::server::kafka::request::{fields, partitions};
 use crate::wire::ErrorCode;
 use crate::wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -40,9 +39,12 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-pub const NEEDS: Permission = Permission::topic(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 
-pub fn handle(context: Rc<RequestContext>, request: ListOffsetsRequest) -> impl Future<Output = ListOffsetsResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: ListOffsetsRequest,
+) -> impl Future<Output = ListOffsetsResponse> {
     let refreshed = context.refresh_metadata();
     async move {
         refreshed.await;

@@ -12,9 +12,9 @@ use crate::wire::messages::list_partition_reassignments::{
     OngoingTopicReassignment,
 };
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Describe);
 
-pub fn handle(
+pub(crate) fn handle(
     context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {

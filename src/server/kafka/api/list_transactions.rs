@@ -13,9 +13,9 @@ use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 
-pub const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
+pub(crate) const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 
-pub async fn handle(context: Rc<RequestContext>, request: ListTransactionsRequest) -> ListTransactionsResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: ListTransactionsRequest) -> ListTransactionsResponse {
     let filter = match context.listener_context().regex_worker.call(move || TransactionFilter::new(&request)).await {
         Ok(filter) => Arc::new(filter),
         Err(error_code) => return ListTransactionsResponse { error_code, ..Default::default() },

@@ -31,9 +31,9 @@ use crate::wire::messages::metadata::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Permission = Permission::topic(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 
-pub async fn handle(context: Rc<RequestContext>, request: MetadataRequest) -> MetadataResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: MetadataRequest) -> MetadataResponse {
     let version = context.version();
     let view = context.settled_view().await;
     let mut topics = match request.topics {

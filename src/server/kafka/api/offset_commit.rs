@@ -16,9 +16,12 @@ use crate::wire::messages::offset_commit::{
     OffsetCommitResponseTopic,
 };
 
-pub const NEEDS: Permission = Permission::group(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub fn handle(context: Rc<RequestContext>, request: OffsetCommitRequest) -> impl Future<Output = OffsetCommitResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: OffsetCommitRequest,
+) -> impl Future<Output = OffsetCommitResponse> {
     let (group, version) = (request.group_id.clone(), context.version());
     let on_error = error_builder(&request.topics);
     let topics = request.topics.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));

@@ -12,9 +12,12 @@ use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
 
-pub const NEEDS: Permission = Permission::group(Operation::Delete);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Delete);
 
-pub fn handle(context: Rc<RequestContext>, request: OffsetDeleteRequest) -> impl Future<Output = OffsetDeleteResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: OffsetDeleteRequest,
+) -> impl Future<Output = OffsetDeleteResponse> {
     let group = request.group_id.clone();
     let allowed = context.authorize_topics(Operation::Read, request.topics.iter().map(|it| Resource::Topic(&it.name)));
     let deleted = allowed.map(|()| context.call_group(&group, move |groups, env| groups.delete_offsets(env, &request)));

@@ -19,11 +19,14 @@ use crate::wire::messages::offset_fetch::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 
-pub const NEEDS: Permission = Permission::group(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 
 const NO_OFFSET: i64 = -1;
 
-pub fn handle(context: Rc<RequestContext>, request: OffsetFetchRequest) -> impl Future<Output = OffsetFetchResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: OffsetFetchRequest,
+) -> impl Future<Output = OffsetFetchResponse> {
     let (version, require_stable) = (context.version(), request.require_stable);
     let groups = if version >= 8 { request.groups } else { vec![from_legacy(request.group_id, request.topics)] };
     let fetched: Vec<_> = dedup(groups, |group| group.group_id.clone())

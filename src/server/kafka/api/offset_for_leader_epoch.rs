@@ -10,21 +10,20 @@
 use std::rc::Rc;
 
 use crate::base::ids::LeaderEpoch;
-use crate::log::EpochEnd;
+use crate::log::LogEpochEnd;
 use crate::partition::PartitionError;
 use crate::server::kafka::auth::{Operation, Permission, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
-use crate::server::kafka::request::fields;
-use crate::server::kafka::request::partitions;
+use crate::server::kafka::request::{fields, partitions};
 use crate::wire::Text;
 use crate::wire::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
 };
 
-pub const NEEDS: Permission = Permission::topic(Operation::Describe);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 
-pub fn handle(
+pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: OffsetForLeaderEpochRequest,
 ) -> impl Future<Output = OffsetForLeaderEpochResponse> {
@@ -66,7 +65,7 @@ fn find_epoch_end(
     context: &RequestContext,
     topic: &Text,
     query: &OffsetForLeaderPartition,
-) -> Result<Option<EpochEnd>, PartitionError> {
+) -> Result<Option<LogEpochEnd>, PartitionError> {
     let partition = partitions::find(context, TopicRef::Name(topic), query.partition)?;
     partition.epoch_end(fields::parse_epoch(query.current_leader_epoch), LeaderEpoch(query.leader_epoch))
 }

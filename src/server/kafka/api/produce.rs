@@ -32,7 +32,7 @@ use crate::replica::leader::Acks;
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::coordinator::TXN_WRITE;
 use crate::server::kafka::produce::append::{
-    AppendError, AppendOutcome, Appends, PendingAppend, ProduceDeadlines, append_all,
+    AppendOutcome, Appends, PendingAppend, ProduceDeadlines, ProduceError, append_all,
 };
 use crate::server::kafka::produce::verification;
 use crate::server::kafka::produce::verification::UnverifiedAppends;
@@ -47,10 +47,10 @@ use crate::wire::messages::produce::{
 };
 use crate::wire::{ErrorCode, Text};
 
-pub const NEEDS: Permission = Permission::topic(Operation::Write);
+pub(crate) const NEEDS: Permission = Permission::topic(Operation::Write);
 
 /// Produce requests that arrived together on one connection, and the batches that they append.
-pub struct ProduceGroup {
+pub(crate) struct ProduceGroup {
     requests: Vec<PendingProduce>,
     appends: Appends,
     unverified: UnverifiedAppends,
@@ -105,7 +105,7 @@ struct PendingProduce {
     /// The response slot of each append, in append order.
     appends: Vec<ResponseSlot>,
     /// The response slots of the partitions that were rejected before the append, with their errors.
-    rejected: Vec<(ResponseSlot, AppendError)>,
+    rejected: Vec<(ResponseSlot, ProduceError)>,
 }
 
 /// The position of a partition's entry in a produce response.
@@ -137,10 +137,10 @@ impl PendingProduce {
             for (partition_pos, data) in partition_data.into_iter().enumerate() {
                 let slot = ResponseSlot { topic_pos, partition_pos, topic };
                 partition_responses.push(PartitionProduceResponse { index: data.index, ..Default::default() });
-                let found = found.as_ref().map_err(|error| AppendError::Partition(error.clone()));
+                let found = found.as_ref().map_err(|error| ProduceError::Partition(error.clone()));
                 match found.and_then(|topic| validate_batch(&context, topic, &data, acks, now)) {
                     Ok((_, batch, _)) if is_txn_denied(&context, &batch, id) => {
-                        rejected.push((slot, AppendError::Code(ErrorCode::TransactionalIdAuthorizationFailed)));
+                        rejected.push((slot, ProduceError::Code(ErrorCode::TransactionalIdAuthorizationFailed)));
                     }
                     Ok((partition, batch, acks)) => {
                         if let Some(id) = id.filter(|_| batch.header().attributes.is_transactional()) {
@@ -166,7 +166,7 @@ impl PendingProduce {
     fn finish(
         self,
         view: &MetadataView,
-        outcomes: &mut impl Iterator<Item = Result<AppendOutcome, AppendError>>,
+        outcomes: &mut impl Iterator<Item = Result<AppendOutcome, ProduceError>>,
     ) -> Result<ApiResponse, DisconnectReason> {
         let Self { context, acks, timeout_ms, mut response, appends, rejected } = self;
         let mut waits = Vec::new();
@@ -199,12 +199,12 @@ fn validate_batch(
     data: &PartitionProduceData,
     acks: Result<Acks, ErrorCode>,
     now: WallMillis,
-) -> Result<(Arc<Partition>, Validation, Acks), AppendError> {
+) -> Result<(Arc<Partition>, Validation, Acks), ProduceError> {
     let partition = partitions::partition(context, topic, data.index);
     if let Ok(partition) = &partition {
         partition.traffic.add(TrafficKind::ProduceRequests, 1);
     }
-    let acks = acks.map_err(AppendError::Code)?;
+    let acks = acks.map_err(ProduceError::Code)?;
     if topic.is_internal() {
         return Err(PartitionError::InternalTopic.into());
     }
@@ -219,7 +219,7 @@ fn batch_bytes(data: &PartitionProduceData) -> Bytes {
 }
 
 /// Records a sequence gap for a batch that failed before reaching its partition, so the next batch cannot overtake it.
-fn record_gap(context: &RequestContext, topic: TopicRef<'_>, data: &PartitionProduceData, failure: &AppendError) {
+fn record_gap(context: &RequestContext, topic: TopicRef<'_>, data: &PartitionProduceData, failure: &ProduceError) {
     if failure.is_retriable()
         && let Ok(header) = BatchHeader::parse(&batch_bytes(data))
     {
@@ -265,13 +265,13 @@ fn success_entry(index: PartitionIndex, produced: &AppendResult) -> PartitionPro
 fn error_entry(
     context: &RequestContext,
     (topic, name, index): (TopicId, &str, PartitionIndex),
-    failure: AppendError,
+    failure: ProduceError,
     hints: &mut LeaderHints<'_>,
 ) -> PartitionProduceResponse {
     let response = PartitionProduceResponse { index: index.0, base_offset: -1, ..Default::default() };
     let error = match failure {
-        AppendError::Code(error_code) => return PartitionProduceResponse { error_code, ..response },
-        AppendError::Partition(error) => error,
+        ProduceError::Code(error_code) => return PartitionProduceResponse { error_code, ..response },
+        ProduceError::Partition(error) => error,
     };
     let leader = hints.leader(topic, index, &error);
     let record_errors = list_record_errors(&error, &format!("{name}-{index}"));
@@ -354,7 +354,7 @@ async fn await_appends(
 ) -> ProduceResponse {
     let mut outcomes = Vec::with_capacity(waits.len());
     for (slot, wait) in waits {
-        outcomes.push((slot, wait.wait(deadlines).await.map_err(AppendError::Partition)));
+        outcomes.push((slot, wait.wait(deadlines).await.map_err(ProduceError::Partition)));
     }
     write_outcomes(context, &context.view(), &mut response, outcomes);
     response
@@ -365,7 +365,7 @@ fn write_outcomes(
     context: &RequestContext,
     view: &MetadataView,
     response: &mut ProduceResponse,
-    outcomes: impl IntoIterator<Item = (ResponseSlot, Result<AppendResult, AppendError>)>,
+    outcomes: impl IntoIterator<Item = (ResponseSlot, Result<AppendResult, ProduceError>)>,
 ) {
     let mut hints = LeaderHints::new(context, view);
     let mut record_errors_left = MAX_KAFKA_RECORD_ERRORS;

@@ -19,9 +19,9 @@ use crate::wire::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaf
 /// The timeout of Kafka's admin clients, used because the request has no timeout field.
 const TIMEOUT_MS: i32 = 30_000;
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn handle(context: Rc<RequestContext>, request: RemoveRaftVoterRequest) -> RemoveRaftVoterResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: RemoveRaftVoterRequest) -> RemoveRaftVoterResponse {
     let (error_code, error_message) = error_fields(remove(&context, &request).await);
     RemoveRaftVoterResponse { error_code, error_message, ..Default::default() }
 }

@@ -6,19 +6,22 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use crate::coordinator::group::Response;
+use crate::coordinator::group::GroupResponse;
 use crate::server::kafka::auth::{Operation, Permission};
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
-pub const NEEDS: Permission = Permission::group(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub fn handle(context: Rc<RequestContext>, request: SyncGroupRequest) -> impl Future<Output = SyncGroupResponse> {
+pub(crate) fn handle(
+    context: Rc<RequestContext>,
+    request: SyncGroupRequest,
+) -> impl Future<Output = SyncGroupResponse> {
     let group = request.group_id.clone();
     let synced = context.call_group_deferred(&group, move |groups, env, reply_to| groups.sync(env, reply_to, &request));
     async move {
         match synced.await {
-            Ok(Response::SyncGroup(response)) => response,
+            Ok(GroupResponse::SyncGroup(response)) => response,
             Ok(other) => unreachable!("unexpected response to SyncGroup: {other:?}"),
             Err(error_code) => SyncGroupResponse { error_code, ..Default::default() },
         }

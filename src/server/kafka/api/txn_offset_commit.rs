@@ -18,9 +18,9 @@ use crate::wire::messages::txn_offset_commit::{
     TxnOffsetCommitResponseTopic,
 };
 
-pub const NEEDS: Permission = Permission::group(Operation::Read);
+pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
-pub async fn handle(context: Rc<RequestContext>, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {
     let topics = request.topics.clone();
     commit(&context, request).await.unwrap_or_else(|code| error_response(topics, code))
 }

@@ -17,9 +17,9 @@ use crate::server::kafka::request::api_error::error_fields;
 use crate::server::kafka::request::context::RequestContext;
 use crate::wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn handle(context: Rc<RequestContext>, request: UnregisterBrokerRequest) -> UnregisterBrokerResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: UnregisterBrokerRequest) -> UnregisterBrokerResponse {
     let command = Command::Remove { node: NodeId(request.broker_id) };
     let outcome = match context.authorize_one(Resource::Cluster) {
         Ok(authorized) => context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await,

@@ -18,9 +18,9 @@ const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
-pub const NEEDS: Permission = Permission::cluster(Operation::Alter);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
-pub async fn handle(context: Rc<RequestContext>, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse {
     let (error_code, error_message) = error_fields(update(&context, &request).await);
     let lists_features = context.version() <= 1 && error_code == ErrorCode::None;
     let updates = request.feature_updates.into_iter().filter(|_| lists_features);

@@ -16,9 +16,12 @@ use crate::wire::messages::write_txn_markers::{
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 
-pub const NEEDS: Permission = Permission::cluster(Operation::ClusterAction);
+pub(crate) const NEEDS: Permission = Permission::cluster(Operation::ClusterAction);
 
-pub async fn handle(context: Rc<RequestContext>, mut request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+pub(crate) async fn handle(
+    context: Rc<RequestContext>,
+    mut request: WriteTxnMarkersRequest,
+) -> WriteTxnMarkersResponse {
     request.markers.iter_mut().for_each(dedup_partitions);
     match context.authorize_one(Resource::Cluster) {
         Ok(authorized) => context.broker(&authorized).write_markers(request, context.client_id()).await,

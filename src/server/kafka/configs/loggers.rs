@@ -44,7 +44,7 @@ pub fn describe() -> Option<DescribeConfigsResourceResult> {
     })
 }
 
-pub fn alter(context: &RequestContext, change: &Alteration, validate_only: bool) -> Result<(), ApiError> {
+pub(crate) fn alter(context: &RequestContext, change: &Alteration, validate_only: bool) -> Result<(), ApiError> {
     context.authorize_one(Resource::Cluster)?;
     let (node_id, name) = (context.listener_context().node(), &change.resource_name);
     if **name != *node_id.to_string() {

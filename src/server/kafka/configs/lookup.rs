@@ -16,7 +16,7 @@ use crate::metadata::configs::{ConfigScope, Configs};
 /// The source of a configuration value. The discriminants are the codes used by DescribeConfigs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(i8)]
-pub enum ConfigSource {
+pub(crate) enum ConfigSource {
     Topic = 1,
     ThisBroker = 2,
     AllBrokers = 3,
@@ -28,7 +28,7 @@ pub enum ConfigSource {
 
 /// A configuration value together with the source that sets it.
 #[derive(Clone, PartialEq, Debug)]
-pub struct SourcedValue {
+pub(crate) struct SourcedValue {
     /// The key's name in that source, since a topic can inherit its value from a server key with another name. `None`
     /// for a default that does not come from a server key.
     pub name: Option<Cow<'static, str>>,
@@ -37,7 +37,7 @@ pub struct SourcedValue {
 }
 
 /// The sources in which one broker looks up configuration values.
-pub struct ConfigLookup<'a> {
+pub(crate) struct ConfigLookup<'a> {
     pub configs: &'a Configs,
     pub settings: &'a ResolvedConfig,
     pub node: NodeId,
@@ -139,14 +139,14 @@ fn default_entry(key: &'static Key) -> SourcedValue {
     SourcedValue { name: (value != Value::Unset).then_some(key.name.into()), value, source: ConfigSource::Default }
 }
 
-pub const TOPIC: i8 = 2;
-pub const BROKER: i8 = 4;
-pub const BROKER_LOGGER: i8 = 8;
-pub const CLIENT_METRICS: i8 = 16;
-pub const GROUP: i8 = 32;
+pub(crate) const TOPIC: i8 = 2;
+pub(crate) const BROKER: i8 = 4;
+pub(crate) const BROKER_LOGGER: i8 = 8;
+pub(crate) const CLIENT_METRICS: i8 = 16;
+pub(crate) const GROUP: i8 = 32;
 
 /// Returns the name of a resource type, for use in messages.
-pub fn type_name(resource_type: i8) -> String {
+pub(crate) fn type_name(resource_type: i8) -> String {
     match resource_type {
         TOPIC => "topic".to_owned(),
         BROKER => "broker".to_owned(),

@@ -46,7 +46,7 @@ struct CachedSession {
 }
 
 /// A guard for a checked-out session. Dropping it without calling `check_in` closes the session.
-pub struct SessionLease {
+pub(crate) struct SessionLease {
     id: i32,
     sessions: SessionCache,
     is_checked_out: bool,
@@ -60,7 +60,7 @@ impl SessionCache {
     }
 
     /// Checks out a session for a request, after validating the request's session epoch and use of topic ids.
-    pub fn check_out(
+    pub(crate) fn check_out(
         &self,
         id: i32,
         epoch: i32,

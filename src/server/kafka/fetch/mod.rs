@@ -17,6 +17,7 @@ mod cache;
 mod pass;
 mod session;
 
-pub use cache::{SessionCache, SessionLease};
-pub use pass::{FetchParams, FetchPass};
+pub use cache::SessionCache;
+pub(crate) use cache::SessionLease;
+pub(crate) use pass::{FetchParams, FetchPass};
 pub use session::{FetchSession, PartitionKey};

@@ -12,7 +12,7 @@ use crate::server::kafka::request::partitions;
 
 /// The parameters of a fetch request that apply to all its partitions.
 #[derive(Clone, Copy)]
-pub struct FetchParams {
+pub(crate) struct FetchParams {
     pub isolation: Isolation,
     pub max_bytes: usize,
     /// The time until which not-leader errors are delayed if the leader may have just failed.
@@ -21,7 +21,7 @@ pub struct FetchParams {
 
 /// The result of one pass over the due partitions of a session.
 #[derive(Default)]
-pub struct FetchPass {
+pub(crate) struct FetchPass {
     /// The outcome for each partition tag, in response order. Unchanged partitions are omitted.
     pub outcomes: Vec<(u32, Result<FetchResult, PartitionError>)>,
     pub bytes: usize,
@@ -39,7 +39,7 @@ pub struct FetchPass {
 
 impl FetchSession {
     /// Reads each due partition once. If `watch` is set, later changes to these partitions wake `changed`.
-    pub fn read_due(&mut self, context: &RequestContext, params: &FetchParams, watch: bool) -> FetchPass {
+    pub(crate) fn read_due(&mut self, context: &RequestContext, params: &FetchParams, watch: bool) -> FetchPass {
         for tag in self.changes.take() {
             self.mark_due(tag); // a reused tag only causes an unnecessary read
         }

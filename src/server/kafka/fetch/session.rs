@@ -87,7 +87,7 @@ impl FetchSession {
     }
 
     /// Indexes the partitions by key, so that the session can be cached for later requests.
-    pub fn build_index(&mut self) {
+    pub(crate) fn build_index(&mut self) {
         let mut name = Text::default();
         for tag in 0..self.entries.len() {
             let Some(entry) = &mut self.entries[tag] else { continue };
@@ -102,7 +102,7 @@ impl FetchSession {
     }
 
     /// Adds, updates and removes partitions as an incremental fetch request specifies.
-    pub fn update(&mut self, topics: &[FetchTopic], forgotten: &[ForgottenTopic]) {
+    pub(crate) fn update(&mut self, topics: &[FetchTopic], forgotten: &[ForgottenTopic]) {
         for topic in topics {
             let mut name = None; // copied once, because a slice would keep the whole request in memory
             for partition in &topic.partitions {
@@ -127,7 +127,7 @@ impl FetchSession {
         }
     }
 
-    pub fn uses_ids(&self) -> bool {
+    pub(crate) fn uses_ids(&self) -> bool {
         self.uses_ids
     }
 
@@ -145,12 +145,12 @@ impl FetchSession {
     }
 
     /// Waits until a watched partition changes. Spurious wakeups are possible.
-    pub async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.changes.wait().await;
     }
 
     /// Records the readable end and log start offsets sent to the consumer. `None` means an error, which is sent again.
-    pub fn sent(&mut self, tag: u32, sent: Option<(Offset, Offset)>, has_records: bool) {
+    pub(crate) fn sent(&mut self, tag: u32, sent: Option<(Offset, Offset)>, has_records: bool) {
         if let Some(entry) = self.entries[tag as usize].as_mut() {
             entry.last_sent = sent;
             entry.was_served = has_records;
@@ -158,7 +158,7 @@ impl FetchSession {
     }
 
     /// Moves partitions that returned records behind the others, so that none is starved when responses are full.
-    pub fn rotate(&mut self) {
+    pub(crate) fn rotate(&mut self) {
         let was_served = |tag: &u32| self.entries[*tag as usize].as_ref().is_some_and(|entry| entry.was_served);
         self.due.sort_by_key(was_served);
     }

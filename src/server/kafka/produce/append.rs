@@ -24,7 +24,7 @@ use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
 use crate::wire::ErrorCode;
 
 /// Batches to be appended to partitions.
-pub struct Appends {
+pub(crate) struct Appends {
     appends: Vec<Append>,
     /// The batches that still have to be decompressed and validated, each with its index in `appends`.
     compressed: Vec<(usize, DeferredBatch)>,
@@ -34,19 +34,19 @@ struct Append {
     partition: Arc<Partition>,
     header: BatchHeader,
     /// The validated batch, or the reason for rejecting it.
-    batch: Result<Batch, AppendError>,
+    batch: Result<Batch, ProduceError>,
     acks: Acks,
 }
 
 /// The reason why a batch was not appended.
-pub enum AppendError {
+pub enum ProduceError {
     Partition(PartitionError),
     Code(ErrorCode),
 }
 
-impl AppendError {
+impl ProduceError {
     /// Returns whether clients retry the batch after this error.
-    pub fn is_retriable(&self) -> bool {
+    pub(crate) fn is_retriable(&self) -> bool {
         match self {
             Self::Partition(error) => error.code().is_retriable(),
             Self::Code(code) => code.is_retriable(),
@@ -54,13 +54,13 @@ impl AppendError {
     }
 }
 
-impl From<PartitionError> for AppendError {
+impl From<PartitionError> for ProduceError {
     fn from(error: PartitionError) -> Self {
         Self::Partition(error)
     }
 }
 
-impl From<RecordError> for AppendError {
+impl From<RecordError> for ProduceError {
     fn from(error: RecordError) -> Self {
         Self::Partition(error.into())
     }
@@ -96,24 +96,24 @@ impl Appends {
     /// Decompresses and validates the batches on the pool, one at a time so that other connections get a turn.
     pub async fn decompress(&mut self, pool: &DecompressionPool) {
         for (index, compressed) in std::mem::take(&mut self.compressed) {
-            self.appends[index].batch = pool.decompress(compressed).await.map_err(AppendError::from);
+            self.appends[index].batch = pool.decompress(compressed).await.map_err(ProduceError::from);
         }
     }
 
     /// Fails the append at this index with `code`.
     pub fn reject(&mut self, index: usize, code: ErrorCode) {
-        self.appends[index].batch = Err(AppendError::Code(code));
+        self.appends[index].batch = Err(ProduceError::Code(code));
     }
 }
 
 /// The immediate outcome of an append.
-pub enum AppendOutcome {
+pub(crate) enum AppendOutcome {
     Done(AppendResult),
     Pending(PendingAppend),
 }
 
 /// The event that an unfinished append is waiting for.
-pub enum PendingAppend {
+pub(crate) enum PendingAppend {
     /// The records were appended and are waiting to be committed.
     Commit(AppendResult, oneshot::Receiver<Result<(), PartitionError>>),
     /// The records are parked until this replica becomes the leader, and must then be appended and committed.
@@ -122,7 +122,7 @@ pub enum PendingAppend {
 
 /// The deadlines of a produce request.
 #[derive(Clone, Copy)]
-pub struct ProduceDeadlines {
+pub(crate) struct ProduceDeadlines {
     commit: Instant,
     /// The deadline for this replica to become the leader.
     leadership: Instant,
@@ -139,10 +139,10 @@ impl ProduceDeadlines {
 }
 
 /// Appends all batches, grouped by partition. Returns the outcomes in the order in which the batches were pushed.
-pub fn append_all(
+pub(crate) fn append_all(
     Appends { appends, .. }: Appends,
     gaps: &mut SequenceGaps,
-) -> impl Iterator<Item = Result<AppendOutcome, AppendError>> + use<> {
+) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> + use<> {
     let mut outcomes: Vec<_> = appends.iter().map(|_| None).collect();
     let mut appends: Vec<_> = appends.into_iter().enumerate().collect();
     appends.sort_by_key(|(_, append)| (append.partition.topic, append.partition.index)); // a stable sort
@@ -172,7 +172,7 @@ pub fn append_all(
         }
         let appended = if parks { park(&partition, batches, acks) } else { append(&partition, batches, acks) };
         for ((index, header), outcome) in headers.into_iter().zip(appended) {
-            outcomes[index] = Some(track_gap(outcome.map_err(AppendError::from), &partition, &header, gaps));
+            outcomes[index] = Some(track_gap(outcome.map_err(ProduceError::from), &partition, &header, gaps));
         }
     }
     outcomes.into_iter().map(|outcome| outcome.expect("every append has an outcome"))
@@ -180,15 +180,14 @@ pub fn append_all(
 
 /// Records a sequence gap if the batch failed with a retriable error or was parked. Returns `outcome` unchanged.
 fn track_gap(
-    outcome: Result<AppendOutcome, AppendError>,
+    outcome: Result<AppendOutcome, ProduceError>,
     partition: &Partition,
     header: &BatchHeader,
     gaps: &mut SequenceGaps,
-) -> Result<AppendOutcome, AppendError> {
-    if outcome
-        .as_ref()
-        .map_or_else(AppendError::is_retriable, |it| matches!(it, AppendOutcome::Pending(PendingAppend::Leadership(_))))
-    {
+) -> Result<AppendOutcome, ProduceError> {
+    if outcome.as_ref().map_or_else(ProduceError::is_retriable, |it| {
+        matches!(it, AppendOutcome::Pending(PendingAppend::Leadership(_)))
+    }) {
         gaps.record(TopicRef::Id(partition.topic.0), partition.index, header);
     }
     outcome

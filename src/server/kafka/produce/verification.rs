@@ -23,7 +23,7 @@ const MIN_AUTO_ADD_VERSION: i16 = 12;
 
 /// The appends whose transactions have not been verified yet.
 #[derive(Default)]
-pub struct UnverifiedAppends(Vec<UnverifiedAppend>);
+pub(crate) struct UnverifiedAppends(Vec<UnverifiedAppend>);
 
 struct UnverifiedAppend {
     /// The index of this append in its produce group.
@@ -88,7 +88,7 @@ fn client_error(version: i16, code: ErrorCode) -> ErrorCode {
 }
 
 /// Returns the error code for a batch that does not belong to an open transaction.
-pub fn unknown_transaction(version: i16) -> ErrorCode {
+pub(crate) fn unknown_transaction(version: i16) -> ErrorCode {
     if version >= MIN_ABORTABLE_VERSION { ErrorCode::TransactionAbortable } else { ErrorCode::InvalidTxnState }
 }
 

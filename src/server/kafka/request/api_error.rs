@@ -10,7 +10,7 @@ use crate::wire::{ErrorCode, Text};
 
 /// A Kafka error code with a message, for an entire request or for one of its items.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ApiError {
+pub(crate) struct ApiError {
     pub code: ErrorCode,
     pub message: Text,
 }
@@ -28,7 +28,7 @@ impl ApiError {
 
 /// Returns one outcome per request item: its local error if it has one, or else the controller's result. `results` has
 /// one entry for each item without a local error, in the same order.
-pub fn merge_results<T, D>(
+pub(crate) fn merge_results<T, D>(
     items: Vec<Result<T, ApiError>>,
     results: Result<Vec<D>, ApiError>,
 ) -> impl Iterator<Item = Result<D, ApiError>> {
@@ -41,7 +41,7 @@ pub fn merge_results<T, D>(
 }
 
 /// Rejects topic names that are too long to exist, for commands that carry a copy of the name for every partition.
-pub fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Result<(), ApiError> {
+pub(crate) fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Result<(), ApiError> {
     let is_too_long = names.any(|name| name.as_bytes().len() > MAX_NAME_LEN);
     let error =
         || ApiError::new(ErrorCode::InvalidTopicException, format!("A topic name exceeds {MAX_NAME_LEN} bytes."));
@@ -49,7 +49,7 @@ pub fn check_topic_lengths<'a>(mut names: impl Iterator<Item = &'a Text>) -> Res
 }
 
 /// Converts an outcome to the error code and message fields of a response.
-pub fn error_fields(outcome: Result<(), ApiError>) -> (ErrorCode, Option<Text>) {
+pub(crate) fn error_fields(outcome: Result<(), ApiError>) -> (ErrorCode, Option<Text>) {
     match outcome {
         Ok(()) => (ErrorCode::None, None),
         Err(ApiError { code, message }) => (code, Some(message)),
@@ -57,7 +57,7 @@ pub fn error_fields(outcome: Result<(), ApiError>) -> (ErrorCode, Option<Text>) 
 }
 
 /// Groups the controller's partition outcomes by topic. `part` builds the response entry of one partition.
-pub fn group_by_topic<P>(
+pub(crate) fn group_by_topic<P>(
     results: Vec<PartitionOutcome>,
     part: impl Fn(i32, ErrorCode, Option<Text>) -> P,
 ) -> impl Iterator<Item = (Text, Vec<P>)> {

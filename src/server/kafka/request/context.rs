@@ -45,7 +45,7 @@ pub struct RequestContext {
 
 /// A broker's address and rack, as returned to clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     pub node: NodeId,
     pub host: Text,
     pub port: i32,
@@ -65,7 +65,7 @@ impl RequestContext {
         Self { client, header, permission, logged_errors: Cell::default() }
     }
 
-    pub fn listener_context(&self) -> &ListenerContext {
+    pub(crate) fn listener_context(&self) -> &ListenerContext {
         &self.client.listener_context
     }
 
@@ -79,28 +79,28 @@ impl RequestContext {
     }
 
     /// Returns this node's current metadata, restricted to what the client may see.
-    pub fn view(&self) -> MetadataView {
+    pub(crate) fn view(&self) -> MetadataView {
         MetadataView::new(self.listener_context().raw_broker().image(), Rc::clone(&self.client.access), self.permission)
     }
 
     /// Like `view`, but if a broker may have just failed, first waits briefly until its status is known.
-    pub async fn settled_view(&self) -> MetadataView {
+    pub(crate) async fn settled_view(&self) -> MetadataView {
         let image = self.listener_context().raw_broker().stable_image().await;
         MetadataView::new(image, Rc::clone(&self.client.access), self.permission)
     }
 
     /// See [`Broker::sync_metadata`].
-    pub async fn sync_metadata(&self) -> bool {
+    pub(crate) async fn sync_metadata(&self) -> bool {
         self.listener_context().raw_broker().sync_metadata().await
     }
 
     /// See [`Broker::refresh_metadata`].
-    pub fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
         self.listener_context().raw_broker().refresh_metadata()
     }
 
     /// Checks the API's permission for each item, and replaces the forbidden items with authorization errors.
-    pub fn authorize<T>(
+    pub(crate) fn authorize<T>(
         &self,
         items: Vec<Result<T, ApiError>>,
         resource: impl Fn(&T) -> Resource<'_>,
@@ -109,7 +109,7 @@ impl RequestContext {
     }
 
     /// Like `authorize`, but checks the given permission instead of the API's own.
-    pub fn authorize_with<T>(
+    pub(crate) fn authorize_with<T>(
         &self,
         permission: Permission,
         items: Vec<Result<T, ApiError>>,
@@ -119,17 +119,21 @@ impl RequestContext {
     }
 
     /// Checks the API's permission on a single resource.
-    pub fn authorize_one(&self, resource: Resource<'_>) -> Result<Authorized, ApiError> {
+    pub(crate) fn authorize_one(&self, resource: Resource<'_>) -> Result<Authorized, ApiError> {
         self.authorize_one_with(self.permission, resource)
     }
 
     /// Like `authorize_one`, but checks the given permission instead of the API's own.
-    pub fn authorize_one_with(&self, permission: Permission, resource: Resource<'_>) -> Result<Authorized, ApiError> {
+    pub(crate) fn authorize_one_with(
+        &self,
+        permission: Permission,
+        resource: Resource<'_>,
+    ) -> Result<Authorized, ApiError> {
         self.client.access.authorize_one(permission, resource)
     }
 
     /// Checks that the client may perform `operation` on every topic in a group request.
-    pub fn authorize_topics<'a>(
+    pub(crate) fn authorize_topics<'a>(
         &self,
         operation: Operation,
         mut topics: impl Iterator<Item = Resource<'a>>,
@@ -139,7 +143,7 @@ impl RequestContext {
     }
 
     /// Returns the broker to a handler that has authorized its request.
-    pub fn broker(&self, _: &Authorized) -> &Broker {
+    pub(crate) fn broker(&self, _: &Authorized) -> &Broker {
         self.listener_context().raw_broker()
     }
 
@@ -151,7 +155,7 @@ impl RequestContext {
     }
 
     /// Returns a lookup of the configuration values in effect on this broker.
-    pub fn config_lookup<'a>(&'a self, view: &'a MetadataView) -> ConfigLookup<'a> {
+    pub(crate) fn config_lookup<'a>(&'a self, view: &'a MetadataView) -> ConfigLookup<'a> {
         ConfigLookup {
             configs: view.configs(),
             settings: self.listener_context().settings(),
@@ -160,7 +164,7 @@ impl RequestContext {
     }
 
     /// Submits a command to the active controller. Waits for a controller for at most the client's timeout.
-    pub async fn submit(&self, command: &Command, _: Authorized, timeout_ms: i32) -> Result<Reply, ApiError> {
+    pub(crate) async fn submit(&self, command: &Command, _: Authorized, timeout_ms: i32) -> Result<Reply, ApiError> {
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
         Ok(self.listener_context().raw_broker().submit(command, &self.origin(), timeout).await?)
     }
@@ -176,14 +180,14 @@ impl RequestContext {
     }
 
     /// Returns the address at which this client can reach a broker.
-    pub fn endpoint(&self, node: &Node) -> Option<Endpoint> {
+    pub(crate) fn endpoint(&self, node: &Node) -> Option<Endpoint> {
         let use_local_addr = self.listener_context().is_address_guessed && node.id == self.listener_context().node();
         endpoint(node, &self.listener_context().listener, use_local_addr.then_some(self.client.local_addr))
     }
 
     /// Returns the controller id to advertise: the active controller if clients can reach it, or else this broker. Any
     /// broker forwards controller requests.
-    pub fn controller_id(&self, view: &MetadataView, brokers: &[Endpoint]) -> i32 {
+    pub(crate) fn controller_id(&self, view: &MetadataView, brokers: &[Endpoint]) -> i32 {
         let active = view.cluster().controller.map(|active| active.node);
         let candidates = [active, Some(self.listener_context().node()), brokers.first().map(|broker| broker.node)];
         let is_reachable = |node: &NodeId| brokers.iter().any(|broker| broker.node == *node);
@@ -191,7 +195,7 @@ impl RequestContext {
     }
 
     /// Returns the endpoints of the brokers that are active or were until very recently, sorted by id.
-    pub fn endpoints(&self, nodes: &Nodes) -> Vec<Endpoint> {
+    pub(crate) fn endpoints(&self, nodes: &Nodes) -> Vec<Endpoint> {
         let brokers =
             nodes.iter().filter(|node| node.is_broker() && self.listener_context().raw_broker().is_advertised(node));
         brokers.filter_map(|node| self.endpoint(node)).collect()

@@ -6,17 +6,17 @@ use crate::base::ids::LeaderEpoch;
 use crate::partition::Isolation;
 
 /// Parses a consumer's isolation level.
-pub fn parse_isolation(level: i8) -> Isolation {
+pub(crate) fn parse_isolation(level: i8) -> Isolation {
     if level == 1 { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
 }
 
 /// Parses a client's leader epoch. Returns `None` for -1, which means that the epoch should not be checked.
-pub fn parse_epoch(epoch: i32) -> Option<LeaderEpoch> {
+pub(crate) fn parse_epoch(epoch: i32) -> Option<LeaderEpoch> {
     (epoch >= 0).then_some(LeaderEpoch(epoch))
 }
 
 /// Returns the items that occur more than once. Handlers do not apply these, because the request is ambiguous.
-pub fn find_duplicates<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
+pub(crate) fn find_duplicates<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
     let mut unique = BTreeSet::new();
     let mut duplicates = BTreeSet::new();
     for item in items {
@@ -31,7 +31,7 @@ pub fn find_duplicates<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T
 
 /// Keeps only the first item with each key. Read-only requests use this so that repeating an item a million times does
 /// not cost the memory of a million results.
-pub fn dedup<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> impl Iterator<Item = T> {
+pub(crate) fn dedup<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> impl Iterator<Item = T> {
     let mut unique = BTreeSet::new();
     items.into_iter().filter(move |item| unique.insert(key(item)))
 }

@@ -28,7 +28,7 @@ pub fn find(context: &RequestContext, topic: TopicRef<'_>, index: i32) -> Result
 }
 
 /// Returns the code for a partition error, and logs the details of the first few errors in each request.
-pub fn report_error(context: &RequestContext, topic: &str, index: i32, error: &PartitionError) -> ErrorCode {
+pub(crate) fn report_error(context: &RequestContext, topic: &str, index: i32, error: &PartitionError) -> ErrorCode {
     if context.logged_errors.get() == MAX_LOGGED_REJECTIONS {
         return error.code();
     }
@@ -37,7 +37,7 @@ pub fn report_error(context: &RequestContext, topic: &str, index: i32, error: &P
 }
 
 /// Returns the code for a failed topic lookup, which is INVALID_TOPIC_EXCEPTION if the name is not a legal one.
-pub fn topic_error_code(name: &str, error: &PartitionError) -> ErrorCode {
+pub(crate) fn topic_error_code(name: &str, error: &PartitionError) -> ErrorCode {
     match error {
         PartitionError::UnknownTopicOrPartition if check_name(name).is_err() => ErrorCode::InvalidTopicException,
         error => error.code(),
@@ -45,7 +45,7 @@ pub fn topic_error_code(name: &str, error: &PartitionError) -> ErrorCode {
 }
 
 /// Checks the client's leader epoch against the partition's.
-pub fn check_epoch(partition: &Partition, client_epoch: Option<LeaderEpoch>) -> Result<(), PartitionError> {
+pub(crate) fn check_epoch(partition: &Partition, client_epoch: Option<LeaderEpoch>) -> Result<(), PartitionError> {
     // not the leader: the partition reports that
     let Some(current) = partition.epoch_if_leader() else { return Ok(()) };
     match client_epoch {
@@ -56,7 +56,7 @@ pub fn check_epoch(partition: &Partition, client_epoch: Option<LeaderEpoch>) -> 
 }
 
 /// Returns the replicas that are marked offline, or whose broker is fenced or unregistered.
-pub fn offline_replicas(view: &MetadataView, partition: &PartitionMetadata) -> Vec<i32> {
+pub(crate) fn offline_replicas(view: &MetadataView, partition: &PartitionMetadata) -> Vec<i32> {
     let is_down = |node: NodeId| view.nodes().get(node).is_none_or(Node::is_fenced);
     let is_offline = |slot: usize, node: NodeId| partition.state.offline.contains(slot) || is_down(node);
     let replicas = partition.replicas.iter().enumerate();
@@ -64,7 +64,7 @@ pub fn offline_replicas(view: &MetadataView, partition: &PartitionMetadata) -> V
 }
 
 /// The leader endpoints collected for one response.
-pub struct LeaderHints<'a> {
+pub(crate) struct LeaderHints<'a> {
     context: &'a RequestContext,
     view: &'a MetadataView,
     endpoints: Vec<Endpoint>,

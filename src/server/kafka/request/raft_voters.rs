@@ -16,7 +16,7 @@ use crate::wire::ErrorCode;
 
 /// A controller as Kafka identifies it, by node id and directory id.
 #[derive(Clone, Copy)]
-pub struct RaftVoter {
+pub(crate) struct RaftVoter {
     pub node: NodeId,
     pub directory: DirectoryId,
 }

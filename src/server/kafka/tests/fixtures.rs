@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-pub const ORDERS: TopicId = TopicId(Uuid([7; 16]));
+pub(crate) const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 const TRACES: TopicId = TopicId(Uuid([8; 16]));
 
 /// Builds an image with broker 1, fenced broker 2, `orders` (three partitions, the last leaderless) and `traces` (one).
@@ -39,7 +39,7 @@ pub fn image() -> Image {
 }
 
 /// Returns a view of [`image`] for a client that has every permission.
-pub fn view() -> MetadataView {
+pub(crate) fn view() -> MetadataView {
     let client = SocketAddr::from(([10, 0, 0, 1], 40_000));
     let access = ClientAccess::new(Arc::new(AllowAll), client);
     MetadataView::new(Arc::new(image()), Rc::new(access), Permission::topic(Operation::Describe))

@@ -47,7 +47,7 @@ const CHUNK_BYTES: usize = 128 * 1024;
 const MIN_DIRECT_READ_BYTES: usize = 64 * 1024;
 
 /// The handler of one connection's requests.
-pub trait RequestHandler {
+pub(crate) trait RequestHandler {
     /// Starts handling a request. Effects that must happen in arrival order may be postponed until `flush`. After
     /// `flush`, the response has been pushed behind those of all earlier requests, unless `is_busy` is true.
     fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason>;
@@ -77,7 +77,7 @@ pub trait RequestHandler {
 
 /// Limits that apply to every connection.
 #[derive(Clone, Copy, Debug)]
-pub struct ConnectionConfig {
+pub(crate) struct ConnectionConfig {
     /// `socket.request.max.bytes`
     pub max_request_bytes: usize,
     /// `connections.max.idle.ms`, or `None` for no limit.
@@ -86,7 +86,7 @@ pub struct ConnectionConfig {
 
 /// Serves a connection until it closes, and returns the reason. `loader` reads uncached file data into the page cache
 /// before it is sent.
-pub async fn serve(
+pub(crate) async fn serve(
     stream: Connection,
     handler: impl RequestHandler,
     memory: MemoryReservation,

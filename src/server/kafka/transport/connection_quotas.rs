@@ -21,20 +21,21 @@ use tracing::{debug, warn};
 
 use super::timeouts::LastUse;
 
-pub use limits::{ConnectionLimits, MAX_CONNECTIONS, MAX_PER_IP};
+pub use limits::ConnectionLimits;
+pub(crate) use limits::{MAX_CONNECTIONS, MAX_PER_IP};
 
 /// The connection limits of a broker, and the connections that count against them. Clones share their state.
 #[derive(Clone)]
 pub struct ConnectionQuotas(Arc<Shared>);
 
 /// The connection quotas as they apply to one listener.
-pub struct ListenerQuota {
+pub(crate) struct ListenerQuota {
     listener: String,
     quotas: ConnectionQuotas,
 }
 
 /// A permit for one open connection. Dropping it frees capacity for another connection.
-pub struct ConnectionSlot {
+pub(crate) struct ConnectionSlot {
     id: u64,
     ip: IpAddr,
     listener: String,
@@ -44,7 +45,7 @@ pub struct ConnectionSlot {
 
 /// The error returned when an IP address has reached its connection limit.
 #[derive(PartialEq, Eq, Debug)]
-pub struct AddressLimitReached;
+pub(crate) struct AddressLimitReached;
 
 struct Shared {
     state: Mutex<QuotaState>,
@@ -94,13 +95,13 @@ impl ConnectionQuotas {
     }
 
     /// Returns the quota of a listener, which must be one that the limits were created for.
-    pub fn for_listener(&self, listener: &str) -> ListenerQuota {
+    pub(crate) fn for_listener(&self, listener: &str) -> ListenerQuota {
         assert!(self.state().listeners.contains_key(listener), "no connection limits exist for this listener");
         ListenerQuota { listener: listener.to_owned(), quotas: self.clone() }
     }
 
     /// Replaces the limits, and closes connections if there are too many now.
-    pub fn set_limits(&self, limits: ConnectionLimits) {
+    pub(crate) fn set_limits(&self, limits: ConnectionLimits) {
         let mut state = self.state();
         if state.limits != limits {
             limits.warn_about_host_names();
@@ -111,7 +112,7 @@ impl ConnectionQuotas {
     }
 
     /// Returns the number of open connections of each listener.
-    pub fn open_connections(&self) -> Vec<(String, usize)> {
+    pub(crate) fn open_connections(&self) -> Vec<(String, usize)> {
         self.state().listeners.iter().map(|(name, listener)| (name.clone(), listener.open)).collect()
     }
 
@@ -238,7 +239,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// not block a listener. Kafka has the same maximum delay (`quota.window.size.seconds`), but allows bursts of ten
 /// seconds' worth.
 #[derive(Default)]
-pub struct RateLimiter {
+pub(crate) struct RateLimiter {
     /// GCRA's theoretical arrival time: when all connections so far would have arrived at exactly the allowed rate.
     spent_until: Option<Instant>,
 }

@@ -34,18 +34,18 @@ impl MemoryBudget {
     }
 
     /// Creates an empty reservation for a new connection.
-    pub fn reservation(&self) -> MemoryReservation {
+    pub(crate) fn reservation(&self) -> MemoryReservation {
         MemoryReservation { memory: self.clone(), reserved: None, acquiring: None, response_bytes: 0 }
     }
 
     /// Returns how many bytes remain in the response budget.
-    pub fn response_bytes_left(&self) -> usize {
+    pub(crate) fn response_bytes_left(&self) -> usize {
         MAX_RESPONSE_MEMORY_BYTES.saturating_sub(self.responses.load(Ordering::Relaxed))
     }
 }
 
 /// One connection's share of the memory budgets.
-pub struct MemoryReservation {
+pub(crate) struct MemoryReservation {
     memory: MemoryBudget,
     reserved: Option<OwnedSemaphorePermit>,
     /// A pending acquisition, which waits for other connections to release memory.

@@ -16,7 +16,7 @@ const GROWTH_FACTOR: usize = 4;
 
 /// The complete requests in arrival order, followed by at most one partial request.
 #[derive(Default)]
-pub struct ReadBuffer {
+pub(crate) struct ReadBuffer {
     frames: VecDeque<Bytes>,
     frame_bytes: usize,
     /// The start of an incomplete frame, including its length prefix.

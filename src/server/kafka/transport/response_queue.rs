@@ -55,13 +55,13 @@ struct InFlightRequest {
 
 impl ResponseQueue {
     /// Registers a new in-flight request.
-    pub fn add_request(&mut self, api: i16, bytes: usize, arrived_at: Instant) {
+    pub(crate) fn add_request(&mut self, api: i16, bytes: usize, arrived_at: Instant) {
         self.unhandled.push_back(InFlightRequest { api, bytes, arrived_at });
         self.request_bytes += bytes;
     }
 
     /// Returns the API key and arrival time of each request completed since the last call.
-    pub fn drain_completed(&mut self) -> impl Iterator<Item = (i16, Instant)> {
+    pub(crate) fn drain_completed(&mut self) -> impl Iterator<Item = (i16, Instant)> {
         self.completed.drain(..)
     }
 
@@ -75,7 +75,7 @@ impl ResponseQueue {
     }
 
     /// Removes and returns the next response, if it is ready.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Result<Option<Frame>, DisconnectReason> {
+    pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Result<Option<Frame>, DisconnectReason> {
         while let Some((response, _)) = self.queued.front_mut() {
             let resolved = match response {
                 ApiResponse::Deferred(future) => match future.as_mut().poll(cx) {
@@ -112,16 +112,16 @@ impl ResponseQueue {
         self.len() == 0
     }
 
-    pub fn request_bytes(&self) -> usize {
+    pub(crate) fn request_bytes(&self) -> usize {
         self.request_bytes
     }
 
     /// Returns the total size of the ready responses. `ready_memory` returns the part that is in memory.
-    pub fn ready_bytes(&self) -> usize {
+    pub(crate) fn ready_bytes(&self) -> usize {
         self.ready_bytes
     }
 
-    pub fn ready_memory(&self) -> usize {
+    pub(crate) fn ready_memory(&self) -> usize {
         self.ready_memory
     }
 }

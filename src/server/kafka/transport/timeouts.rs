@@ -17,7 +17,7 @@ use crate::base::limits::{
 
 /// The event that a connection is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ConnectionState {
+pub(crate) enum ConnectionState {
     /// Waiting for a handler to produce a response.
     Handling,
     /// Waiting for the client to read responses.
@@ -38,7 +38,7 @@ pub struct LastUse {
 }
 
 /// The timeout state of one connection.
-pub struct ConnectionTimeouts {
+pub(crate) struct ConnectionTimeouts {
     max_idle: Option<Duration>,
     last_use: LastUse,
     /// The current uninterrupted wait for a frame or for memory, and its start time.
@@ -61,7 +61,7 @@ impl LastUse {
         self.opened + Duration::from_micros(self.micros.load(Ordering::Relaxed))
     }
 
-    pub fn touch(&self) {
+    pub(crate) fn touch(&self) {
         let micros = u64::try_from(self.opened.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.micros.store(micros, Ordering::Relaxed);
     }

@@ -33,7 +33,7 @@ const MAX_BATCHED_RESPONSES: usize = 16;
 const MAX_BATCHED_BYTES: usize = 64 * 1024;
 
 /// The queue of response segments to write to one connection.
-pub struct WriteBuffer {
+pub(crate) struct WriteBuffer {
     segments: VecDeque<Records>,
     /// The total size of all segments. `memory` counts only those in memory.
     pub bytes: usize,

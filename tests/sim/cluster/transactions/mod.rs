@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::PartitionIndex;
-use dohle::client::{ClientError, Cluster as Client};
+use dohle::client::{ClientError, KafkaCluster as Client};
 use dohle::wire::Text;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use dohle::base::ids::{Offset, PartitionIndex};
-use dohle::client::{ClientError, Cluster as Client, Consumer, TopicPartition};
+use dohle::client::{ClientError, Consumer, KafkaCluster as Client, TopicPartition};
 use dohle::wire::Text;
 use tokio::time::{sleep, timeout};
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dohle::base::clock::WallClock;
 use dohle::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
-use dohle::client::{ClientError, Cluster as Client, TopicPartition};
+use dohle::client::{ClientError, KafkaCluster as Client, TopicPartition};
 use dohle::record::BatchBuilder;
 use dohle::wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use dohle::wire::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};

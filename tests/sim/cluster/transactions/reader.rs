@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex, ProducerId, Uuid};
-use dohle::client::{ClientError, Cluster as Client, TopicPartition};
+use dohle::client::{ClientError, KafkaCluster as Client, TopicPartition};
 use dohle::record::{Batch, EndTxnMarker, Record, RecordError, TxnOutcome};
 use dohle::wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use dohle::wire::{ErrorCode, Text};

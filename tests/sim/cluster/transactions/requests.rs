@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dohle::base::ids::NodeId;
-use dohle::client::{ClientError, Cluster as Client, Connection, TopicPartition};
+use dohle::client::{BrokerConnection, ClientError, KafkaCluster as Client, TopicPartition};
 use dohle::wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::wire::{ErrorCode, Request, Text};
 use tokio::time::{Instant, sleep};
@@ -47,7 +47,7 @@ impl From<RequestError> for ClientError {
 /// Sends requests one at a time, with a dedicated connection for each destination.
 pub struct Requester<'a> {
     client: &'a Client,
-    connections: BTreeMap<Target, Connection>,
+    connections: BTreeMap<Target, BrokerConnection>,
 }
 
 impl<'a> Requester<'a> {
@@ -97,7 +97,7 @@ impl<'a> Requester<'a> {
         connection.send_up_to(max_version, request, Instant::now() + RESPONSE_TIMEOUT)?.recv().await
     }
 
-    async fn connect(&mut self, target: &Target) -> Result<Connection, ClientError> {
+    async fn connect(&mut self, target: &Target) -> Result<BrokerConnection, ClientError> {
         self.client.refresh(&[Text::from_static(TOPIC), Text::from_static(OUTPUT)]).await?;
         let node = match target {
             Target::GroupCoordinator(group) => find_coordinator(self.client, GROUP_KEY_TYPE, group).await?,

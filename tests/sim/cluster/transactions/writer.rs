@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
-use dohle::client::{ClientError, Cluster as Client};
+use dohle::client::{ClientError, KafkaCluster as Client};
 use dohle::wire::Text;
 use tokio::time::sleep;
 

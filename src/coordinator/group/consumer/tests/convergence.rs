@@ -52,8 +52,8 @@ fn apply_random_event(world: &mut World, consumers: &mut Vec<Consumer>, number: 
 }
 
 fn assert_single_owners(consumers: &[Consumer], seed: u64) {
-    let owned: Vec<&TopicPartition> = consumers.iter().flat_map(|consumer| &consumer.owned).collect();
-    let distinct: BTreeSet<&TopicPartition> = owned.iter().copied().collect();
+    let owned: Vec<&TopicIdPartition> = consumers.iter().flat_map(|consumer| &consumer.owned).collect();
+    let distinct: BTreeSet<&TopicIdPartition> = owned.iter().copied().collect();
     assert_eq!(owned.len(), distinct.len(), "seed {seed}: two members own the same partition: {consumers:?}");
 }
 

@@ -15,7 +15,7 @@ use super::{Change, ConsumerGroup, check_heartbeat};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::time::Millis;
-use crate::coordinator::group::assignor::TopicPartition;
+use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::{ClientInfo, ConsumerSettings, Env, GroupSettings, MemberBudget, MigrationPolicy};
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
 use crate::coordinator::{AppendError, Reply};
@@ -28,7 +28,7 @@ use crate::wire::messages::consumer_group_heartbeat::{
 use crate::wire::{ErrorCode, Text};
 
 /// One consumer group with its log, clock, metadata image and settings.
-pub struct World {
+pub(crate) struct World {
     pub group: ConsumerGroup,
     pub log: TestLog,
     pub now: Millis,
@@ -148,7 +148,7 @@ fn settings() -> GroupSettings {
     }
 }
 
-pub fn topic_id(name: &str) -> TopicId {
+pub(crate) fn topic_id(name: &str) -> TopicId {
     let mut id = [0; 16];
     id[..name.len().min(16)].copy_from_slice(&name.as_bytes()[..name.len().min(16)]);
     TopicId(Uuid(id))
@@ -156,13 +156,13 @@ pub fn topic_id(name: &str) -> TopicId {
 
 /// A simulated consumer. Like the Java client, it sends only changed fields, and all fields after a failure.
 #[derive(Clone, Debug)]
-pub struct Consumer {
+pub(crate) struct Consumer {
     pub id: Text,
     pub instance_id: Option<Text>,
     pub topics: Vec<Text>,
     pub pattern: Option<Text>,
     pub epoch: i32,
-    pub owned: BTreeSet<TopicPartition>,
+    pub owned: BTreeSet<TopicIdPartition>,
     /// The fields last sent to the coordinator, or `None` if the next heartbeat must send all fields.
     sent: Option<SentFields>,
 }
@@ -171,7 +171,7 @@ pub struct Consumer {
 struct SentFields {
     topics: Vec<Text>,
     pattern: Option<Text>,
-    owned: BTreeSet<TopicPartition>,
+    owned: BTreeSet<TopicIdPartition>,
 }
 
 impl Consumer {
@@ -276,7 +276,7 @@ impl Consumer {
 }
 
 /// Runs 20 rounds of heartbeats from all consumers, which is enough for the group to converge.
-pub fn settle(world: &mut World, consumers: &mut [Consumer]) {
+pub(crate) fn settle(world: &mut World, consumers: &mut [Consumer]) {
     for _ in 0..20 {
         world.advance(200);
         for consumer in &mut *consumers {

@@ -24,7 +24,7 @@ const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCAL
 const CONFIG: ConnectionConfig = ConnectionConfig { max_request_bytes: 1 << 20, max_idle: None };
 
 /// One end of an in-memory connection.
-pub struct Pipe(pub DuplexStream);
+pub(crate) struct Pipe(pub DuplexStream);
 
 impl AsyncRead for Pipe {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {

@@ -9,8 +9,8 @@ use crate::base::limits::MAX_KAFKA_CONNECTIONS;
 use crate::config::{KeyName, Value, key, table};
 use crate::server::kafka::configs::lookup::{ConfigLookup, SourcedValue};
 
-pub const MAX_CONNECTIONS: KeyName<i64> = key!("max.connections");
-pub const MAX_PER_IP: KeyName<i64> = key!("max.connections.per.ip");
+pub(crate) const MAX_CONNECTIONS: KeyName<i64> = key!("max.connections");
+pub(crate) const MAX_PER_IP: KeyName<i64> = key!("max.connections.per.ip");
 const MAX_PER_IP_OVERRIDES: KeyName<String> = key!("max.connections.per.ip.overrides");
 const MAX_CREATION_RATE: KeyName<i64> = key!("max.connection.creation.rate");
 
@@ -31,7 +31,7 @@ struct Quota {
 }
 
 impl ConnectionLimits {
-    pub fn from_config(values: &ConfigLookup<'_>, listeners: &[String]) -> Self {
+    pub(crate) fn from_config(values: &ConfigLookup<'_>, listeners: &[String]) -> Self {
         let server_value =
             |name| effective_value(values.for_server(table::server_key(name).expect("the key is in the config table")));
         let listener_quota = |listener: &String| {
@@ -52,7 +52,7 @@ impl ConnectionLimits {
     }
 
     /// Logs a warning for each override that uses a host name. Kafka resolves host names, but Dohle ignores them.
-    pub fn warn_about_host_names(&self) {
+    pub(crate) fn warn_about_host_names(&self) {
         for (host, _) in parse_overrides(&self.overrides.0).filter(|(host, _)| host.parse::<IpAddr>().is_err()) {
             warn!(
                 event = "kafka.override_ignored",
@@ -61,24 +61,24 @@ impl ConnectionLimits {
         }
     }
 
-    pub fn listeners(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = &str> {
         self.listeners.keys().map(String::as_str)
     }
 
-    pub fn for_broker(&self) -> usize {
+    pub(crate) fn for_broker(&self) -> usize {
         self.broker.connections
     }
 
-    pub fn for_listener(&self, listener: &str) -> usize {
+    pub(crate) fn for_listener(&self, listener: &str) -> usize {
         self.listeners[listener].connections
     }
 
-    pub fn for_address(&self, address: IpAddr) -> usize {
+    pub(crate) fn for_address(&self, address: IpAddr) -> usize {
         self.overrides.1.get(&address).copied().unwrap_or(self.per_address)
     }
 
     /// Returns the maximum connections accepted per second by the broker and by the listener.
-    pub fn max_rates(&self, listener: &str) -> [u32; 2] {
+    pub(crate) fn max_rates(&self, listener: &str) -> [u32; 2] {
         [self.broker.per_second, self.listeners[listener].per_second]
     }
 }
